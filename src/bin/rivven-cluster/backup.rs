@@ -9,7 +9,7 @@ use std::time::Duration;
 use rivven_cluster::config::{ClientFile, NodeFile, RENEWAL_INTERVAL};
 use rivven_cluster::driver::backup::{BackupError, BackupFile, Contents, OnGap, Report, back_up_with};
 use rivven_cluster::driver::{StorageError, SystemFolder};
-use rivven_cluster::id::{PartitionId, PeerName};
+use rivven_cluster::id::PeerName;
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::quic::{Client, ClientConfig, CredentialFiles, Environment, OnlineBackupError};
 use tokio::io::AsyncWrite;
@@ -22,7 +22,8 @@ use crate::recover::list_partitions;
 use crate::waiting::{NOTICE_AFTER, watch_quorum};
 use crate::{file, values};
 
-/// Maximum time to wait for a quorum before a stopped node is saved instead. It covers the election after that node's crash.
+/// Maximum time to wait for a quorum before falling back to the data directory of a stopped node. It covers the election
+/// after that node's crash.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Back up a running cluster, or a stopped node, to one file.
@@ -40,6 +41,7 @@ pub struct Options {
     #[command(flatten)]
     data_dir: DataDirOptions,
     /// File to create; it must not exist. `-` is standard output.
+    // Unlike clap's parser for paths, this one accepts an empty value, and leaves its error to the backup.
     #[arg(long, value_name = "FILE", value_parser = |text: &str| Ok::<_, String>(PathBuf::from(text)))]
     out: PathBuf,
     /// Addresses of running members, as host:port [default: those in the configuration file, and those remembered].
@@ -59,6 +61,7 @@ pub struct Options {
 }
 
 pub async fn backup(options: &Options) -> Result<(), Failure> {
+    // Throughout this file, an `out_path` of `None` means standard output.
     let out_path = if options.out == Path::new("-") { None } else { Some(options.out.as_path()) };
     if out_path.is_none() && io::stdout().is_terminal() {
         return Err(Failure(
@@ -88,6 +91,7 @@ pub async fn backup(options: &Options) -> Result<(), Failure> {
             )
         }
     };
+    // The summary must not end up in a backup on standard output.
     if out_path.is_some() {
         println!("{summary}")
     } else {
@@ -117,7 +121,7 @@ enum Source {
 
 /// The reason why a backup over the network has failed.
 enum OnlineFailure {
-    /// The cluster cannot be reached, or refuses. The output is still empty.
+    /// The cluster is unreachable, rejects the certificate, or lacks records that the stopped node has. Nothing was written.
     Unavailable(Failure),
     /// Some records cannot be read.
     Incomplete(Failure),
@@ -135,6 +139,7 @@ impl From<OnlineFailure> for Failure {
 }
 
 impl Options {
+    /// Backs up the cluster over the network, or falls back to the data directory of a stopped node.
     async fn take_backup(&self, out_path: Option<&Path>) -> Result<(Source, Report), Failure> {
         let Some(config_path) = self.data_dir.config_path() else {
             // `--data-dir` was given.
@@ -144,8 +149,8 @@ impl Options {
             match self.back_up_through_other_members(&node_file, out_path).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Other(failure)) => return Err(failure),
-                // An incomplete backup falls back to the stopped node only if it went to a file, because standard output
-                // cannot be rewound, and only on a host without an operator certificate.
+                // An incomplete backup has no fallback on standard output, which cannot be rewound. With an operator certificate
+                // it has none either: the operator decides whether to save the stopped node.
                 Err(OnlineFailure::Incomplete(failure))
                     if out_path.is_none() || !self.uses_node_certificate(config_path) =>
                 {
@@ -161,12 +166,14 @@ impl Options {
                 Err(OnlineFailure::Unavailable(_) | OnlineFailure::Incomplete(_)) => {}
             }
         }
-        Ok((Source::Cluster, self.back_up_cluster(&self.open_client(&self.addresses)?, out_path).await?))
+        let client = self.open_client(&self.addresses)?;
+        Ok((Source::Cluster, self.back_up_cluster(&client, out_path).await?))
     }
 
-    /// Returns the node whose data directory may be saved if the cluster is unavailable.
+    /// Returns the configuration of this host's node, if the node is stopped and the options allow a fallback to it.
     fn fallback_node(&self, config_path: &Path) -> Result<Option<NodeFile>, Failure> {
-        if !self.addresses.is_empty() || self.operator.is_some() || ClientFile::is_at(config_path) {
+        let is_network_only = !self.addresses.is_empty() || self.operator.is_some();
+        if is_network_only || ClientFile::is_at(config_path) {
             return Ok(None);
         }
         let node_file = file::read(config_path)?;
@@ -189,8 +196,8 @@ impl Options {
         let time_limit = QUORUM_TIMEOUT.min(self.timeout);
         // Reading the metadata is linearizable, so it succeeds only if a leader has a quorum.
         let reason = match timeout(time_limit, client.metadata()).await {
-            // Scripts on a host without an operator certificate rely on getting the records of its node.
-            Ok(Ok((_, metadata)))
+            // On a host without an operator certificate, scripts expect the backup to contain the records of the host's node.
+            Ok(Ok((_applied_index, metadata)))
                 if self.uses_node_certificate(&node_file.path)
                     && has_only_complete_copy(node_file, &metadata) =>
             {
@@ -198,7 +205,7 @@ impl Options {
             }
             Ok(Ok(_)) => return self.back_up_cluster(&client, out_path).await,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no quorum answers within {} s", time_limit.as_secs_f64()),
+            Err(_elapsed) => format!("no quorum answers within {} s", time_limit.as_secs_f64()),
         };
         client.close();
         Err(unavailable(reason))
@@ -233,28 +240,32 @@ impl Options {
         if self.accept_gaps { OnGap::Continue } else { OnGap::Fail }
     }
 
-    /// Returns whether the host has no operator certificate, like one that has joined.
+    /// Returns whether the host has no operator certificate, as after `join`. The node's certificate is then used instead.
     fn uses_node_certificate(&self, config_path: &Path) -> bool {
         self.operator.is_none()
             && config_path.exists()
             && !file::operator_key_stem(config_path).with_added_extension("pem").exists()
     }
 
-    /// Opens a client for the `addresses_override`, or for those of the configuration file if there are none.
+    /// Opens a client. It dials `addresses_override`, or the configured addresses if that is empty.
+    ///
+    /// The certificate comes from the first of these that exists: a file from `access issue`, the operator's key pair, and the
+    /// node's key pair.
     fn open_client(&self, addresses_override: &[PeerName]) -> Result<Client, Failure> {
         let config_path = self.data_dir.config_path().unwrap_or(Path::new(file::default_path()));
-        // The path of the operator's certificate and key, without the extension.
+        // The path of the operator's certificate and key, without `.pem` and `.key`.
         let key_stem = self.operator.clone().unwrap_or_else(|| file::operator_key_stem(config_path));
-        let client_file = match self.operator.as_deref() {
+        let client_file_path = match self.operator.as_deref() {
             Some(path) if ClientFile::is_at(path) => Some(path),
             _ if ClientFile::is_at(config_path) => Some(config_path),
             _ => None,
         };
-        if let Some(path) = client_file {
+        if let Some(path) = client_file_path {
             let ClientFile { addresses, lineage, .. } = file::read_client(path)?;
             let addresses =
                 if addresses_override.is_empty() { addresses } else { addresses_override.to_vec() };
             let client = self.open_client_with(CredentialFiles::single(path), addresses)?;
+            // The lineage identifies the cluster and its generation. The client refuses nodes of any other.
             if let Some(lineage) = lineage {
                 client.expect_lineage(lineage);
             }
@@ -269,6 +280,7 @@ impl Options {
                 certificate_path.display()
             )));
         }
+        // With explicit addresses, a `ca.pem` next to the certificate replaces the configuration file.
         if !addresses_override.is_empty() && !config_path.exists() {
             let files = CredentialFiles {
                 authority: key_stem.with_file_name("ca.pem"),
@@ -293,15 +305,16 @@ impl Options {
         let config = ClientConfig { addresses: addresses.clone(), timeout: self.timeout };
         let client = Client::open(&Environment::for_client()?, &credentials, config)?;
         watch_quorum(&client, &addresses, self.timeout);
+        // Reloads the certificate if it is renewed during the backup.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
         Ok(client)
     }
 
     fn back_up_stopped_node(&self, out_path: Option<&Path>) -> Result<Report, Failure> {
         let on_gap = self.on_gap();
-        let (path, owner) = self.data_dir.path_and_owner()?;
-        let mut storage = open_store(&path, &owner)?;
-        // Only a state on disk needs the state machine, which only the binary of the application has.
+        let (data_dir, owner) = self.data_dir.path_and_owner()?;
+        let mut storage = open_store(&data_dir, &owner)?;
+        // The state machine is needed only if it has its own database, which only the application's binary can read.
         let state_machine = None;
         let backup_result = match out_path {
             Some(path) => BackupFile::create(path).and_then(|mut file| {
@@ -323,12 +336,16 @@ impl Options {
     }
 }
 
-/// Names the partitions for which a backup waits. A backup that merely has much to copy stays silent.
+/// After [`NOTICE_AFTER`], prints the partitions that delay the backup because they have no leader.
 async fn report_leaderless_partitions(client: Client) {
     sleep(NOTICE_AFTER).await;
-    let Ok((_, metadata)) = client.metadata().await else { return };
-    let topic_and_number = |id: PartitionId| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number));
-    let partitions: Vec<(String, u32)> = metadata.leaderless().filter_map(topic_and_number).collect();
+    let Ok((_applied_index, metadata)) = client.metadata().await else { return };
+    let mut partitions = Vec::new();
+    for id in metadata.leaderless() {
+        if let Some(topic) = metadata.topic(id.topic) {
+            partitions.push((topic.spec.name.clone(), id.number));
+        }
+    }
     if !partitions.is_empty() {
         eprintln!("waiting for a leader of {}", list_partitions(&partitions));
     }
@@ -346,15 +363,16 @@ fn stopped_node_advice(node_file: &NodeFile) -> Result<String, Failure> {
     ))
 }
 
-/// Returns whether some partition is complete on no other node.
+/// Returns whether the node has the only complete replica of some partition.
 fn has_only_complete_copy(node_file: &NodeFile, metadata: &Metadata) -> bool {
-    let all_others_stay = |_| true;
-    metadata.partitions_lost_with(node_file.settings.node_id, all_others_stay).next().is_some()
+    let is_other_node_available = |_node| true;
+    metadata.partitions_lost_with(node_file.settings.node_id, is_other_node_available).next().is_some()
 }
 
-/// Returns whether the data directory of a node exists, and no process uses it. The directory stays unlocked.
+/// Returns whether the data directory of a node exists, and no process uses it.
 fn is_stopped(node_file: &NodeFile) -> bool {
     let data_dir = &node_file.runnable.data_dir;
+    // `look` opens the directory read-only. The result is dropped at once, so the node can still start.
     data_dir.exists() && !matches!(SystemFolder::look(data_dir), Err(StorageError::InUse { .. }))
 }
 

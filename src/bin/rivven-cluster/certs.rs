@@ -5,10 +5,11 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use rivven_cluster::id::{ClusterName, NodeId};
+use rivven_cluster::id::ClusterName;
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{Authority, Identity};
 
+use crate::connection::to_node_id;
 use crate::output::Failure;
 
 /// Create a CA and certificates for nodes, clients and operators.
@@ -42,41 +43,54 @@ pub fn create(options: &Options) -> Result<(), Failure> {
     std::fs::create_dir_all(directory)
         .map_err(|error| Failure(format!("cannot create {}: {error}", directory.display())))?;
     let authority = if Authority::exists(directory) {
-        let authority = Authority::read(directory)?;
-        if let Some(name) = authority.name()
-            && name != options.cluster.as_str()
-        {
-            return Err(Failure(format!(
-                "the CA in {} belongs to cluster {name:?}, whose client and operator certificates would be \
-                 overwritten; use another directory for cluster {:?}",
-                directory.display(),
-                options.cluster.as_str(),
-            )));
-        }
-        Authority::protect(directory)?;
-        println!("using the CA in {}", directory.display());
-        authority
-    } else if let Some(existing_file) =
-        ["ca.pem", "ca.key"].map(|name| directory.join(name)).iter().find(|path| path.exists())
-    {
-        return Err(Failure(format!(
-            "{} would be overwritten by a new CA; put both ca.pem and ca.key there, or use another directory",
-            existing_file.display()
-        )));
+        reuse_authority(directory, &options.cluster)?
     } else {
-        let authority = Authority::generate(options.cluster.as_str())?;
-        authority.write(directory)?;
-        println!("created {} and ca.key; keep ca.key secret", directory.join("ca.pem").display());
-        authority
+        create_authority(directory, &options.cluster)?
     };
     for node in &options.nodes {
-        let id = NodeId::new(*node).ok_or_else(|| Failure("0 is not a node id: use 1 or more".to_owned()))?;
+        let id = to_node_id(*node)?;
         issue_files(&authority, options, Caller::Node(id), &format!("node-{node}"))?;
     }
     issue_files(&authority, options, Caller::Client, "client")?;
     issue_files(&authority, options, Caller::Operator, "operator")
 }
+/// Reads the CA in `directory`. Fails if it belongs to another cluster.
+fn reuse_authority(directory: &Path, cluster: &ClusterName) -> Result<Authority, Failure> {
+    let authority = Authority::read(directory)?;
+    if let Some(ca_cluster) = authority.name()
+        && ca_cluster != cluster.as_str()
+    {
+        return Err(Failure(format!(
+            "the CA in {} belongs to cluster {ca_cluster:?}, whose client and operator certificates would be \
+             overwritten; use another directory for cluster {:?}",
+            directory.display(),
+            cluster.as_str(),
+        )));
+    }
+    // Makes `ca.key` readable only by its owner.
+    Authority::protect(directory)?;
+    println!("using the CA in {}", directory.display());
+    Ok(authority)
+}
 
+/// Generates a CA in `directory`. Fails if one of its two files exists.
+fn create_authority(directory: &Path, cluster: &ClusterName) -> Result<Authority, Failure> {
+    for name in ["ca.pem", "ca.key"] {
+        let path = directory.join(name);
+        if path.exists() {
+            return Err(Failure(format!(
+                "{} would be overwritten by a new CA; put both ca.pem and ca.key there, or use another directory",
+                path.display()
+            )));
+        }
+    }
+    let authority = Authority::generate(cluster.as_str())?;
+    authority.write(directory)?;
+    println!("created {} and ca.key; keep ca.key secret", directory.join("ca.pem").display());
+    Ok(authority)
+}
+
+/// Issues a certificate for the role `caller`, and writes `{file_stem}.pem` and `{file_stem}.key`.
 fn issue_files(
     authority: &Authority,
     options: &Options,
@@ -84,14 +98,17 @@ fn issue_files(
     file_stem: &str,
 ) -> Result<(), Failure> {
     let identity = Identity { caller, cluster: options.cluster.clone() };
-    let credentials = match options.ttl.map(Duration::from_secs) {
-        Some(ttl) => {
-            authority.issue_named(caller.into(), options.cluster.clone(), SystemTime::now() + ttl)?
+    let credentials = match options.ttl {
+        Some(ttl_seconds) => {
+            let expires_at = SystemTime::now() + Duration::from_secs(ttl_seconds);
+            // Unlike `issue`, `issue_named` takes an expiry. The holder's name is just its role.
+            authority.issue_named(caller.into(), options.cluster.clone(), expires_at)?
         }
         None => authority.issue(identity.clone())?,
     };
     let certificate_path = options.out.join(file_stem).with_extension("pem");
     let key_path = options.out.join(file_stem).with_extension("key");
+    // The new key would inherit the mode of the file that it replaces.
     if is_world_readable(&key_path) {
         std::fs::set_permissions(&key_path, Permissions::from_mode(0o600)).map_err(|error| {
             Failure(format!(

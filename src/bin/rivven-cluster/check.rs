@@ -19,6 +19,10 @@ use crate::waiting::with_wait_notice;
 
 /// A DNS lookup that takes longer than this suggests that the first name server is down.
 const SLOW_LOOKUP_THRESHOLD: Duration = Duration::from_secs(2);
+/// Lets the system choose the port.
+const ANY_PORT: u16 = 0;
+/// Files in a data directory that need not be writable: the marker of `init` and `join`, and the cache of member addresses.
+const MAY_BE_READ_ONLY: [&str; 2] = ["enrolled", "members"];
 
 /// Validate a configuration file and print the effective settings.
 ///
@@ -39,7 +43,7 @@ pub struct Options {
 struct Finding {
     /// What was checked.
     subject: String,
-    /// What was found, or what is wrong.
+    /// The text to print: a description if the check has passed, or else the problem.
     result: Result<String, String>,
 }
 
@@ -52,7 +56,7 @@ impl Finding {
 pub async fn check(options: &Options) -> Result<(), Failure> {
     let node_file = crate::file::read(&options.config)?;
     let credentials = node_file.credentials();
-    // A key may have been pasted in place of a path.
+    // The effective settings are redacted, because a private key may have been pasted in place of a path.
     for line in node_file.effective().lines() {
         println!("{}", redact(line));
     }
@@ -71,10 +75,10 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
             }
         }
     }
-    match problem_count {
-        0 => Ok(()),
-        problem_count => Err(Failure(format!("found {}; see above", counted(problem_count, "problem")))),
+    if problem_count > 0 {
+        return Err(Failure(format!("found {}; see above", counted(problem_count, "problem"))));
     }
+    Ok(())
 }
 
 /// Prints the problems that `check` would find for a node that has just been set up.
@@ -83,9 +87,9 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
 pub async fn warn_of_problems(path: &Path) {
     let Ok(node_file) = NodeFile::read(path) else { return };
     let Ok(credentials) = node_file.runnable.tls.files().read() else { return };
-    // If DNS is slow, its findings are left out.
-    let dns_findings =
-        timeout(SLOW_LOOKUP_THRESHOLD, check_dns_names(&node_file, Duration::MAX)).await.unwrap_or_default();
+    // The lookups have no time limit of their own, so that slow DNS yields no findings instead of problems.
+    let dns_check = check_dns_names(&node_file, Duration::MAX);
+    let dns_findings = timeout(SLOW_LOOKUP_THRESHOLD, dns_check).await.unwrap_or_default();
     for Finding { subject, result } in check_host(&node_file, Ok(credentials)).into_iter().chain(dns_findings)
     {
         if let Err(problem) = result {
@@ -94,15 +98,13 @@ pub async fn warn_of_problems(path: &Path) {
     }
 }
 
+/// Checks the certificate, the ports, the data directory and the CA.
 fn check_host(node_file: &NodeFile, credentials: Result<Credentials, NodeFileError>) -> Vec<Finding> {
     let NodeFile { settings, runnable, authority: authority_dir, .. } = node_file;
-    let certificate_result = credentials.as_ref().map_err(ToString::to_string).and_then(|credentials| {
-        credentials.verify().map_err(|error| error.to_string())?;
-        let bootstraps = false;
-        let node_builder = prepare(settings.clone(), runnable.clone(), credentials.clone(), bootstraps);
-        node_builder.check().map_err(|error| error.to_string())?;
-        Ok(credentials.identity().to_string())
-    });
+    let certificate_result = match &credentials {
+        Ok(credentials) => check_certificate(node_file, credentials),
+        Err(error) => Err(error.to_string()),
+    };
     let mut findings =
         vec![Finding::new(redact(&runnable.tls.cert.display().to_string()), certificate_result)];
     let credentials = credentials.ok();
@@ -116,7 +118,6 @@ fn check_host(node_file: &NodeFile, credentials: Result<Credentials, NodeFileErr
         }
         Err(error) => Err(format!("cannot listen on this address: {error}")),
     };
-    let bind_udp = |address| Environment::system(address).map(drop);
     findings.push(Finding::new(
         format!("bind_address {}", settings.bind_address),
         check_port(settings.bind_address, bind_udp),
@@ -129,10 +130,7 @@ fn check_host(node_file: &NodeFile, credentials: Result<Credentials, NodeFileErr
         ));
     }
     if let Some(address) = settings.metrics_address {
-        findings.push(Finding::new(
-            format!("metrics_address {address}"),
-            check_port(address, |address| TcpListener::bind(with_ipv4_fallback(address)).map(drop)),
-        ));
+        findings.push(Finding::new(format!("metrics_address {address}"), check_port(address, bind_tcp)));
     }
     let data_dir_result = match data_state {
         Some(data_state) => check_data_dir(node_file, &data_state),
@@ -149,25 +147,49 @@ fn check_host(node_file: &NodeFile, credentials: Result<Credentials, NodeFileErr
     findings
 }
 
-/// Checks that the node would trust a certificate that the CA in this directory signs.
-fn check_authority(directory: &Path, node_credentials: &Credentials) -> Result<(), String> {
-    let issued_credentials =
-        Authority::read(directory).and_then(|authority| authority.issue(node_credentials.identity().clone()));
-    let trust_result =
-        issued_credentials.and_then(|issued_credentials| issued_credentials.trusted_by(node_credentials));
-    trust_result.map(drop).map_err(|error| error.to_string())
+/// Checks that the certificate is valid, and that a node accepts it with these settings. Returns its identity.
+fn check_certificate(node_file: &NodeFile, credentials: &Credentials) -> Result<String, String> {
+    credentials.verify().map_err(|error| error.to_string())?;
+    let force_bootstrap = false;
+    let node_builder =
+        prepare(node_file.settings.clone(), node_file.runnable.clone(), credentials.clone(), force_bootstrap);
+    node_builder.check().map_err(|error| error.to_string())?;
+    Ok(credentials.identity().to_string())
 }
 
-/// Replaces `[::]` with `0.0.0.0` on a host without IPv6, where a node accepts `[::]`, too.
+/// Checks that the node would trust a certificate that the CA in this directory signs.
+fn check_authority(directory: &Path, node_credentials: &Credentials) -> Result<(), String> {
+    let authority = Authority::read(directory).map_err(|error| error.to_string())?;
+    let issued = authority.issue(node_credentials.identity().clone()).map_err(|error| error.to_string())?;
+    issued.trusted_by(node_credentials).map_err(|error| error.to_string())?;
+    Ok(())
+}
+
+/// Binds a UDP socket as a node does, and closes it again.
+fn bind_udp(address: SocketAddr) -> std::io::Result<()> {
+    Environment::system(address)?;
+    Ok(())
+}
+
+/// Binds a TCP socket, and closes it again.
+fn bind_tcp(address: SocketAddr) -> std::io::Result<()> {
+    TcpListener::bind(with_ipv4_fallback(address))?;
+    Ok(())
+}
+
+/// Replaces `[::]` with `0.0.0.0` on a host without IPv6, as a node does.
 fn with_ipv4_fallback(address: SocketAddr) -> SocketAddr {
-    let lacks_ipv6 = address.ip() == Ipv6Addr::UNSPECIFIED && UdpSocket::bind((address.ip(), 0)).is_err();
+    let lacks_ipv6 =
+        address.ip() == Ipv6Addr::UNSPECIFIED && UdpSocket::bind((address.ip(), ANY_PORT)).is_err();
     if lacks_ipv6 { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address }
 }
 
 /// Checks that this host has the IP address of `address`.
 pub fn check_is_local(address: SocketAddr) -> Result<(), String> {
-    let bind_result = UdpSocket::bind((with_ipv4_fallback(address).ip(), 0));
-    bind_result.map(drop).map_err(|error| format!("cannot listen on this address: {error}"))
+    match UdpSocket::bind((with_ipv4_fallback(address).ip(), ANY_PORT)) {
+        Ok(_socket) => Ok(()),
+        Err(error) => Err(format!("cannot listen on this address: {error}")),
+    }
 }
 
 fn check_data_dir(node_file: &NodeFile, data_state: &DataState) -> Result<String, String> {
@@ -182,6 +204,7 @@ fn check_data_dir(node_file: &NodeFile, data_state: &DataState) -> Result<String
         DataState::Removed => return Err(StartError::Removed.to_string()),
         DataState::Empty if path.exists() => "it is empty".to_owned(),
         DataState::Empty => "it will be created".to_owned(),
+        // A recovery or restore has replaced the cluster of this node.
         DataState::Superseded(superseded) => return Err(superseded.to_string()),
         DataState::Damaged(reason) => {
             return Err(format!(
@@ -190,21 +213,23 @@ fn check_data_dir(node_file: &NodeFile, data_state: &DataState) -> Result<String
         }
         DataState::NotJoined => format!("node {node} has run in it, and has not joined a cluster yet"),
         DataState::Member => format!("it contains the data of node {node}"),
+        // `DataState` is non-exhaustive.
         _ => "it is readable".to_owned(),
     };
-    check_writable(path).map(|()| description)
+    check_writable(path)?;
+    Ok(description)
 }
 
 /// Checks that this user can create the directory, or write to it and to its files.
-fn check_writable(path: &Path) -> Result<(), String> {
+fn check_writable(directory: &Path) -> Result<(), String> {
     let exists = |path: &&Path| path.symlink_metadata().is_ok();
-    let nearest_existing = path.ancestors().find(exists).unwrap_or(Path::new("."));
+    // The directory itself, or else the ancestor in which it would be created.
+    let nearest_existing = directory.ancestors().find(exists).unwrap_or(Path::new("."));
     let mut paths = vec![nearest_existing.to_owned()];
-    if let Ok(entries) = std::fs::read_dir(path) {
+    if let Ok(entries) = std::fs::read_dir(directory) {
         for entry in entries.flatten() {
             let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
-            // The marker of `init` and `join`, and the cache of member addresses, need not be writable.
-            let is_exempt = ["enrolled", "members"].iter().any(|name| entry.file_name() == *name);
+            let is_exempt = MAY_BE_READ_ONLY.iter().any(|name| entry.file_name() == *name);
             if is_file && !is_exempt {
                 paths.push(entry.path());
             }
@@ -217,21 +242,24 @@ fn check_writable(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
+/// Resolves the node's own address and those of its peers concurrently, and checks the advertised address.
 async fn check_dns_names(node_file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
     let NodeFile { settings, runnable, .. } = node_file;
-    let gossip_seeds = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
-    let peers = settings.peers.iter().chain(gossip_seeds).map(|peer| (format!("peer {peer}"), peer));
+    let spawn_lookup =
+        |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address, time_limit));
     let advertised_subject = format!("advertise_address {}", runnable.advertise_address);
-    let mut names = Vec::new();
+    let mut lookups = Vec::new();
     if let Ok(own_address) = node_file.own_address() {
-        names.push((advertised_subject.clone(), own_address));
+        lookups.push((advertised_subject.clone(), spawn_lookup(own_address)));
     }
-    names.extend(peers);
-    let look_up = |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address, time_limit));
-    let lookups: Vec<_> = names.into_iter().map(|(subject, name)| (subject, look_up(name))).collect();
+    let gossip_seeds = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
+    for peer in settings.peers.iter().chain(gossip_seeds) {
+        lookups.push((format!("peer {peer}"), spawn_lookup(peer)));
+    }
     let mut findings = Vec::new();
     for (subject, lookup) in lookups {
-        findings.push(Finding::new(subject, lookup.await.unwrap_or_else(|error| Err(error.to_string()))));
+        let result = lookup.await.unwrap_or_else(|join_error| Err(join_error.to_string()));
+        findings.push(Finding::new(subject, result));
     }
     if let Err(problem) = check_advertise_address(node_file) {
         findings.push(Finding::new(advertised_subject, Err(problem)));
@@ -243,7 +271,9 @@ async fn check_dns_names(node_file: &NodeFile, time_limit: Duration) -> Vec<Find
 fn check_advertise_address(node_file: &NodeFile) -> Result<(), String> {
     let settings = &node_file.settings;
     let address = &node_file.runnable.advertise_address;
+    // Fails if no address is configured, and none can be derived.
     node_file.own_address().map_err(|error| error.to_string())?;
+    // Rejects wildcard, multicast and broadcast addresses.
     check_address(address)?;
     let has_remote_peers = !settings.peers.iter().all(PeerName::is_local);
     if address.is_local() && has_remote_peers {
@@ -252,7 +282,8 @@ fn check_advertise_address(node_file: &NodeFile) -> Result<(), String> {
                 .to_owned(),
         );
     }
-    let is_remote_ip_address = !address.has_name() && !address.is_local();
+    let is_dns_name = address.has_name();
+    let is_remote_ip_address = !is_dns_name && !address.is_local();
     if settings.bind_address.ip().is_loopback() && is_remote_ip_address {
         return Err("the node listens only on a loopback address: change bind_address".to_owned());
     }
@@ -262,23 +293,21 @@ fn check_advertise_address(node_file: &NodeFile) -> Result<(), String> {
 /// Resolves a name, and checks that it has an address of a family on which the node listens.
 async fn resolve(name: PeerName, bind_address: SocketAddr, time_limit: Duration) -> Result<String, String> {
     let began_at = Instant::now();
-    let addresses = timeout(time_limit, SystemResolver.resolve(&name)).await;
-    let addresses =
-        addresses.map_err(|_| format!("no name server answers within {} s", time_limit.as_secs_f64()))?;
-    let addresses = addresses.map_err(|error| format!("DNS lookup failed: {error}"))?;
-    let has_usable_family = |address: &SocketAddr| {
-        bind_address.ip() == Ipv6Addr::UNSPECIFIED || address.is_ipv4() == bind_address.is_ipv4()
+    let addresses = timeout(time_limit, SystemResolver.resolve(&name))
+        .await
+        .map_err(|_| format!("no name server answers within {} s", time_limit.as_secs_f64()))?
+        .map_err(|error| format!("DNS lookup failed: {error}"))?;
+    let Some(first_address) = addresses.first() else {
+        return Err("DNS returned no address".to_owned());
     };
-    if !addresses.iter().any(has_usable_family)
-        && let Some(first_address) = addresses.first()
-    {
+    let is_dual_stack = bind_address.ip() == Ipv6Addr::UNSPECIFIED;
+    let has_usable_family =
+        |address: &SocketAddr| is_dual_stack || address.is_ipv4() == bind_address.is_ipv4();
+    if !addresses.iter().any(has_usable_family) {
         let advice = format!("use bind_address \"[::]:{}\" for both", bind_address.port());
         return Err(format!(
             "{first_address} and bind_address {bind_address} are of different IP versions: {advice}"
         ));
-    }
-    if addresses.is_empty() {
-        return Err("DNS returned no address".to_owned());
     }
     let lookup_time = began_at.elapsed();
     let mut text = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");

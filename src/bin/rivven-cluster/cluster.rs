@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::net::UdpSocket;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use rivven_cluster::driver::AUDIT_TARGET;
 use rivven_cluster::id::{ClusterName, NodeId, PeerName};
 use rivven_cluster::node::{Caller, Event};
 use rivven_cluster::quic::{
-    Authority, Client, ClientConfig, Credentials, Environment, Identity, system_entropy,
+    Authority, Client, ClientConfig, CredentialFiles, Credentials, Environment, Identity, system_entropy,
 };
 use rivven_cluster::raft::SoftState;
 use rivven_cluster::rng::Stream;
@@ -23,13 +24,13 @@ use tokio::time::{Instant, timeout};
 
 use crate::output::Failure;
 
-/// The name of the cluster.
 pub const CLUSTER_NAME: &str = "demo";
-/// The ids of the nodes.
+/// The IDs of the nodes, which must be consecutive.
 const NODE_IDS: [u64; 3] = [1, 2, 3];
-/// The number of nodes.
 pub const NODE_COUNT: usize = NODE_IDS.len();
-/// Time limit for the first election, even under a profiler.
+/// Ports for the nodes. They are below the ephemeral ports, which the system gives to clients.
+const PORTS: Range<u64> = 20_000..32_000;
+/// Time limit for the first election. It suffices even under a profiler.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Role, term and leader that a node printed.
@@ -54,13 +55,16 @@ pub struct Cluster {
     leader_address: Option<PeerName>,
     /// The latest process of each node, by node ID.
     processes: SortedMap<u64, Child>,
-    /// Cloned for each task that reads the output of a process.
+    /// Cloned for each task that reads the output of a node.
     soft_state_sender: mpsc::UnboundedSender<SoftStateChange>,
     soft_state_receiver: mpsc::UnboundedReceiver<SoftStateChange>,
 }
 
 impl Cluster {
-    /// Starts the nodes, with their data in a new directory in `parent_dir`. Appends `extra_config` to the configuration of each.
+    /// Starts the nodes, with their data in a new directory in `parent_dir`.
+    ///
+    /// `extra_config` is YAML that is appended to each node's file. Lines with four spaces of indentation continue the `raft`
+    /// section, and must come first. Lines with two spaces continue the `cluster` section.
     pub async fn start(parent_dir: &Path, extra_config: &str) -> Result<Cluster, Failure> {
         Cluster::start_program(&std::env::current_exe()?, parent_dir, extra_config).await
     }
@@ -75,7 +79,9 @@ impl Cluster {
         Cluster::start_wrapped(no_wrapper, program, parent_dir, &|_| extra_config.to_owned()).await
     }
 
-    /// Starts nodes like [`Cluster::start_program`], through a `wrapper` command that runs each node in the wrapper's process.
+    /// Starts nodes like [`Cluster::start_program`], with `wrapper` in front of each command line.
+    ///
+    /// The wrapper must not fork, because its process ID is taken to be the node's.
     ///
     /// `extra_config` returns the text to append to the configuration of the node with the given address.
     pub async fn start_wrapped(
@@ -89,43 +95,38 @@ impl Cluster {
         authority.write(directory.path())?;
         let (soft_state_sender, soft_state_receiver) = mpsc::unbounded_channel();
         let addresses_by_node = find_free_addresses()?;
-        let program = program.to_owned();
-        let processes = SortedMap::new();
         let mut cluster = Cluster {
-            program,
+            program: program.to_owned(),
             wrapper,
             directory,
             authority,
             addresses_by_node,
             leader_address: None,
-            processes,
+            processes: SortedMap::new(),
             soft_state_sender,
             soft_state_receiver,
         };
         for node in NODE_IDS {
             let identity = cluster.identity(Caller::Node(node_id(node)?))?;
             cluster.authority.issue_files(&identity, cluster.directory.path(), &format!("node-{node}"))?;
-            fs::write(
-                cluster.config_path(node),
-                cluster.config_text(node) + &extra_config(&cluster.addresses_by_node[&node]),
-            )?;
+            let config_text = cluster.config_text(node) + &extra_config(&cluster.addresses_by_node[&node]);
+            fs::write(cluster.config_path(node), config_text)?;
             cluster.start_node(node).await?;
         }
         Ok(cluster)
     }
 
-    /// Starts the process of a node.
+    /// Starts the process of a node, for the first time or after [`Cluster::kill`].
     pub async fn start_node(&mut self, node: u64) -> Result<(), Failure> {
-        let command_line = [&self.wrapper[..], &[self.program.clone().into()]].concat();
+        let mut command_line = self.wrapper.clone();
+        command_line.push(self.program.clone().into());
+        // By default a node logs each request of an operator, which would bury the output of `demo` and `bench`.
+        let log_filter = std::env::var("RUST_LOG").unwrap_or_else(|_| format!("warn,{AUDIT_TARGET}=warn"));
         let mut process = Command::new(&command_line[0])
             .args(&command_line[1..])
             .args(["run", "--json", "--config"])
             .arg(self.config_path(node))
-            // The audit log of this program's own requests would bury its output.
-            .env(
-                "RUST_LOG",
-                std::env::var("RUST_LOG").unwrap_or_else(|_| format!("warn,{AUDIT_TARGET}=warn")),
-            )
+            .env("RUST_LOG", log_filter)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
@@ -138,6 +139,7 @@ impl Cluster {
             let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 let observed_at = Instant::now();
+                // `Standing` is the event for a change of Raft's soft state.
                 if let Ok(Event::Standing(soft_state)) = serde_json::from_str(&line) {
                     let _ = soft_state_sender.send(SoftStateChange { node, soft_state, observed_at });
                 }
@@ -175,15 +177,15 @@ impl Cluster {
         }
     }
 
-    /// The ids of the processes.
+    /// Returns the IDs of the running processes.
     pub fn process_ids(&self) -> Vec<u32> {
         self.processes.values().filter_map(Child::id).collect()
     }
 
-    /// Ends all processes.
+    /// Kills all processes.
     pub async fn stop(&mut self) {
         for process in self.processes.values_mut() {
-            // It may have ended by itself; then there is nothing to do.
+            // The process may have exited already.
             let _ = process.kill().await;
         }
     }
@@ -200,6 +202,7 @@ impl Cluster {
     pub async fn wait_for_leader(&mut self) -> Result<(), Failure> {
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
+            // Waits for at most a second, so that a node that has exited is noticed.
             if let Ok(change) = timeout(Duration::from_secs(1), self.next_soft_state()).await
                 && let Some(leader) = change?.soft_state.leader
             {
@@ -215,7 +218,7 @@ impl Cluster {
         Err(Failure(format!("the nodes elected no leader within {START_TIMEOUT:?}")))
     }
 
-    /// Discards the events that were printed so far.
+    /// Discards the changes that [`Cluster::next_soft_state`] has not returned yet.
     pub fn discard_soft_states(&mut self) {
         while self.soft_state_receiver.try_recv().is_ok() {}
     }
@@ -236,12 +239,14 @@ impl Cluster {
         Ok(self.authority.issue(self.identity(caller)?)?)
     }
 
-    /// Issues a client's certificate and key, as files of this name.
-    pub fn issue_client_files(&self, name: &str) -> Result<(PathBuf, PathBuf), Failure> {
-        Ok(self.authority.issue_files(&self.identity(Caller::Client)?, self.directory(), name)?)
+    /// Issues a client certificate, and writes `{file_stem}.pem` and `{file_stem}.key`.
+    pub fn issue_client_files(&self, file_stem: &str) -> Result<CredentialFiles, Failure> {
+        let identity = self.identity(Caller::Client)?;
+        let (certificate, key) = self.authority.issue_files(&identity, self.directory(), file_stem)?;
+        Ok(CredentialFiles { authority: self.directory().join("ca.pem"), certificate, key })
     }
 
-    /// Opens a client that knows all nodes.
+    /// Opens a client that knows all nodes, with a new certificate for the role `caller`.
     pub fn client(&self, caller: Caller, timeout: Duration) -> Result<Client, Failure> {
         let mut addresses: Vec<PeerName> = self.addresses_by_node.values().cloned().collect();
         // The leader comes first, because `false` sorts before `true`.
@@ -279,20 +284,22 @@ impl Cluster {
 
 /// Returns the ID of a random node.
 pub fn random_node(rng: &mut Stream) -> u64 {
-    rng.between(NODE_IDS[0], NODE_IDS[NODE_COUNT - 1] + 1)
+    let [first_id, .., last_id] = NODE_IDS;
+    // The upper bound is exclusive.
+    rng.between(first_id, last_id + 1)
 }
 
 fn node_id(node: u64) -> Result<NodeId, Failure> {
     NodeId::new(node).ok_or_else(|| Failure("0 is not a node id".to_owned()))
 }
 
-/// Finds a free port for each node, below the range from which the system gives ports to clients.
+/// Finds a loopback address with a free port for each node.
 fn find_free_addresses() -> Result<SortedMap<u64, PeerName>, Failure> {
     let mut rng = system_entropy()?.stream("demo ports", 0);
     let mut addresses_by_node = SortedMap::new();
     for node in NODE_IDS {
         let port = loop {
-            let port = u16::try_from(rng.between(20_000, 32_000))?;
+            let port = u16::try_from(rng.between(PORTS.start, PORTS.end))?;
             let is_taken = addresses_by_node.values().any(|address: &PeerName| address.port() == port);
             if !is_taken && UdpSocket::bind(("127.0.0.1", port)).is_ok() {
                 break port;

@@ -7,7 +7,7 @@ use rustix::termios::tcgetpgrp;
 
 use crate::output::Failure;
 
-/// The option of a command that asks only on a terminal.
+/// The `--yes` option of a command that asks for confirmation only on a terminal.
 #[derive(clap::Args)]
 pub struct Confirmation {
     /// Do not ask for confirmation. Without a terminal, the command never asks.
@@ -37,7 +37,9 @@ impl Confirmation {
     }
 }
 
-/// Asks the operator to type the name of the cluster or topic, even without a terminal.
+/// Asks the operator to type `name`, even without a terminal. Returns whether the answer matches.
+///
+/// `kind` says what has that name: `cluster` or `topic`.
 pub fn confirm_by_name(kind: &str, name: &str) -> Result<bool, Failure> {
     print!("Type the name of the {kind} to continue: ");
     io::stdout().flush()?;

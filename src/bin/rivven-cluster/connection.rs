@@ -1,4 +1,7 @@
 //! Connects a command to the cluster that a configuration file describes, with a node or operator certificate.
+//!
+//! That file is either a [`NodeFile`], the YAML of a node, or a [`ClientFile`]: a PEM file from `access issue`, which has a
+//! certificate, its key, the CAs and the addresses. [`ClientFile::is_at`] tells them apart.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -46,14 +49,14 @@ pub struct ClusterConfig {
     pub credentials: Credentials,
     /// The files from which `credentials` are reloaded.
     files: CredentialFiles,
-    /// The client refuses nodes of another lineage. `None` if no file records it.
+    /// The ID and generation of the cluster, if a file records them. The client refuses nodes of another lineage.
     pub lineage: Option<Lineage>,
-    /// The configuration of a node, unless the options name the file of a client.
+    /// `None` if the configuration came from a [`ClientFile`].
     pub node_file: Option<NodeFile>,
 }
 
 impl ClusterConfig {
-    /// Opens a client with these credentials.
+    /// Opens a client. `credentials` can differ from the configured ones, to try out a new certificate.
     pub fn open_client(&self, credentials: &Credentials, timeout: Duration) -> Result<Client, Failure> {
         let config = ClientConfig { addresses: self.addresses.clone(), timeout };
         let client = Client::open(&Environment::for_client()?, credentials, config)?;
@@ -74,6 +77,7 @@ impl ConnectionOptions {
     pub fn for_administration(&self) -> ConnectionOptions {
         let mut options = self.clone();
         if options.operator.is_none() && !ClientFile::is_at(&self.config) {
+            // The path of the certificate and the key, without `.pem` and `.key`.
             let key_stem = crate::file::operator_key_stem(&self.config);
             let is_readable = |extension| File::open(key_stem.with_extension(extension)).is_ok();
             if is_readable("pem") && is_readable("key") {
@@ -85,14 +89,17 @@ impl ConnectionOptions {
 
     /// Reads the files that the options name.
     pub fn read_cluster_config(&self) -> Result<ClusterConfig, Failure> {
+        // `--operator` names either a client file, or a certificate and key without their extensions.
         let operator_client_file = self.operator.as_ref().filter(|path| ClientFile::is_at(path));
         if ClientFile::is_at(&self.config) || (operator_client_file.is_some() && !self.config.exists()) {
             return self.read_client_file(operator_client_file);
         }
         let node_file = crate::file::read(&self.config)?;
         let tls = &node_file.runnable.tls;
-        let files =
-            self.operator.as_ref().map_or_else(|| tls.files(), |key_stem| credential_files(key_stem, tls));
+        let files = match &self.operator {
+            Some(operator_path) => credential_files(operator_path, tls),
+            None => tls.files(),
+        };
         let credentials = match self.operator {
             Some(_) => node_file.settings.credentials(&self.config, &files)?,
             None => node_file.credentials()?,
@@ -106,16 +113,18 @@ impl ConnectionOptions {
         })
     }
 
-    /// Reads the client's file that `--operator` names, or else the one that `--config` names.
+    /// Reads the client file that `--operator` names, or else the one that `--config` names.
     fn read_client_file(&self, operator_client_file: Option<&PathBuf>) -> Result<ClusterConfig, Failure> {
         let path = operator_client_file.unwrap_or(&self.config);
-        if *path != self.config && self.config != Path::new(crate::file::default_path()) {
+        let is_config_explicit = self.config != Path::new(crate::file::default_path());
+        if is_config_explicit && *path != self.config {
             static WARNED: Once = Once::new();
             WARNED.call_once(|| {
                 eprintln!("warning: --config is ignored, because --operator names a client's file")
             });
         }
         let mut files = CredentialFiles::single(path);
+        // A key pair from `--operator` replaces the one in the client file.
         if operator_client_file.is_none()
             && let Some(key_stem) = &self.operator
         {
@@ -126,7 +135,7 @@ impl ConnectionOptions {
         Ok(ClusterConfig { addresses, credentials: files.read()?, files, lineage, node_file: None })
     }
 
-    /// Opens a client that discovers the leader. If no quorum answers it soon, that is reported on standard error.
+    /// Opens a client that discovers the leader. Prints a notice to standard error if no quorum answers soon.
     pub fn client(&self) -> Result<Client, Failure> {
         self.client_with_default_timeout(DEFAULT_TIMEOUT)
     }
@@ -157,7 +166,7 @@ impl ConnectionOptions {
         Ok(client)
     }
 
-    /// Opens a client, and fetches the metadata.
+    /// Opens a client, and a partition manager that uses it.
     pub async fn open_partition_manager(&self) -> Result<(Client, PartitionManager), Failure> {
         let settings = match self.read_cluster_config()?.node_file {
             Some(node_file) => self.partition_settings(node_file)?,
@@ -190,6 +199,6 @@ pub fn to_node_id(node: u64) -> Result<NodeId, Failure> {
 
 /// Joins the IDs of nodes with commas.
 pub fn format_ids(nodes: &[NodeId]) -> String {
-    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-    nodes.join(",")
+    let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    ids.join(",")
 }

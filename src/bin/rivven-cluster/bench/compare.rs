@@ -12,9 +12,8 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::load::Workload;
 use super::measurement::{Bench, PARTITIONING_CONFIG, measure_disk};
-use super::options::Options;
+use super::options::{Options, RowSpec};
 use super::report::{DiskLatency, Row};
 use crate::cluster::Cluster;
 use crate::output::Failure;
@@ -28,6 +27,7 @@ const ELECTION_CONFIG: &str = "    election_timeout_min_ms: 500\n    election_ti
 struct Comparison {
     /// Path of the other build.
     against: String,
+    /// Number of times that each row was measured on both builds.
     turns: u32,
     rows: Vec<ComparedRow>,
     disk: DiskLatency,
@@ -36,19 +36,27 @@ struct Comparison {
 /// Comparison of one operation with one number of callers.
 #[derive(Debug, Serialize)]
 struct ComparedRow {
+    /// Name of the workload, such as `produce/6`.
     op: String,
+    /// Number of concurrent callers.
     clients: u64,
-    /// Median rate of this build.
+    /// Median throughput of this build, in operations per second.
     ops_s: f64,
-    /// Median rate of the other build.
+    /// Median throughput of the other build.
     other_ops_s: f64,
-    /// Rate of this build, divided by that of the other one in the same turn.
+    /// Throughput of this build, divided by that of the other build in the same turn.
     ratio: Spread,
     /// CPU time per operation of this build's nodes, divided by that of the other build's.
     cpu_ratio: Spread,
 }
 
-/// Median and range of one value of each turn.
+/// The same row, measured back to back on both builds.
+struct Turn {
+    this_build: Row,
+    other_build: Row,
+}
+
+/// Median and range of a value over all turns.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 struct Spread {
     median: f64,
@@ -75,17 +83,17 @@ pub async fn compare(other_program: &Path, directory: &Path, options: &Options) 
 /// Measures all rows. Prints each row of the table as soon as it is complete, because all of them can take an hour.
 async fn measure(
     cluster: &Cluster,
-    other: &Cluster,
+    other_cluster: &Cluster,
     other_program: &Path,
     options: &Options,
 ) -> Result<Comparison, Failure> {
-    let with_other_path = |failure: Failure| Failure(format!("{}: {failure}", other_program.display()));
+    let blame_other = |failure: Failure| Failure(format!("{}: {failure}", other_program.display()));
     let mut bench = Bench::start(cluster, options).await?;
-    let mut other = Bench::start(other, options).await.map_err(with_other_path)?;
-    let against = other_program.display().to_string();
+    let mut other_bench = Bench::start(other_cluster, options).await.map_err(blame_other)?;
+    let other_path = other_program.display().to_string();
     let disk = measure_disk(cluster).await?;
     if !options.json {
-        println!("this build against {against}, in {} turns\n{disk}", options.turns);
+        println!("this build against {other_path}, in {} turns\n{disk}", options.turns);
         println!(
             "{:<12}{:>8}{:>10}{:>14}{:>8}{:>8}{:>9}{:>14}",
             "op", "clients", "ops/s", "other ops/s", "ratio", "lowest", "highest", "cpu/op ratio"
@@ -93,50 +101,50 @@ async fn measure(
     }
     let mut rows = Vec::new();
     let phases = options.phases();
-    for (workload, caller_count) in options.rows() {
+    for spec in options.row_specs() {
         let mut turns = Vec::new();
-        for turn in 0..options.turns {
-            let is_this_build_first = turn % 2 == 0;
-            turns.push(if is_this_build_first {
-                let row = bench.measure_row(workload, caller_count, phases).await?;
-                (row, other.measure_row(workload, caller_count, phases).await.map_err(with_other_path)?)
+        for turn_index in 0..options.turns {
+            let is_this_build_first = turn_index % 2 == 0;
+            if is_this_build_first {
+                let this_build = bench.measure_row(spec, phases).await?;
+                let other_build = other_bench.measure_row(spec, phases).await.map_err(blame_other)?;
+                turns.push(Turn { this_build, other_build });
             } else {
-                let other_row =
-                    other.measure_row(workload, caller_count, phases).await.map_err(with_other_path)?;
-                (bench.measure_row(workload, caller_count, phases).await?, other_row)
-            });
+                let other_build = other_bench.measure_row(spec, phases).await.map_err(blame_other)?;
+                let this_build = bench.measure_row(spec, phases).await?;
+                turns.push(Turn { this_build, other_build });
+            }
         }
-        let compared_row = ComparedRow::new(workload, caller_count, &turns);
+        let compared_row = ComparedRow::new(spec, &turns);
         if !options.json {
             println!("{compared_row}");
         }
         rows.push(compared_row);
     }
-    Ok(Comparison { against, turns: options.turns, rows, disk })
+    Ok(Comparison { against: other_path, turns: options.turns, rows, disk })
 }
 
 impl ComparedRow {
-    /// Compares the two rows of each turn: the first one is that of this build.
-    fn new(workload: Workload, caller_count: u64, turns: &[(Row, Row)]) -> ComparedRow {
-        let spread_of = |value: fn(&(Row, Row)) -> f64| Spread::of(turns.iter().map(value).collect());
+    fn new(spec: RowSpec, turns: &[Turn]) -> ComparedRow {
+        let spread_of = |value: fn(&Turn) -> f64| Spread::of(turns.iter().map(value).collect());
         ComparedRow {
-            op: workload.to_string(),
-            clients: caller_count,
-            ops_s: spread_of(|(row, _)| row.ops_s).median,
-            other_ops_s: spread_of(|(_, other_row)| other_row.ops_s).median,
-            ratio: spread_of(|(row, other_row)| row.ops_s / other_row.ops_s),
-            cpu_ratio: spread_of(|(row, other_row)| row.cpu_s_per_op / other_row.cpu_s_per_op),
+            op: spec.workload.to_string(),
+            clients: spec.caller_count,
+            ops_s: spread_of(|turn| turn.this_build.ops_s).median,
+            other_ops_s: spread_of(|turn| turn.other_build.ops_s).median,
+            ratio: spread_of(|turn| turn.this_build.ops_s / turn.other_build.ops_s),
+            cpu_ratio: spread_of(|turn| turn.this_build.cpu_s_per_op / turn.other_build.cpu_s_per_op),
         }
     }
 }
 
 impl fmt::Display for ComparedRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ComparedRow { op, clients: caller_count, ops_s, other_ops_s, ratio, cpu_ratio } = self;
+        let ComparedRow { op, clients, ops_s, other_ops_s, ratio, cpu_ratio } = self;
         let Spread { median, lowest, highest } = ratio;
         write!(
             f,
-            "{op:<12}{caller_count:>8}{ops_s:>10.0}{other_ops_s:>14.0}{median:>8.2}{lowest:>8.2}{highest:>9.2}"
+            "{op:<12}{clients:>8}{ops_s:>10.0}{other_ops_s:>14.0}{median:>8.2}{lowest:>8.2}{highest:>9.2}"
         )?;
         write!(f, "{:>14.2}", cpu_ratio.median)
     }
@@ -156,6 +164,7 @@ impl Spread {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::load::Workload;
 
     #[test]
     fn the_median_is_the_middle_of_the_sorted_values() {
@@ -183,9 +192,12 @@ mod tests {
             offered_ops_s: None,
             against: None,
         };
-        // The machine is half as fast in the second turn.
-        let turns = [(row(90.0, 2.0), row(100.0, 1.0)), (row(45.0, 4.0), row(50.0, 2.0))];
-        let compared_row = ComparedRow::new(Workload::Write, 1, &turns);
+        // The host is half as fast in the second turn.
+        let turns = [
+            Turn { this_build: row(90.0, 2.0), other_build: row(100.0, 1.0) },
+            Turn { this_build: row(45.0, 4.0), other_build: row(50.0, 2.0) },
+        ];
+        let compared_row = ComparedRow::new(RowSpec { workload: Workload::Write, caller_count: 1 }, &turns);
         assert_eq!((compared_row.ops_s, compared_row.other_ops_s), (67.5, 75.0));
         assert_eq!(compared_row.ratio, Spread { median: 0.9, lowest: 0.9, highest: 0.9 });
         assert_eq!(compared_row.cpu_ratio, Spread { median: 2.0, lowest: 2.0, highest: 2.0 });

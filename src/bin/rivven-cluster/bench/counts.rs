@@ -2,13 +2,13 @@
 //!
 //! Each build runs twice. At full speed, `perf` counts the events in the kernel. Under callgrind, which is about fifty times
 //! slower, the instructions and allocations in user space are counted. There, the callers send in bursts on a fixed
-//! schedule. In a closed loop, the speed of the host would decide which timers fire, and move the counts by a tenth.
+//! schedule. In a closed loop, the speed of the host would decide which timers fire, and change the counts by 10 %.
 //!
-//! - Run it on an idle host. Runs of the writes differ by less than 2 % in instructions, allocations and datagrams, and
-//!   by up to 4 % in system calls and context switches.
+//! - Run it on an idle host. Two runs of the write workload differ by less than 2 % in instructions, allocations and
+//!   datagrams, and by up to 4 % in system calls and context switches.
 //! - Datagrams that leave in one system call count as one.
 //! - The counts of callgrind include what follows a burst: announcing the commit index, delayed acknowledgements, and
-//!   the timers of idle nodes. With one client, that is a large part.
+//!   the timers of idle nodes. With one caller, these are a large part of the work.
 //! - The nodes have 100 keys, take no snapshots and do not scrub. The counts show neither that work nor cache misses.
 //! - The nodes record their metrics, as in production, but nothing scrapes them.
 
@@ -19,20 +19,20 @@ use std::time::Duration;
 use rivven_cluster::id::PeerName;
 use serde::Serialize;
 
-use super::load::{LoadGenerator, Workload};
+use super::load::LoadGenerator;
 use super::measurement::connect_and_write_keys;
-use super::options::Options;
+use super::options::{Options, RowSpec};
 use super::pace::Pacing;
 use super::profilers::{Callgrind, Perf};
 use super::report::to_float;
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
-/// Number of keys. The nodes compare their states now and then, which must be a small part of the work.
+/// Number of keys. It is small, so that the periodic comparison of the nodes' states adds little work.
 const KEY_COUNT: u64 = 100;
-/// Configuration without snapshots, which would fall into one run and not into the next.
+/// A snapshot threshold of 1 GiB, which no run reaches. A snapshot would distort the counts of the run in which it happens.
 const NO_SNAPSHOTS_CONFIG: &str = "    snapshot_bytes: 1073741824\n";
-/// Configuration with partitions, but without the scrub, for the same reason.
+/// Enables partitions, and disables the background scrub of their files, which would also distort the counts.
 const NO_SCRUB_CONFIG: &str = "  partitioning: {scrub_bytes_per_s: 0}\n";
 /// Duration of the measurement for one row of the output under callgrind, in milliseconds.
 const CALLGRIND_ROW_MS: u64 = 12_000;
@@ -41,21 +41,23 @@ const CALLGRIND_ROW_MS: u64 = 12_000;
 const SLOW_TIMERS_CONFIG: &str =
     "    heartbeat_interval_ms: 1000\n    election_timeout_min_ms: 8000\n    election_timeout_max_ms: 9000\n";
 
-/// The counts of the three nodes together, for one operation. Those of an unavailable tool are `None`.
+/// Events per operation, summed over the three nodes. A field is `None` if its profiler is unavailable.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 struct Counts {
     instructions: Option<f64>,
     allocations: Option<f64>,
     system_calls: Option<f64>,
     context_switches: Option<f64>,
-    /// Up to ten datagrams that leave in one call count as one.
+    /// Calls of `sendmsg`, each of which sends up to ten datagrams.
     datagrams: Option<f64>,
     page_faults: Option<f64>,
 }
 
 #[derive(Debug, Serialize)]
 struct Row {
+    /// Name of the workload, such as `produce/6`.
     op: String,
+    /// Number of concurrent callers.
     clients: u64,
     counts: Counts,
     /// The counts of the build of `--against`.
@@ -63,30 +65,31 @@ struct Row {
     other_counts: Option<Counts>,
 }
 
-/// The tools that this host has.
-struct Tools {
-    has_perf: bool,
-    callgrind: Option<Callgrind>,
+/// A tool that fills in some fields of [`Counts`].
+enum Profiler {
+    Perf,
+    Callgrind(Callgrind),
 }
 
 /// Counts all rows on nodes of this build, and of `other_program` if there is one, and prints them.
 pub async fn count(other_program: Option<&Path>, directory: &Path, options: &Options) -> Result<(), Failure> {
-    let tools = Tools::find(directory).await?;
+    let profilers = find_profilers(directory).await?;
     let other_counts = match other_program {
-        Some(other_program) => tools
-            .count(other_program, directory, options)
-            .await
-            .map_err(|failure| Failure(format!("{}: {failure}", other_program.display())))?,
-        None => Vec::new(),
+        Some(other_program) => Some(
+            count_build(other_program, &profilers, directory, options)
+                .await
+                .map_err(|failure| Failure(format!("{}: {failure}", other_program.display())))?,
+        ),
+        None => None,
     };
-    let own_counts = tools.count(&std::env::current_exe()?, directory, options).await?;
+    let own_counts = count_build(&std::env::current_exe()?, &profilers, directory, options).await?;
     let mut rows = Vec::new();
-    for (index, (workload, caller_count)) in options.rows().into_iter().enumerate() {
+    for (index, spec) in options.row_specs().into_iter().enumerate() {
         rows.push(Row {
-            op: workload.to_string(),
-            clients: caller_count,
+            op: spec.workload.to_string(),
+            clients: spec.caller_count,
             counts: own_counts[index],
-            other_counts: other_counts.get(index).copied(),
+            other_counts: other_counts.as_ref().map(|counts| counts[index]),
         });
     }
     if options.json {
@@ -95,124 +98,119 @@ pub async fn count(other_program: Option<&Path>, directory: &Path, options: &Opt
     }
     let titles = ["instructions", "allocations", "system calls", "switches", "datagrams", "page faults"];
     println!("{:<12}{:>8}{}", "op", "clients", titles.map(|title| format!("{title:>14}")).concat());
-    for row in rows.iter() {
+    for row in &rows {
         print!("{row}");
     }
     Ok(())
 }
 
-impl Tools {
-    async fn find(directory: &Path) -> Result<Tools, Failure> {
-        let perf_result = async { Perf::start(&[std::process::id()]).await?.stop().await }.await;
-        if let Err(failure) = &perf_result {
+/// Returns the profilers that work on this host. Fails if there is none.
+async fn find_profilers(directory: &Path) -> Result<Vec<Profiler>, Failure> {
+    let mut profilers = Vec::new();
+    let perf_trial = async { Perf::start(&[std::process::id()]).await?.stop().await };
+    match perf_trial.await {
+        Ok(_) => profilers.push(Profiler::Perf),
+        Err(failure) => {
             eprintln!("warning: {failure}; to count events in the kernel, install perf and run as root");
         }
-        let callgrind = Callgrind::new(directory).await;
-        if let Err(failure) = &callgrind {
+    }
+    match Callgrind::new(directory).await {
+        Ok(callgrind) => profilers.push(Profiler::Callgrind(callgrind)),
+        Err(failure) => {
             eprintln!("warning: {failure}; to count instructions and allocations, install Valgrind");
         }
-        if perf_result.is_err() && callgrind.is_err() {
-            return Err(Failure("--counts needs perf or Valgrind".to_owned()));
-        }
-        Ok(Tools { has_perf: perf_result.is_ok(), callgrind: callgrind.ok() })
     }
-
-    async fn count(
-        &self,
-        program: &Path,
-        directory: &Path,
-        options: &Options,
-    ) -> Result<Vec<Counts>, Failure> {
-        let mut rows = vec![Counts::default(); options.rows().len()];
-        // One pass for each tool: `None` is the pass under perf, and `Some` the pass under callgrind.
-        let mut passes = Vec::new();
-        if self.has_perf {
-            passes.push(None);
-        }
-        if let Some(callgrind) = &self.callgrind {
-            passes.push(Some(callgrind));
-        }
-        for callgrind in passes {
-            let (wrapper, timer_config) = match callgrind {
-                Some(callgrind) => (callgrind.wrapper(), SLOW_TIMERS_CONFIG),
-                None => (Vec::new(), ""),
-            };
-            // The metrics use TCP, so they can have the port of the node.
-            let config = |address: &PeerName| {
-                format!(
-                    "{timer_config}{NO_SNAPSHOTS_CONFIG}{NO_SCRUB_CONFIG}  metrics_address: \"{address}\"\n"
-                )
-            };
-            let mut cluster = Cluster::start_wrapped(wrapper, program, directory, &config).await?;
-            // The processes are stopped even after a failure.
-            let result = count_rows(&mut cluster, callgrind, options, &mut rows).await;
-            cluster.stop().await;
-            result?;
-        }
-        Ok(rows)
+    if profilers.is_empty() {
+        return Err(Failure("--counts needs perf or Valgrind".to_owned()));
     }
+    Ok(profilers)
 }
 
-/// Fills in what callgrind counts, or otherwise what `perf` counts.
+/// Runs a new cluster of `program` under each profiler. Returns the counts of each row.
+async fn count_build(
+    program: &Path,
+    profilers: &[Profiler],
+    directory: &Path,
+    options: &Options,
+) -> Result<Vec<Counts>, Failure> {
+    let mut row_counts = vec![Counts::default(); options.row_specs().len()];
+    for profiler in profilers {
+        let (wrapper, timer_config) = match profiler {
+            // perf attaches to running processes, which keep their default timers.
+            Profiler::Perf => (Vec::new(), ""),
+            Profiler::Callgrind(callgrind) => (callgrind.wrapper(), SLOW_TIMERS_CONFIG),
+        };
+        // The metrics use TCP, so they can share the number of the node's UDP port.
+        let config_for = |address: &PeerName| {
+            format!("{timer_config}{NO_SNAPSHOTS_CONFIG}{NO_SCRUB_CONFIG}  metrics_address: \"{address}\"\n")
+        };
+        let mut cluster = Cluster::start_wrapped(wrapper, program, directory, &config_for).await?;
+        // The processes are stopped even after a failure.
+        let result = count_rows(&mut cluster, profiler, options, &mut row_counts).await;
+        cluster.stop().await;
+        result?;
+    }
+    Ok(row_counts)
+}
+
+/// Runs each row, and fills in the fields of its counts that `profiler` measures.
 async fn count_rows(
     cluster: &mut Cluster,
-    callgrind: Option<&Callgrind>,
+    profiler: &Profiler,
     options: &Options,
     row_counts: &mut [Counts],
 ) -> Result<(), Failure> {
     cluster.wait_for_leader().await?;
     let process_ids = cluster.process_ids();
-    if let Some(callgrind) = callgrind {
+    if let Profiler::Callgrind(callgrind) = profiler {
         callgrind.send(&process_ids, "instrumentation on").await?;
     }
-    for ((workload, caller_count), counts) in options.rows().into_iter().zip(row_counts) {
+    for (spec, counts) in options.row_specs().into_iter().zip(row_counts) {
+        let RowSpec { workload, caller_count } = spec;
         // The keep-alive packets of unused connections would count as work.
-        let mut generator = connect_and_write_keys(
-            cluster,
-            options.connections.min(usize::try_from(caller_count)?),
-            KEY_COUNT,
-        )
-        .await?;
-        if let Some(callgrind) = callgrind {
-            let warm_up_ms = CALLGRIND_ROW_MS / 4;
-            run_bursts(&mut generator, workload, caller_count, warm_up_ms).await?;
-            callgrind.send(&process_ids, "zero").await?;
-            let operation_count =
-                run_bursts(&mut generator, workload, caller_count, CALLGRIND_ROW_MS).await?;
-            // A count of 0 means "unknown": callgrind finds no allocations in a binary without symbols.
-            let per_operation = |count| (count > 0).then(|| to_float(count) / to_float(operation_count));
-            let [instructions, allocations] = callgrind.dump(&process_ids).await?;
-            counts.instructions = per_operation(instructions);
-            counts.allocations = per_operation(allocations);
-        } else {
-            // More clients complete more operations in the same time.
-            let operation_count = (5000 + 400 * caller_count).min(150_000);
-            let warm_up_operation_count = operation_count / 8;
-            generator.run(workload, caller_count, Pacing::RequestCount(warm_up_operation_count)).await?;
-            let perf = Perf::start(&process_ids).await?;
-            generator.run(workload, caller_count, Pacing::RequestCount(operation_count)).await?;
-            let per_operation = |count| Some(to_float(count) / to_float(operation_count));
-            let [system_calls, context_switches, datagrams, page_faults] = perf.stop().await?;
-            counts.system_calls = per_operation(system_calls);
-            counts.context_switches = per_operation(context_switches);
-            counts.datagrams = per_operation(datagrams);
-            counts.page_faults = per_operation(page_faults);
+        let connection_count = options.connections.min(usize::try_from(caller_count)?);
+        let mut generator = connect_and_write_keys(cluster, connection_count, KEY_COUNT).await?;
+        match profiler {
+            Profiler::Perf => {
+                // More callers complete more operations per second, so they need more for a run of similar length.
+                let operation_count = (5000 + 400 * caller_count).min(150_000);
+                let warm_up = Pacing::RequestCount(operation_count / 8);
+                generator.run(workload, caller_count, warm_up).await?;
+                let perf = Perf::start(&process_ids).await?;
+                generator.run(workload, caller_count, Pacing::RequestCount(operation_count)).await?;
+                let totals = perf.stop().await?;
+                let per_operation = |total| Some(to_float(total) / to_float(operation_count));
+                counts.system_calls = per_operation(totals.system_calls);
+                counts.context_switches = per_operation(totals.context_switches);
+                counts.datagrams = per_operation(totals.sendmsg_calls);
+                counts.page_faults = per_operation(totals.page_faults);
+            }
+            Profiler::Callgrind(callgrind) => {
+                let warm_up_ms = CALLGRIND_ROW_MS / 4;
+                run_bursts(&mut generator, spec, warm_up_ms).await?;
+                // Discards the counts of the warm-up.
+                callgrind.send(&process_ids, "zero").await?;
+                let operation_count = run_bursts(&mut generator, spec, CALLGRIND_ROW_MS).await?;
+                let totals = callgrind.dump(&process_ids).await?;
+                // A total of 0 means "unknown": callgrind finds no allocations in a binary without symbols.
+                let per_operation = |total| (total > 0).then(|| to_float(total) / to_float(operation_count));
+                counts.instructions = per_operation(totals.instructions);
+                counts.allocations = per_operation(totals.allocations);
+            }
         }
     }
     Ok(())
 }
 
-/// Sends one request of each caller at a time, and lets the nodes become idle in between. Returns the number of requests.
-async fn run_bursts(
-    generator: &mut LoadGenerator,
-    workload: Workload,
-    caller_count: u64,
-    duration_ms: u64,
-) -> Result<u64, Failure> {
-    // A burst takes longer with more clients.
-    let period_ms = 80 + caller_count;
+/// Sends bursts of one request per caller, and lets the nodes become idle in between. Returns the number of requests.
+async fn run_bursts(generator: &mut LoadGenerator, spec: RowSpec, duration_ms: u64) -> Result<u64, Failure> {
+    const PERIOD_BASE_MS: u64 = 80;
+    let RowSpec { workload, caller_count } = spec;
+    // Each caller makes a burst longer, so the period grows by a millisecond per caller.
+    let period_ms = PERIOD_BASE_MS + caller_count;
     let burst_count = duration_ms.div_ceil(period_ms);
     let mut schedule = tokio::time::interval(Duration::from_millis(period_ms));
+    // The first tick completes at once.
     schedule.tick().await;
     for _ in 0..burst_count {
         generator.run(workload, caller_count, Pacing::RequestCount(caller_count)).await?;
@@ -243,14 +241,16 @@ impl fmt::Display for Row {
         };
         let own_values = self.counts.columns();
         writeln!(f, "{:<12}{:>8}{}", self.op, self.clients, own_values.map(format_cell).concat())?;
-        let Some(other) = self.other_counts.map(Counts::columns) else { return Ok(()) };
-        let finite_ratio = |own_value: Option<f64>, other: Option<f64>| {
-            let ratio = own_value? / other?;
-            ratio.is_finite().then_some(ratio)
-        };
-        let ratios =
-            own_values.into_iter().zip(other).map(|(own_value, other)| finite_ratio(own_value, other));
-        writeln!(f, "{:<20}{}", "  other build", other.map(format_cell).concat())?;
+        let Some(other_counts) = self.other_counts else { return Ok(()) };
+        let other_values = other_counts.columns();
+        let ratios = own_values.into_iter().zip(other_values).map(|(own, other)| finite_ratio(own, other));
+        writeln!(f, "{:<20}{}", "  other build", other_values.map(format_cell).concat())?;
         writeln!(f, "{:<20}{}", "  ratio", ratios.map(format_cell).collect::<String>())
     }
+}
+
+/// Divides two counts. Returns `None` if either is unknown, or the denominator is zero.
+fn finite_ratio(numerator: Option<f64>, denominator: Option<f64>) -> Option<f64> {
+    let ratio = numerator? / denominator?;
+    ratio.is_finite().then_some(ratio)
 }

@@ -14,7 +14,7 @@ use crate::output::Failure;
 const WRITER_COUNT: u32 = 3;
 /// Size of one write in bytes.
 const BLOCK_BYTES: usize = 4096;
-/// Size in bytes of the part of each file that is overwritten.
+/// Size of each writer's file in bytes.
 const FILE_BYTES: u64 = 16 * 1024 * 1024;
 /// The kernel counts CPU time in hundredths of a second, on all Linux systems.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -22,9 +22,9 @@ const TICKS_PER_SECOND: f64 = 100.0;
 const USER_TIME_FIELD: usize = 11;
 const SYSTEM_TIME_FIELD: usize = 12;
 
-/// Returns the CPU time that some processes have used, in seconds, with all their threads.
+/// Returns the total CPU time that all threads of these processes have used, in seconds.
 pub fn cpu_seconds_of(process_ids: &[u32]) -> Result<f64, Failure> {
-    process_ids.iter().map(|process| read_cpu_seconds(&format!("/proc/{process}/stat"))).sum()
+    process_ids.iter().map(|process_id| read_cpu_seconds(&format!("/proc/{process_id}/stat"))).sum()
 }
 
 /// Returns the CPU time that this process has used, in seconds.
@@ -34,16 +34,17 @@ pub fn own_cpu_seconds() -> Result<f64, Failure> {
 
 fn read_cpu_seconds(path: &str) -> Result<f64, Failure> {
     let stat = fs::read_to_string(path).map_err(|error| Failure(format!("{path}: {error}")))?;
+    let parse_failure = || Failure(format!("cannot parse {path}"));
     // The program name, in parentheses, may contain any characters.
-    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-    let ticks = |field: usize| {
-        let ticks = fields.split_whitespace().nth(field).and_then(|text| text.parse::<f64>().ok());
-        ticks.ok_or_else(|| Failure(format!("cannot parse {path}")))
+    let (_, fields) = stat.rsplit_once(')').ok_or_else(parse_failure)?;
+    let ticks_in = |field_index: usize| {
+        let field = fields.split_whitespace().nth(field_index).ok_or_else(parse_failure)?;
+        field.parse::<f64>().map_err(|_| parse_failure())
     };
-    Ok((ticks(USER_TIME_FIELD)? + ticks(SYSTEM_TIME_FIELD)?) / TICKS_PER_SECOND)
+    Ok((ticks_in(USER_TIME_FIELD)? + ticks_in(SYSTEM_TIME_FIELD)?) / TICKS_PER_SECOND)
 }
 
-/// Measures the disk under `directory`.
+/// Measures the latency of synced writes to files in `directory`.
 pub fn measure_disk(directory: &Path, duration: Duration) -> Result<DiskLatency, Failure> {
     let writers: Vec<_> = (0..WRITER_COUNT)
         .map(|writer_index| {
@@ -63,9 +64,11 @@ pub fn measure_disk(directory: &Path, duration: Duration) -> Result<DiskLatency,
     })
 }
 
+/// Fills a new file, and then overwrites it in a cycle for `duration`. Returns the latency of each synced write.
 fn overwrite_blocks(path: &Path, duration: Duration) -> Result<Histogram<u64>, Failure> {
     let file = fs::File::options().write(true).create(true).truncate(true).open(path)?;
-    let block = [0x5a; BLOCK_BYTES];
+    let arbitrary_byte = 0x5a;
+    let block = [arbitrary_byte; BLOCK_BYTES];
     let block_bytes = u64::try_from(BLOCK_BYTES)?;
     for offset in (0..FILE_BYTES).step_by(BLOCK_BYTES) {
         file.write_all_at(&block, offset)?;

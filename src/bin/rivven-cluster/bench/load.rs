@@ -1,4 +1,6 @@
-//! The load generator: callers that share a few connections.
+//! The load generator: many callers that share a few connections.
+//!
+//! A *caller* is a task that has one request in flight at a time. `--clients` sets their number.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -28,7 +30,7 @@ use crate::output::Failure;
 const RECORD_COUNT: u64 = 100_000;
 /// Size of a value in bytes.
 const VALUE_BYTES: usize = 256;
-/// Number of callers that write the keys and the records to be read.
+/// Number of callers that write the keys and records that a workload later reads.
 const PRELOAD_CALLER_COUNT: u64 = 256;
 
 /// Operation of the callers.
@@ -40,7 +42,7 @@ pub enum Workload {
     Read,
     /// Write records to the topic with this number of partitions.
     Produce { partition_count: u32 },
-    /// Read the records of another topic with this number of partitions.
+    /// Read a separate, preloaded topic with this number of partitions.
     Consume { partition_count: u32 },
 }
 
@@ -55,18 +57,17 @@ impl fmt::Display for Workload {
     }
 }
 
-/// The connections, which any number of callers share.
+/// Runs workloads over a fixed set of connections.
 pub struct LoadGenerator {
     connections: Vec<Client>,
     /// Partition manager of each connection; empty before the first topic is created.
     managers: Vec<Arc<PartitionManager>>,
-    /// Producers of each topic, one for each connection.
+    /// For each workload whose topic exists, one producer per connection.
     producers: SortedMap<Workload, Vec<Arc<Producer>>>,
     /// Seed of the random keys, values and partitions.
     seed: Seed,
     /// Number of runs so far, which gives each its own random streams.
     run_count: u64,
-    /// Number of keys.
     key_count: u64,
 }
 
@@ -80,18 +81,25 @@ pub struct RunStats {
 
 /// Counts what the callers complete. They share one histogram, because a histogram for each would not fit in the CPU cache.
 #[derive(Clone)]
-struct StatsCollector(Arc<Mutex<RunStats>>);
+struct StatsCollector {
+    stats: Arc<Mutex<RunStats>>,
+}
 
 impl StatsCollector {
     fn new() -> Result<StatsCollector, Failure> {
         let stats = RunStats { latencies: host::new_histogram()?, operation_count: 0 };
-        Ok(StatsCollector(Arc::new(Mutex::new(stats))))
+        Ok(StatsCollector { stats: Arc::new(Mutex::new(stats)) })
     }
 
-    /// Adds a request that was answered just now. Returns the current time.
+    /// Like [`Self::add_request`], for a request that is a single operation.
+    fn add_operation(&self, sent_at: Instant) -> Result<Instant, Failure> {
+        self.add_request(sent_at, 1)
+    }
+
+    /// Adds a request that was answered just now. Returns the time of the answer.
     fn add_request(&self, sent_at: Instant, operation_count: u64) -> Result<Instant, Failure> {
         let answered_at = Instant::now();
-        let mut stats = lock(&self.0);
+        let mut stats = lock(&self.stats);
         stats.latencies.record(u64::try_from((answered_at - sent_at).as_micros())?)?;
         stats.operation_count += operation_count;
         Ok(answered_at)
@@ -100,12 +108,12 @@ impl StatsCollector {
     /// Returns the sums, once all callers have ended.
     fn finish(self) -> Result<RunStats, Failure> {
         let stats_mutex =
-            Arc::into_inner(self.0).ok_or_else(|| Failure("a caller has not ended".to_owned()))?;
+            Arc::into_inner(self.stats).ok_or_else(|| Failure("a caller has not ended".to_owned()))?;
         Ok(unpoisoned(stats_mutex.into_inner()))
     }
 }
 
-/// Result of a measurement.
+/// Result of [`LoadGenerator::run`].
 pub struct RunResult {
     pub stats: RunStats,
     pub elapsed: Duration,
@@ -113,12 +121,10 @@ pub struct RunResult {
 
 impl LoadGenerator {
     pub fn new(connections: Vec<Client>, key_count: u64) -> Result<LoadGenerator, Failure> {
-        let managers = Vec::new();
-        let producers = SortedMap::new();
         Ok(LoadGenerator {
             connections,
-            managers,
-            producers,
+            managers: Vec::new(),
+            producers: SortedMap::new(),
             seed: system_entropy()?,
             run_count: 0,
             key_count,
@@ -142,7 +148,7 @@ impl LoadGenerator {
         join_callers(callers).await
     }
 
-    /// Runs `caller_count` callers. The first run with a topic creates it before the callers start.
+    /// Runs `caller_count` callers. The first run of a workload creates its topic, if it needs one.
     pub async fn run(
         &mut self,
         workload: Workload,
@@ -225,7 +231,7 @@ impl LoadGenerator {
     }
 }
 
-/// Returns the item of this caller. Callers share the items evenly.
+/// Returns the connection, manager or producer of a caller. They are assigned round-robin.
 fn item_for_caller<T: Clone>(items: &[T], caller_index: u64) -> Result<T, Failure> {
     if items.is_empty() {
         return Err(Failure("the benchmark has no connection".to_owned()));
@@ -247,7 +253,7 @@ async fn join_callers(mut callers: JoinSet<Result<(), Failure>>) -> Result<(), F
     Ok(())
 }
 
-/// Runs one caller, which has one operation in flight at a time.
+/// Runs one caller, which writes or reads random keys.
 async fn run_key_caller(
     client: Client,
     workload: Workload,
@@ -264,7 +270,7 @@ async fn run_key_caller(
         } else {
             read_key(&client, key_index).await?;
         }
-        idle_since = collector.add_request(sent_at, 1)?;
+        idle_since = collector.add_operation(sent_at)?;
     }
     Ok(())
 }
@@ -281,7 +287,7 @@ async fn run_producer(
     while let Some(sent_at) = pacer.wait_to_send(idle_since).await? {
         let partition = rng.below(partition_count.into());
         send_record(&producer, partition, &mut rng).await?;
-        idle_since = collector.add_request(sent_at, 1)?;
+        idle_since = collector.add_operation(sent_at)?;
     }
     Ok(())
 }
@@ -300,7 +306,7 @@ async fn run_consumer(
     let partition_count = u64::from(partition_count);
     let mut partition = caller_index % partition_count;
     loop {
-        let start = StartAt::Offset(Offset::default());
+        let start = StartAt::Offset(Offset::new(0));
         let mut consumer = Consumer::new(manager.clone(), &topic, u32::try_from(partition)?, start);
         // `preload_records` puts record `i` into partition `i % partition_count`, so the first partitions may have one more.
         let mut remaining_records = (RECORD_COUNT - partition).div_ceil(partition_count);
@@ -312,6 +318,7 @@ async fn run_consumer(
             match consumer.next().await {
                 Ok(records) => {
                     let record_count = u64::try_from(records.len())?;
+                    // The next poll is sent as soon as this one is answered.
                     sent_at = collector.add_request(sent_at, record_count)?;
                     remaining_records = remaining_records.saturating_sub(record_count);
                 }

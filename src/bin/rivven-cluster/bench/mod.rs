@@ -1,9 +1,11 @@
 //! `bench`: measures the throughput and latency of three node processes with one client process.
 //!
-//! Without `--rate`, the benchmark is a closed loop: each caller sends its next operation when the previous one completes.
-//! It uses 16 connections by default, with mutual TLS, 100,000 uniformly drawn keys, and values of 256 random bytes. A write is
-//! acknowledged when a quorum has synced it, and a read is linearizable and confirmed by a quorum. A record of 256
-//! bytes is acknowledged when all three replicas of its partition have synced it. The callers of one connection share a
+//! The client process runs many tasks, the *callers*; `--clients` sets their number. Without `--rate`, the benchmark is a
+//! closed loop: each caller sends its next operation when the previous one completes.
+//!
+//! The callers share 16 connections by default, with mutual TLS. They use 100,000 uniformly drawn keys, and values of 256 random
+//! bytes. A write is acknowledged when a quorum has synced it, and a read is linearizable and confirmed by a quorum. A record
+//! of 256 bytes is acknowledged when all three replicas of its partition have synced it. The callers of one connection share a
 //! producer, which batches their records.
 //!
 //! Consumers read separate topics of 100,000 records each. A consumer reads the partitions one after the other, from
@@ -34,10 +36,10 @@ use self::report::{Baseline, Report, Row};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
-/// Configuration of a memory budget of 1 GiB. Releases before 0.1.3 always have these sizes.
+/// A memory budget of 1 GiB, which gives the caches the fixed sizes that they have in releases before 0.1.3.
 const MEMORY_CONFIG: &str = "  memory_bytes: 1073741824\n";
 
-/// Configuration that disables the recorder.
+/// Disables the flight recorder.
 const NO_RECORDER_CONFIG: &str = "  recorder: {enabled: false}\n";
 
 pub async fn bench(options: &Options) -> Result<(), Failure> {
@@ -73,14 +75,13 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
     if let Some(program) = &other_program {
         return compare::compare(program, &directory, options).await;
     }
-    let mut cluster = Cluster::start(&directory, &format!("{PARTITIONING_CONFIG}{MEMORY_CONFIG}")).await?;
-    let mut baseline_cluster = None;
-    if options.recorder_cost {
-        baseline_cluster = Some(
-            Cluster::start(&directory, &format!("{PARTITIONING_CONFIG}{MEMORY_CONFIG}{NO_RECORDER_CONFIG}"))
-                .await?,
-        );
-    }
+    let config = format!("{PARTITIONING_CONFIG}{MEMORY_CONFIG}");
+    let mut cluster = Cluster::start(&directory, &config).await?;
+    let mut baseline_cluster = if options.recorder_cost {
+        Some(Cluster::start(&directory, &format!("{config}{NO_RECORDER_CONFIG}")).await?)
+    } else {
+        None
+    };
     // The processes are stopped even after a failure.
     let result = measure(&cluster, baseline_cluster.as_ref(), options).await;
     cluster.stop().await;
@@ -96,6 +97,7 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Measures all rows. With `--recorder-cost`, `baseline_cluster` is a second cluster without the flight recorder.
 async fn measure(
     cluster: &Cluster,
     baseline_cluster: Option<&Cluster>,
@@ -109,18 +111,18 @@ async fn measure(
     let disk = measure_disk(cluster).await?;
     let mut rows = Vec::new();
     let phases = options.phases();
-    for (workload, caller_count) in options.rows() {
+    for spec in options.row_specs() {
         if let Some(baseline_bench) = &mut baseline_bench {
-            let row_before = baseline_bench.measure_row(workload, caller_count, phases).await?;
-            let row = bench.measure_row(workload, caller_count, phases).await?;
-            let row_after = baseline_bench.measure_row(workload, caller_count, phases).await?;
+            let row_before = baseline_bench.measure_row(spec, phases).await?;
+            let row = bench.measure_row(spec, phases).await?;
+            let row_after = baseline_bench.measure_row(spec, phases).await?;
             rows.extend(with_baseline(row_before, row, row_after, |share| Baseline::Unrecorded { share }));
         } else if let Some(attack) = options.under_attack {
-            let row_before = bench.measure_row(workload, caller_count, phases).await?;
+            let row_before = bench.measure_row(spec, phases).await?;
             let attackers = Attackers::start(cluster, attack)?;
-            let row = bench.measure_row(workload, caller_count, phases).await?;
+            let row = bench.measure_row(spec, phases).await?;
             let action_count = attackers.stop().await;
-            let row_after = bench.measure_row(workload, caller_count, phases).await?;
+            let row_after = bench.measure_row(spec, phases).await?;
             let attack_name = format!("{attack:?}").to_lowercase();
             rows.extend(with_baseline(row_before, row, row_after, |share| Baseline::Attack {
                 by: attack_name,
@@ -128,29 +130,36 @@ async fn measure(
                 share,
             }));
         } else if options.restriction_cost {
-            let grants = [(Resource::Key, "key-"), (Resource::Topic, "")];
-            let grants = grants.map(|(resource, prefix)| Grant::new(Access::Write, resource, prefix));
-            let row_before = bench.measure_row(workload, caller_count, phases).await?;
+            // The grants allow all requests of the workloads, so that only the cost of checking them is measured.
+            let any_topic_prefix = "";
+            let grants = [
+                Grant::new(Access::Write, Resource::Key, "key-"),
+                Grant::new(Access::Write, Resource::Topic, any_topic_prefix),
+            ];
+            let row_before = bench.measure_row(spec, phases).await?;
             bench.operator.restrict(Caller::Client.into(), grants.into()).await?;
-            let row = bench.measure_row(workload, caller_count, phases).await?;
+            let row = bench.measure_row(spec, phases).await?;
             bench.operator.unrestrict(Caller::Client.into()).await?;
-            let row_after = bench.measure_row(workload, caller_count, phases).await?;
+            let row_after = bench.measure_row(spec, phases).await?;
             rows.extend(with_baseline(row_before, row, row_after, |share| Baseline::Unrestricted { share }));
         } else {
-            rows.push(bench.measure_row(workload, caller_count, phases).await?);
+            rows.push(bench.measure_row(spec, phases).await?);
         }
     }
     Ok(Report { rows, disk })
 }
 
 /// Compares a row with the mean of the rows before and after it, which cancels out a gradual slowdown of the host.
+///
+/// `to_baseline` receives the row's throughput as a share of that mean. Returns the three rows in the order of measurement.
 fn with_baseline(
     row_before: Row,
     mut row: Row,
     row_after: Row,
     to_baseline: impl FnOnce(f64) -> Baseline,
 ) -> [Row; 3] {
-    row.against = Some(to_baseline(row.ops_s / ((row_before.ops_s + row_after.ops_s) / 2.0)));
+    let baseline_ops_s = (row_before.ops_s + row_after.ops_s) / 2.0;
+    row.against = Some(to_baseline(row.ops_s / baseline_ops_s));
     [row_before, row, row_after]
 }
 
@@ -181,8 +190,8 @@ mod tests {
     #[test]
     fn all_rows_are_measured_unless_options_filter_them() {
         let rows = |arguments: &[&str]| {
-            let rows = parse(arguments).unwrap().rows().into_iter();
-            rows.map(|(work, caller_count)| format!("{work} {caller_count}")).collect::<Vec<String>>()
+            let specs = parse(arguments).unwrap().row_specs().into_iter();
+            specs.map(|spec| format!("{} {}", spec.workload, spec.caller_count)).collect::<Vec<String>>()
         };
         let all = rows(&[]);
         assert_eq!(all.len(), 5 * CALLER_COUNTS.len() + 3 * CONSUMER_COUNTS.len());

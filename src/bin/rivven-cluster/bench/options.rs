@@ -9,9 +9,9 @@ use super::pace::Pacing;
 
 /// Default number of connections to the cluster.
 const DEFAULT_CONNECTIONS: usize = 16;
-/// Numbers of partitions of the topics.
+/// Default numbers of partitions. Each gets its own topic and rows.
 const PARTITION_COUNTS: [u32; 3] = [1, 6, 100];
-/// Numbers of concurrent callers.
+/// Default numbers of concurrent callers, which the command line calls clients.
 pub(super) const CALLER_COUNTS: [u64; 5] = [1, 16, 64, 256, 1000];
 /// Number of partitions of the topic with `--counts`.
 const PROFILED_PARTITION_COUNT: u32 = 6;
@@ -104,7 +104,14 @@ pub struct Options {
     pub(super) json: bool,
 }
 
-/// How long a row is loaded before it is measured, and how long it is measured.
+/// What one row of the report measures.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RowSpec {
+    pub(super) workload: Workload,
+    pub(super) caller_count: u64,
+}
+
+/// The pacing of the two runs of each row. Only the second run is measured.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Phases {
     pub(super) warm_up: Pacing,
@@ -118,20 +125,33 @@ impl Options {
 
     fn pacing(&self, seconds: u64) -> Pacing {
         let duration = Duration::from_secs(seconds);
-        match (self.rate, self.pause_ms.map(Duration::from_millis)) {
-            (Some(per_second), _) => Pacing::FixedRate { per_second, seconds },
-            (None, Some(pause)) => Pacing::TimedWithPauses { duration, pause },
-            (None, None) => Pacing::Timed(duration),
+        if let Some(per_second) = self.rate {
+            Pacing::FixedRate { per_second, seconds }
+        } else if let Some(pause_ms) = self.pause_ms {
+            Pacing::TimedWithPauses { duration, pause: Duration::from_millis(pause_ms) }
+        } else {
+            Pacing::Timed(duration)
         }
     }
 
-    /// Returns whether consumers can be measured. The number of records per request varies.
+    /// Returns whether consumers can be measured.
+    ///
+    /// `--counts`, `--rate` and `--pause-ms` assume one operation per request, but a poll returns any number of records.
     pub(super) fn allows_consumers(&self) -> bool {
         !self.counts && self.rate.is_none() && self.pause_ms.is_none()
     }
 
-    /// Returns the workload and the number of callers of each row.
-    pub(super) fn rows(&self) -> Vec<(Workload, u64)> {
+    pub(super) fn row_specs(&self) -> Vec<RowSpec> {
+        let mut specs = Vec::new();
+        for workload in self.workloads() {
+            for caller_count in self.caller_counts(workload) {
+                specs.push(RowSpec { workload, caller_count });
+            }
+        }
+        specs
+    }
+
+    fn workloads(&self) -> Vec<Workload> {
         let operations = match self.op {
             Some(operation) => vec![operation],
             None if self.allows_consumers() => {
@@ -140,30 +160,37 @@ impl Options {
             None => vec![Operation::Write, Operation::Read, Operation::Produce],
         };
         let partition_counts = match self.partitions {
-            Some(partitions) => vec![partitions],
+            Some(partition_count) => vec![partition_count],
             None if self.counts => vec![PROFILED_PARTITION_COUNT],
             None => PARTITION_COUNTS.to_vec(),
         };
-        let for_each_topic = |workload: fn(u32) -> Workload| {
-            partition_counts.iter().copied().map(workload).collect::<Vec<Workload>>()
-        };
-        let workloads = operations.into_iter().flat_map(|operation| match operation {
-            Operation::Write => vec![Workload::Write],
-            Operation::Read => vec![Workload::Read],
-            Operation::Produce => for_each_topic(|partition_count| Workload::Produce { partition_count }),
-            Operation::Consume => for_each_topic(|partition_count| Workload::Consume { partition_count }),
-        });
-        let caller_counts = |workload: Workload| match (self.clients, workload) {
-            (Some(caller_count), _) => vec![caller_count],
-            (None, _) if self.counts => PROFILED_CALLER_COUNTS.to_vec(),
-            (None, _) if self.rate.is_some() => vec![FIXED_RATE_CALLER_COUNT],
-            (None, Workload::Consume { .. }) => CONSUMER_COUNTS.to_vec(),
-            (None, Workload::Write | Workload::Read | Workload::Produce { .. }) => CALLER_COUNTS.to_vec(),
-        };
+        let mut workloads = Vec::new();
+        for operation in operations {
+            match operation {
+                Operation::Write => workloads.push(Workload::Write),
+                Operation::Read => workloads.push(Workload::Read),
+                Operation::Produce => {
+                    for &partition_count in &partition_counts {
+                        workloads.push(Workload::Produce { partition_count });
+                    }
+                }
+                Operation::Consume => {
+                    for &partition_count in &partition_counts {
+                        workloads.push(Workload::Consume { partition_count });
+                    }
+                }
+            }
+        }
         workloads
-            .flat_map(|workload| {
-                caller_counts(workload).into_iter().map(move |caller_count| (workload, caller_count))
-            })
-            .collect()
+    }
+
+    fn caller_counts(&self, workload: Workload) -> Vec<u64> {
+        match self.clients {
+            Some(caller_count) => vec![caller_count],
+            None if self.counts => PROFILED_CALLER_COUNTS.to_vec(),
+            None if self.rate.is_some() => vec![FIXED_RATE_CALLER_COUNT],
+            None if matches!(workload, Workload::Consume { .. }) => CONSUMER_COUNTS.to_vec(),
+            None => CALLER_COUNTS.to_vec(),
+        }
     }
 }

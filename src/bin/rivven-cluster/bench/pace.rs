@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::output::Failure;
 
-/// Shortest pause of the thread that releases requests. More wake-ups would take CPU time from the nodes.
+/// Shortest sleep of the thread in [`release_permits`]. More wake-ups would take CPU time from the nodes.
 const SLEEP_MIN: Duration = Duration::from_micros(250);
 /// Time by which requests may fall behind their schedule before the measurement fails.
 const LAG_MAX: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ pub enum Pacing {
 pub struct Pacer {
     pacing: Pacing,
     pub started_at: Instant,
-    /// Number of requests that callers have taken.
+    /// Index of the next request of the run, whichever caller sends it.
     next_request_index: AtomicU64,
     /// At a fixed rate, one permit for each request that is due. It is closed once all requests are due.
     due_permits: Semaphore,
@@ -50,27 +50,31 @@ impl Pacer {
             due_permits: Semaphore::new(0),
         });
         if let Pacing::FixedRate { per_second, seconds } = pacing {
-            // Tokio's timers would add up to two milliseconds to each latency.
-            let pacer = Arc::downgrade(&pacer);
-            std::thread::spawn(move || release_permits(&pacer, per_second, seconds * u64::from(per_second)));
+            let request_count = seconds * u64::from(per_second);
+            let weak_pacer = Arc::downgrade(&pacer);
+            // A thread keeps the schedule, because Tokio's timers would add up to two milliseconds to each latency.
+            std::thread::spawn(move || release_permits(&weak_pacer, per_second, request_count));
         }
         pacer
     }
 
-    /// Waits until a caller that is free since `idle_since` is to send. Returns the time from which the latency counts, or `None`
-    /// at the end of the run.
+    /// Waits until an idle caller may send its next request.
+    ///
+    /// Returns the time from which the latency of that request counts, or `None` at the end of the run.
     pub async fn wait_to_send(&self, idle_since: Instant) -> Result<Option<Instant>, Failure> {
         match self.pacing {
             Pacing::Timed(duration) => Ok((idle_since < self.started_at + duration).then_some(idle_since)),
             Pacing::TimedWithPauses { duration, pause } => {
-                let ends_at = self.started_at + duration;
-                sleep_until(ends_at.min(idle_since + pause)).await;
-                Ok((idle_since + pause < ends_at).then(Instant::now))
+                let run_ends_at = self.started_at + duration;
+                let pause_ends_at = idle_since + pause;
+                sleep_until(pause_ends_at.min(run_ends_at)).await;
+                Ok((pause_ends_at < run_ends_at).then(Instant::now))
             }
             Pacing::RequestCount(request_count) => {
                 Ok((self.take_request_index() < request_count).then_some(idle_since))
             }
             Pacing::FixedRate { per_second, seconds } => {
+                // The semaphore is closed once all requests are due, so after an error there is nothing to wait for.
                 if let Ok(permit) = self.due_permits.acquire().await {
                     permit.forget();
                 }
@@ -93,15 +97,16 @@ impl Pacer {
         self.next_request_index.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Returns when a request is due. The first one is due one interval after the start.
     fn intended_send_time(&self, request_index: u64, per_second: u32) -> Instant {
         self.started_at + Duration::from_secs(request_index + 1) / per_second
     }
 }
 
-/// Adds a permit for each request at its time, until the run is over.
-fn release_permits(pacer: &Weak<Pacer>, per_second: u32, request_count: u64) {
+/// Adds a permit for each request when it is due, until all are due or the pacer is dropped.
+fn release_permits(weak_pacer: &Weak<Pacer>, per_second: u32, request_count: u64) {
     let mut released_count = 0;
-    while let Some(pacer) = pacer.upgrade() {
+    while let Some(pacer) = weak_pacer.upgrade() {
         let now = Instant::now();
         let newly_due_count = (released_count..request_count)
             .take_while(|request_index| pacer.intended_send_time(*request_index, per_second) <= now)
@@ -109,9 +114,11 @@ fn release_permits(pacer: &Weak<Pacer>, per_second: u32, request_count: u64) {
         pacer.due_permits.add_permits(newly_due_count);
         released_count += to_u64(newly_due_count);
         if released_count == request_count {
-            return pacer.due_permits.close();
+            pacer.due_permits.close();
+            return;
         }
-        std::thread::sleep((pacer.intended_send_time(released_count, per_second) - now).max(SLEEP_MIN));
+        let next_due_at = pacer.intended_send_time(released_count, per_second);
+        std::thread::sleep((next_due_at - now).max(SLEEP_MIN));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Output of `bench`: a table or JSON.
+//! Output of `bench`: a table or JSON. The names of the fields are the keys of the JSON.
 
 use std::fmt;
 
@@ -12,60 +12,58 @@ pub struct Report {
     pub disk: DiskLatency,
 }
 
-/// Measurement of one operation with one number of callers.
+/// Measurement of one operation with one number of concurrent clients.
 #[derive(Debug, Serialize)]
 pub struct Row {
+    /// Name of the measured product, always `rivven-cluster`.
     pub system: &'static str,
-    /// Operation; for records with the number of partitions.
+    /// `write`, `read`, `produce/N` or `consume/N`, where N is the number of partitions.
     pub op: String,
+    /// Number of concurrent clients.
     pub clients: u64,
     /// Operations per second; for `consume`, records per second.
     pub ops_s: f64,
-    /// Latency of a request. One request of `consume` reads many records.
+    /// Percentiles of the latency of a request, in microseconds. One request of `consume` reads many records.
     pub p50_us: u64,
     pub p99_us: u64,
     pub p999_us: u64,
-    /// CPU time of the three nodes together.
+    /// CPU seconds per operation of the three nodes together.
     pub cpu_s_per_op: f64,
+    /// CPU seconds per operation of the client process.
     pub client_cpu_s_per_op: f64,
-    /// Number of syncs of the three nodes together.
+    /// Syncs per operation of the three nodes together.
     pub fdatasync_per_op: f64,
     /// Number of snapshots that the three nodes built during the measurement.
     pub snapshots: u64,
     /// The value of `--pause-ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_ms: Option<u128>,
-    /// The value of `--rate`.
+    /// Operations per second that the clients tried to send: the value of `--rate`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offered_ops_s: Option<u32>,
-    /// Kind of the rows before and after this one, if it is compared with them.
+    /// Comparison with the rows before and after this one, if those measure its baseline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub against: Option<Baseline>,
 }
 
-/// Condition with which a row is compared. The rows before and after it were measured under this condition.
+/// The baseline with which a row is compared. The rows before and after that row measure the baseline.
+///
+/// `share` is the row's throughput, divided by the mean throughput of those two rows.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Baseline {
-    /// The same cluster without the attack.
+    /// The row was measured under attack. The baseline is the same cluster without the attack.
     Attack {
         /// Name of the attack.
         by: String,
         /// Number of actions of the attackers.
         acts: u64,
-        /// Rate of this row, divided by the mean rate before and after.
         share: f64,
     },
-    /// The same clients without restrictions.
-    Unrestricted {
-        /// Rate of this row, divided by the mean rate before and after.
-        share: f64,
-    },
-    /// A cluster without a recorder.
-    Unrecorded {
-        /// Rate of this row, divided by the mean rate before and after.
-        share: f64,
-    },
+    /// The row's clients had access restrictions. The baseline is the same clients without them.
+    Unrestricted { share: f64 },
+    /// The row's nodes ran the flight recorder. The baseline is a cluster without it.
+    Unrecorded { share: f64 },
 }
 
 /// Latency of the disk alone: three concurrent writers overwrite 4 KiB at a time, and call fdatasync after each write.
@@ -75,7 +73,7 @@ pub struct DiskLatency {
     pub p99_us: u64,
 }
 
-/// Converts a count to a float. This is exact, because counts are far below 2^52.
+/// Converts a count to a float without an `as` cast, which the lints forbid. This is exact below 2^53.
 pub fn to_float(count: u64) -> f64 {
     let high_half = saturating_u32(count >> 32);
     let low_half = saturating_u32(count & u64::from(u32::MAX));
@@ -126,9 +124,9 @@ impl fmt::Display for Report {
             }
             match &row.against {
                 None => {}
-                Some(Baseline::Attack { by, acts, share }) => writeln!(
+                Some(Baseline::Attack { by: attack_name, acts: action_count, share }) => writeln!(
                     f,
-                    "  under attack ({by}, {acts} actions): {:.0} % of the baseline throughput",
+                    "  under attack ({attack_name}, {action_count} actions): {:.0} % of the baseline throughput",
                     share * 100.0
                 )?,
                 Some(Baseline::Unrestricted { share }) => {

@@ -8,11 +8,11 @@ use rivven_cluster::raft::Entry;
 use rivven_cluster::session::command_in;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::workload::Outcomes;
+use super::workload::{AcknowledgedCommand, Outcomes};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
-/// Number of entries per request.
+/// Maximum number of log entries that one request reads.
 const ENTRIES_PER_REQUEST: u32 = 2000;
 
 /// Result of an audit that found no loss.
@@ -23,19 +23,21 @@ pub struct AuditSummary {
     pub unknown_written_count: usize,
 }
 
-/// Waits until every node has applied the log up to `min_index`, and up to the highest index that any node had applied at
-/// the start. Returns that index.
+/// Waits until every node has applied the log up to a target index, and returns that index.
+///
+/// The target is the highest index that any node has applied at the start, but at least `min_index`. If no node answers at the
+/// start, there is no target, and this waits until the caller's timeout.
 pub async fn wait_until_applied(
     operator: &Client,
     cluster: &Cluster,
-    min_index: u64,
+    min_index: LogIndex,
 ) -> Result<LogIndex, Failure> {
     let highest_applied = applied_indexes(operator, cluster).await.into_iter().flatten().max();
-    let target = highest_applied.map(|index| index.max(LogIndex::new(min_index)));
+    let target = highest_applied.map(|index| index.max(min_index));
     loop {
         let indexes = applied_indexes(operator, cluster).await;
         if let Some(target) = target
-            && indexes.iter().all(|index| index.is_some_and(|index| index >= target))
+            && indexes.iter().all(|applied| applied.is_some_and(|index| index >= target))
         {
             return Ok(target);
         }
@@ -45,12 +47,12 @@ pub async fn wait_until_applied(
 
 /// Returns the last applied index of each node, or `None` if it does not answer.
 async fn applied_indexes(operator: &Client, cluster: &Cluster) -> Vec<Option<LogIndex>> {
-    let mut applied = Vec::new();
+    let mut indexes = Vec::new();
     for address in cluster.addresses_by_node().values() {
-        let status = operator.status(address).await.ok().and_then(|status| status.raft);
-        applied.push(status.map(|raft| raft.indexes.applied));
+        let raft_status = operator.status(address).await.ok().and_then(|status| status.raft);
+        indexes.push(raft_status.map(|raft| raft.indexes.applied));
     }
-    applied
+    indexes
 }
 
 /// Checks that every acknowledged command is in the logs of all nodes, exactly once, at the acknowledged index, and
@@ -68,6 +70,7 @@ pub async fn audit(
         log.retain(|entry| entry.at.index <= last_index);
         logs.push((node, log));
     }
+    // The other logs must equal that of node 1, so the remaining checks need only that one.
     let (_, log) = &logs[0];
     for (node, other_log) in &logs[1..] {
         if other_log != log {
@@ -76,15 +79,19 @@ pub async fn audit(
     }
     let mut indexes_by_command: SortedMap<&[u8], Vec<u64>> = SortedMap::new();
     for entry in log {
-        if let Some((_, command)) = entry.command().and_then(|command| command_in(command)) {
+        // The payload of an entry wraps the client's command, and can also be an internal record without one.
+        if let Some(payload) = entry.command()
+            && let Some((_session_ticket, command)) = command_in(payload)
+        {
             indexes_by_command.entry(command).or_default().push(entry.at.index.value());
         }
     }
-    for (command, index) in &outcomes.acknowledged {
-        if indexes_by_command.get(&command[..]) != Some(&vec![*index]) {
-            let found_indexes = indexes_by_command.get(&command[..]);
+    for AcknowledgedCommand { command, index } in &outcomes.acknowledged {
+        let found_indexes = indexes_by_command.get(&command[..]);
+        if found_indexes != Some(&vec![index.value()]) {
             return Err(audit_failure(&format!(
-                "an acknowledged command should be at index {index}, but is at {found_indexes:?}"
+                "an acknowledged command should be at index {}, but is at {found_indexes:?}",
+                index.value()
             )));
         }
     }
@@ -99,7 +106,11 @@ pub async fn audit(
 async fn read_log(operator: &Client, address: &PeerName) -> Result<Vec<Entry>, Failure> {
     let mut log: Vec<Entry> = Vec::new();
     loop {
-        let next_index = log.last().map_or(LogIndex::new(0), |entry| entry.at.index.next());
+        let next_index = match log.last() {
+            Some(last_entry) => last_entry.at.index.next(),
+            // A read from index 0 begins with the node's first entry.
+            None => LogIndex::new(0),
+        };
         let entries = operator.entries(address, next_index, ENTRIES_PER_REQUEST).await?;
         if entries.is_empty() {
             return Ok(log);

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use rivven_cluster::id::{PeerName, Term};
+use rivven_cluster::id::{LogIndex, PeerName, Term};
 use rivven_cluster::kv;
 use rivven_cluster::node::{Caller, Reply, Request};
 use rivven_cluster::quic::{Client, system_entropy};
@@ -28,10 +28,10 @@ use self::workload::{Outcomes, Workload};
 use crate::cluster::{Cluster, SoftStateChange, random_node};
 use crate::output::{DEBUG_BUILD_NOTE, Failure};
 
-/// The audit reads the whole log, so nothing is compacted. Election timeouts keep their defaults, so that the failover time
-/// is the one that users get.
+/// Snapshot thresholds that are never reached, because the audit reads the whole log. Election timeouts keep their defaults, so
+/// that the failover time is the one that users get.
 const NO_SNAPSHOTS_CONFIG: &str = "    snapshot_entries: 1000000000\n    snapshot_bytes: 1000000000000\n";
-/// After two and a half seconds without a heartbeat, a node loses its partition leaderships.
+/// Shortens the timeouts of the partition controller: after 2.5 s without a heartbeat, a node loses its partition leaderships.
 const PARTITIONING_CONFIG: &str =
     "  partitioning:\n    fence_delay_ms: 2000\n    silence_max_ms: 2500\n    unfence_hold_ms: 500\n";
 
@@ -73,7 +73,9 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
     // The processes are stopped even after a failure.
     let mut result = run(&mut cluster, options).await;
     if let Some(directory) = &options.flights {
-        result = result.and(copy_flight_recordings(&cluster, directory).await);
+        let copy_result = copy_flight_recordings(&cluster, directory).await;
+        // A failure of the demo takes precedence.
+        result = result.and(copy_result);
     }
     cluster.stop().await;
     result?;
@@ -104,7 +106,8 @@ struct Failover {
 async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     let started_at = Instant::now();
     println!("three nodes on {}; data in {}", cluster.addresses().join(", "), cluster.directory().display());
-    let first_leader = wait_for_leader_after_term(cluster, Term::new(0)).await?;
+    let initial_term = Term::new(0);
+    let first_leader = wait_for_leader_after_term(cluster, initial_term).await?;
     println!(
         "node {} leads term {} after {}",
         first_leader.node,
@@ -117,6 +120,7 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
     let workload = Workload::start(total_commands, options.clients, client, bar.clone());
+    // Each round kills a node halfway through its commands. Round 0 kills the leader.
     with_step_timeout("half of the commands", workload.wait_for_outcomes(options.commands / 2)).await?;
     let failover = kill_leader(cluster, &first_leader, &bar).await?;
     let catch_up_time = restart_and_catch_up(cluster, &operator, first_leader.node).await?;
@@ -132,17 +136,16 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     }
     let outcomes = with_step_timeout("the rest of the commands", workload.finish()).await??;
     bar.finish_and_clear();
-    let last_acknowledged_index = outcomes.acknowledged.iter().map(|(_, index)| *index).max().unwrap_or(0);
     let applied_index = with_step_timeout(
         "all nodes to agree",
-        audit::wait_until_applied(&operator, cluster, last_acknowledged_index),
+        audit::wait_until_applied(&operator, cluster, outcomes.last_acknowledged_index()),
     )
     .await??;
     let summary = audit::audit(&operator, cluster, &outcomes, applied_index).await?;
     print_command_report(&failover, catch_up_time, &outcomes, &summary);
     if options.records > 0 {
         let bar = new_progress_bar(options.records * options.record_rounds);
-        let plan = records::Plan { records: options.records, rounds: options.record_rounds };
+        let plan = records::Plan { records_per_round: options.records, round_count: options.record_rounds };
         let summary = records::run(cluster, &plan, &mut rng, &bar).await?;
         bar.finish_and_clear();
         print_record_report(&summary);
@@ -158,21 +161,26 @@ async fn restart_and_catch_up(
 ) -> Result<Duration, Failure> {
     let restarted_at = Instant::now();
     cluster.start_node(node).await?;
-    // The target is then the highest index that any node has applied.
-    let min_index = 0;
+    // Without a minimum, the node must reach the highest index that any node has applied.
+    let min_index = LogIndex::new(0);
     with_step_timeout("a killed node to catch up", audit::wait_until_applied(operator, cluster, min_index))
         .await??;
     Ok(restarted_at.elapsed())
 }
 
+/// Kills the leader, and times the failover.
 async fn kill_leader(
     cluster: &mut Cluster,
     leader: &ElectedLeader,
     bar: &ProgressBar,
 ) -> Result<Failover, Failure> {
     let probe_client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
-    let survivors = cluster.addresses_by_node().into_iter().filter(|(node, _)| *node != leader.node);
-    let survivors = survivors.map(|(_, address)| address).collect();
+    let mut survivors = Vec::new();
+    for (node, address) in cluster.addresses_by_node() {
+        if node != leader.node {
+            survivors.push(address);
+        }
+    }
     cluster.discard_soft_states();
     cluster.kill(leader.node).await?;
     let killed_at = Instant::now();
@@ -189,7 +197,6 @@ async fn kill_leader(
     })
 }
 
-/// A new leader, its term, and the time of the observation.
 struct ElectedLeader {
     node: u64,
     term: Term,
@@ -211,6 +218,7 @@ async fn wait_for_leader_after_term(
     .await?
 }
 
+/// Waits until a node starts an election. Returns when that was observed.
 async fn wait_for_campaign(cluster: &mut Cluster) -> Result<Instant, Failure> {
     with_step_timeout("a survivor to detect the failure", async {
         loop {
@@ -223,7 +231,7 @@ async fn wait_for_campaign(cluster: &mut Cluster) -> Result<Instant, Failure> {
     .await?
 }
 
-/// Asks the survivors in turn until one commits a command in a term after `previous_term`.
+/// Asks the survivors in turn until one commits a command in a term after `previous_term`. Returns the time of that reply.
 ///
 /// It ignores hints about the leader: until a new one is elected, the survivors name the killed one.
 async fn wait_for_first_commit(client: Client, survivors: Vec<PeerName>, previous_term: Term) -> Instant {
@@ -231,7 +239,8 @@ async fn wait_for_first_commit(client: Client, survivors: Vec<PeerName>, previou
     loop {
         for survivor in &survivors {
             let reply = client.request(survivor, Request::Propose(Proposal::Command(command.clone()))).await;
-            if matches!(reply, Ok(Reply::Done { at, .. }) if at.term > previous_term) {
+            if matches!(reply, Ok(Reply::Done { at: log_position, .. }) if log_position.term > previous_term)
+            {
                 return Instant::now();
             }
         }
@@ -267,9 +276,10 @@ fn print_command_report(
 
 fn print_record_report(summary: &records::AuditSummary) {
     println!();
-    println!("  records acknowledged               {:>8}", summary.acknowledged);
-    println!("    on each replica once, in order   {:>8}", summary.acknowledged);
-    println!("  records of unknown outcome         {:>8}", summary.unknown);
+    println!("  records acknowledged               {:>8}", summary.acknowledged_count);
+    // The audit has found every acknowledged record, or it would have failed.
+    println!("    on each replica once, in order   {:>8}", summary.acknowledged_count);
+    println!("  records of unknown outcome         {:>8}", summary.unknown_count);
     println!("    of these found                   {:>8}", summary.unknown_written_count);
     println!("  the slowest record took            {:>8}", format_millis(summary.max_latency));
     println!();

@@ -1,4 +1,4 @@
-//! Records: a topic on all three nodes, a killed leader, and a check of every replica.
+//! The second part of the demo: produces to a topic while nodes fail, and then checks every replica.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use rivven_cluster::id::{Offset, PartitionId, PeerName};
 use rivven_cluster::node::{Caller, Reply, Request};
-use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition};
+use rivven_cluster::partition::metadata::{Metadata, NodeState};
 use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
 use rivven_cluster::primitives::lock;
@@ -25,13 +25,11 @@ use super::timeouts::{CLIENT_TIMEOUT, with_step_timeout, with_timeout};
 use crate::cluster::{Cluster, NODE_COUNT, random_node};
 use crate::output::Failure;
 
-/// Name of the topic.
 const TOPIC: &str = "demo";
-/// Number of its partitions.
 const PARTITION_COUNT: u32 = 6;
-/// Number of callers that produce at the same time. Each sends its next record when the last one is acknowledged.
+/// Number of concurrent workers. Each produces to one partition, one record at a time.
 const WORKER_COUNT: u64 = 96;
-/// Pause of a caller between two records if there are several rounds, so that records are produced in all of them.
+/// Delay before each record if there are several rounds. Without it, all records would be written before the later faults.
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 /// Time for which a node is paused. It is long enough for other nodes to become leaders.
 const PAUSE_DURATION: Duration = Duration::from_secs(5);
@@ -39,25 +37,26 @@ const PAUSE_DURATION: Duration = Duration::from_secs(5);
 const DOWNTIME: Duration = Duration::from_millis(500);
 /// Time after which the cluster has detected that a node was killed and restarted.
 const DETECTION_TIME: Duration = Duration::from_millis(2500);
-/// Maximum time for producing, and for checking.
+/// Time limit for each of: recovering from a fault, producing the remaining records, and the audit.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum size of the records that one request reads.
+const FETCH_BYTES_MAX: u32 = 1024 * 1024;
 
 /// Result of an audit that found no loss.
 pub struct AuditSummary {
-    /// Number of acknowledged records.
-    pub acknowledged: usize,
+    pub acknowledged_count: usize,
     /// Number of records of unknown outcome.
-    pub unknown: usize,
+    pub unknown_count: usize,
     /// Number of records of unknown outcome that were written.
     pub unknown_written_count: usize,
     /// Time that the slowest record took.
     pub max_latency: Duration,
 }
 
-/// Answers that the callers received.
+/// Answers that the workers received.
 #[derive(Default)]
 struct ProduceResults {
-    /// The records of each caller are in the order in which it sent them.
+    /// The records of each worker are in the order in which it sent them.
     acknowledged: Vec<AcknowledgedRecord>,
     /// Serial numbers of the records of unknown outcome.
     unknown: Vec<u64>,
@@ -72,13 +71,19 @@ struct AcknowledgedRecord {
     offset: Offset,
 }
 
-/// Load and failures for the topic.
+/// A record that was read from a replica.
+#[derive(PartialEq)]
+struct StoredRecord {
+    offset: Offset,
+    value: Vec<u8>,
+}
+
+/// How many records to produce, and how many faults to inject.
 #[derive(Clone, Copy)]
 pub struct Plan {
-    /// Number of records to produce in each round.
-    pub records: u64,
-    /// Number of nodes to kill or pause: first the leader of partition 0, then random nodes.
-    pub rounds: u64,
+    pub records_per_round: u64,
+    /// Each round has one fault. Round 0 kills the leader of partition 0, and later rounds kill or pause a random node.
+    pub round_count: u64,
 }
 
 /// Produces records while nodes are killed and paused, and checks the records on each replica.
@@ -103,18 +108,17 @@ pub async fn run(
         let bar = bar.clone();
         workers.spawn(run_worker(producer.clone(), worker_index, *plan, next_serial_number, results, bar));
     }
-    for round in 0..plan.rounds {
-        let round_midpoint = plan.records * round + plan.records / 2;
+    for round in 0..plan.round_count {
+        let round_midpoint = plan.records_per_round * round + plan.records_per_round / 2;
         while next_serial_number.load(Ordering::Relaxed) < round_midpoint {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let leader = manager.route(TOPIC, RouteBy::Partition(0)).map(|route| route.leader.value());
-        let victim = match leader {
-            Ok(leader) if round == 0 => leader,
+        let victim = match manager.route(TOPIC, RouteBy::Partition(0)) {
+            Ok(route) if round == 0 => route.leader.value(),
             _ => random_node(rng),
         };
-        let should_pause = round > 0 && rng.chance(1, 2);
-        inject_fault(cluster, victim, should_pause, bar).await?;
+        let fault = if round > 0 && rng.chance(1, 2) { Fault::Pause } else { Fault::Kill };
+        inject_fault(cluster, victim, fault, bar).await?;
         let in_sync = wait_until_in_sync(&manager);
         with_timeout(PHASE_TIMEOUT, "a node to be in sync again", in_sync).await?;
     }
@@ -131,36 +135,45 @@ pub async fn run(
     with_timeout(PHASE_TIMEOUT, "all replicas to have all records", audit_future).await?
 }
 
-/// Kills and restarts a node, or pauses it until other nodes lead its partitions.
+enum Fault {
+    /// Pause the node until other nodes lead its partitions.
+    Pause,
+    /// Kill the node, and restart it.
+    Kill,
+}
+
 async fn inject_fault(
     cluster: &mut Cluster,
     victim: u64,
-    should_pause: bool,
+    fault: Fault,
     bar: &ProgressBar,
 ) -> Result<(), Failure> {
-    if should_pause {
-        print_above_bar(
-            bar,
-            &format!("paused node {victim} with SIGSTOP for {} s", PAUSE_DURATION.as_secs()),
-        );
-        cluster.pause(victim).await?;
-        tokio::time::sleep(PAUSE_DURATION).await;
-        cluster.resume(victim).await
-    } else {
-        print_above_bar(bar, &format!("killed node {victim} with SIGKILL"));
-        cluster.kill(victim).await?;
-        tokio::time::sleep(DOWNTIME).await;
-        cluster.start_node(victim).await
+    match fault {
+        Fault::Pause => {
+            print_above_bar(
+                bar,
+                &format!("paused node {victim} with SIGSTOP for {} s", PAUSE_DURATION.as_secs()),
+            );
+            cluster.pause(victim).await?;
+            tokio::time::sleep(PAUSE_DURATION).await;
+            cluster.resume(victim).await
+        }
+        Fault::Kill => {
+            print_above_bar(bar, &format!("killed node {victim} with SIGKILL"));
+            cluster.kill(victim).await?;
+            tokio::time::sleep(DOWNTIME).await;
+            cluster.start_node(victim).await
+        }
     }
 }
 
 /// Waits until all nodes are active, and every replica is in sync.
 async fn wait_until_in_sync(manager: &PartitionManager) {
     let is_in_sync = |metadata: &Metadata| {
-        let is_fully_replicated =
-            |(_, record): (_, &Partition)| record.in_sync.len() == record.replicas.len();
-        metadata.nodes().all(|(_, record)| record.state == NodeState::Active)
-            && metadata.all_partitions().all(is_fully_replicated)
+        metadata.nodes().all(|(_, node)| node.state == NodeState::Active)
+            && metadata
+                .all_partitions()
+                .all(|(_, partition)| partition.in_sync.len() == partition.replicas.len())
     };
     // The cluster needs some time to detect the latest failure.
     tokio::time::sleep(DETECTION_TIME).await;
@@ -169,7 +182,7 @@ async fn wait_until_in_sync(manager: &PartitionManager) {
     }
 }
 
-/// Runs one caller, which sends its next record when the previous one has a result.
+/// Runs one worker, which sends its next record when the previous one has a result.
 async fn run_worker(
     producer: Arc<Producer>,
     worker_index: u64,
@@ -181,10 +194,10 @@ async fn run_worker(
     let partition = u32::try_from(worker_index % u64::from(PARTITION_COUNT))?;
     loop {
         let serial_number = next_serial_number.fetch_add(1, Ordering::Relaxed);
-        if serial_number >= plan.records * plan.rounds {
+        if serial_number >= plan.records_per_round * plan.round_count {
             return Ok(());
         }
-        if plan.rounds > 1 {
+        if plan.round_count > 1 {
             tokio::time::sleep(SEND_INTERVAL).await;
         }
         let sent_at = tokio::time::Instant::now();
@@ -221,17 +234,19 @@ async fn audit(
     // A location is a partition and an offset.
     let mut locations_by_value = SortedMap::new();
     for partition in 0..PARTITION_COUNT {
-        let records_of_partition = results.acknowledged.iter().filter(|record| record.partition == partition);
-        let end_offset = records_of_partition.map(|record| record.offset.plus(1)).max().unwrap_or_default();
+        let acknowledged = results.acknowledged.iter().filter(|record| record.partition == partition);
+        // The offset after the last acknowledged record.
+        let end_offset = acknowledged.map(|record| record.offset.plus(1)).max().unwrap_or_default();
         let mut logs = Vec::new();
         for address in cluster.addresses_by_node().values() {
-            let id = manager.route(TOPIC, RouteBy::Partition(partition))?.partition;
-            logs.push(read_replica(client, address, id, end_offset).await?);
+            let partition_id = manager.route(TOPIC, RouteBy::Partition(partition))?.partition;
+            logs.push(read_replica(client, address, partition_id, end_offset).await?);
         }
         if logs.iter().any(|log| *log != logs[0]) {
             return Err(audit_failure(&format!("the replicas of partition {partition} differ")));
         }
-        for (offset, value) in logs.swap_remove(0) {
+        let common_log = logs.swap_remove(0);
+        for StoredRecord { offset, value } in common_log {
             let earlier_location = locations_by_value.insert(value, (partition, offset));
             if let Some(earlier_location) = earlier_location {
                 return Err(audit_failure(&format!(
@@ -254,46 +269,44 @@ async fn audit(
             )));
         }
     }
-    let is_written = |number: &&u64| locations_by_value.contains_key(number.to_string().as_bytes());
+    let is_written =
+        |serial_number: &&u64| locations_by_value.contains_key(serial_number.to_string().as_bytes());
     Ok(AuditSummary {
-        acknowledged: results.acknowledged.len(),
-        unknown: results.unknown.len(),
+        acknowledged_count: results.acknowledged.len(),
+        unknown_count: results.unknown.len(),
         unknown_written_count: results.unknown.iter().filter(is_written).count(),
         max_latency: results.max_latency,
     })
 }
 
-/// Reads the records of a partition from one replica up to `end_offset`. Waits until the replica knows that they are
-/// committed.
+/// Reads the records below `end_offset` from one replica. Waits until the replica knows that they are committed.
 async fn read_replica(
     client: &Client,
     address: &PeerName,
     partition: PartitionId,
     end_offset: Offset,
-) -> Result<Vec<(Offset, Vec<u8>)>, Failure> {
-    let mut log: Vec<(Offset, Vec<u8>)> = Vec::new();
-    loop {
-        let next_offset = log.last().map_or(Offset::default(), |(offset, _)| offset.plus(1));
-        if next_offset >= end_offset {
-            log.retain(|(offset, _)| *offset < end_offset);
-            return Ok(log);
-        }
+) -> Result<Vec<StoredRecord>, Failure> {
+    let mut log: Vec<StoredRecord> = Vec::new();
+    let mut next_offset = Offset::new(0);
+    while next_offset < end_offset {
         // `from_anybody` lets a follower serve the read.
         let consume = Consume {
             from: next_offset,
-            bytes: 1 << 20,
+            bytes: FETCH_BYTES_MAX,
             wait: Duration::from_millis(100),
             from_anybody: true,
         };
-        let consume_request = PartitionRequest::Consume(consume);
-        match client.request(address, Request::Ask { partition, epoch: None, ask: consume_request }).await {
+        // `Ask` is a request to a partition, and `Told` is its response. Without an epoch, any leader epoch is accepted.
+        let request = Request::Ask { partition, epoch: None, ask: PartitionRequest::Consume(consume) };
+        match client.request(address, request).await {
             Ok(Reply::Told(Ok(Answer::Consumed { batches, .. }))) => {
                 for batch in batches {
-                    let indexed_records = records::decode(&batch.records, batch.count)?.into_iter().zip(0..);
-                    log.extend(
-                        indexed_records
-                            .map(|(record, index)| (batch.first.plus(index), record.value.to_vec())),
-                    );
+                    let batch_records = records::decode(&batch.records, batch.count)?;
+                    for (index, record) in (0..).zip(batch_records) {
+                        let offset = batch.first.plus(index);
+                        log.push(StoredRecord { offset, value: record.value.to_vec() });
+                        next_offset = offset.plus(1);
+                    }
                 }
             }
             Ok(Reply::Told(Err(PartitionRequestError::OutOfRange { .. }))) => {
@@ -303,4 +316,6 @@ async fn read_replica(
             Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
+    log.retain(|record| record.offset < end_offset);
+    Ok(log)
 }

@@ -1,4 +1,4 @@
-//! Runs many clients at once, and records the outcome of each command.
+//! Sends commands from many concurrent workers, and records the outcome of each command.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
+use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::Command;
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{Client, ClientError};
@@ -14,18 +15,33 @@ use tokio::task::JoinSet;
 
 use crate::output::Failure;
 
-/// Outcome of each command. The bytes of a command identify it, because they are unique.
+/// Number of keys that the commands write in turn.
+const KEY_COUNT: u64 = 1000;
+
+/// Outcome of each command. Each command has a unique value, so its bytes identify it.
 #[derive(Default)]
 pub struct Outcomes {
-    /// Acknowledged commands, each with the index in its acknowledgement.
-    pub acknowledged: Vec<(Bytes, u64)>,
+    pub acknowledged: Vec<AcknowledgedCommand>,
     /// Commands that were certainly never appended.
     pub failed: BTreeSet<Bytes>,
     /// Commands of unknown outcome. None of these was sent again.
     pub unknown: BTreeSet<Bytes>,
 }
 
-/// The running clients.
+pub struct AcknowledgedCommand {
+    pub command: Bytes,
+    /// The log index in the acknowledgement.
+    pub index: LogIndex,
+}
+
+impl Outcomes {
+    /// Returns the highest index of an acknowledged command, or 0 if there is none.
+    pub fn last_acknowledged_index(&self) -> LogIndex {
+        self.acknowledged.iter().map(|acknowledged| acknowledged.index).max().unwrap_or(LogIndex::new(0))
+    }
+}
+
+/// The running workers, which share one client.
 pub struct Workload {
     workers: JoinSet<()>,
     shared: Arc<Shared>,
@@ -33,9 +49,11 @@ pub struct Workload {
 
 struct Shared {
     client: Client,
+    /// Number of commands that all workers together send.
     command_count: u64,
     next_command_number: AtomicU64,
     outcomes: Mutex<Outcomes>,
+    /// Its position is the number of commands that have an outcome.
     bar: ProgressBar,
 }
 
@@ -55,9 +73,9 @@ impl Workload {
         Workload { workers, shared }
     }
 
-    /// Waits until this number of commands have an outcome.
-    pub async fn wait_for_outcomes(&self, command_count: u64) {
-        while self.shared.bar.position() < command_count {
+    /// Waits until at least `outcome_count` commands have an outcome.
+    pub async fn wait_for_outcomes(&self, outcome_count: u64) {
+        while self.shared.bar.position() < outcome_count {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -79,18 +97,19 @@ async fn run_worker(shared: Arc<Shared>) {
         if command_number >= shared.command_count {
             return;
         }
-        let key = format!("demo/{}", command_number % 1000);
+        let key = format!("demo/{}", command_number % KEY_COUNT);
         let value = format!("value {command_number}");
         let command = Command::Put { key: Bytes::from(key), value: Bytes::from(value) }.encode();
         let outcome = shared.client.propose(command.clone()).await;
         let mut outcomes = lock(&shared.outcomes);
         match outcome {
             Ok(committed) => {
-                outcomes.acknowledged.push((command, committed.at.index.value()));
+                outcomes.acknowledged.push(AcknowledgedCommand { command, index: committed.at.index });
             }
             Err(ClientError::Unknown(_)) => {
                 outcomes.unknown.insert(command);
             }
+            // Every other error guarantees that the command had no effect.
             Err(_) => {
                 outcomes.failed.insert(command);
             }
