@@ -36,7 +36,7 @@ const TAG_BYTES: usize = 2;
 /// Position of the name in the input of a hash, after the tag and the name's length.
 const NAME_START: usize = TAG_BYTES + size_of::<u32>();
 /// Maximum length in bytes of a name that is hashed without a heap allocation. The input then fits into one cache line.
-const SHORT_NAME_BYTES: usize = 64 - OVERHEAD_BYTES;
+const SHORT_NAME_BYTES_MAX: usize = 64 - OVERHEAD_BYTES;
 /// 2^64 divided by the golden ratio: multiples of it are far apart.
 const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 
@@ -53,11 +53,11 @@ pub fn node(id: &str) -> u64 {
     hash_tagged(*b"N1", id.as_bytes(), [])
 }
 
-/// Returns the partition for a record key in a topic with `partitions` partitions, or 0 if `partitions` is 0.
+/// Returns the partition for a record key in a topic with `partition_count` partitions, or 0 if `partition_count` is 0.
 #[must_use]
-pub fn partition_of(key: &[u8], partitions: u32) -> u32 {
-    let hash = xxh3_64(&[&b"K1"[..], key].concat());
-    u32::try_from(hash % u64::from(partitions.max(1))).expect("less than a number of 32 bits")
+pub fn partition_of(record_key: &[u8], partition_count: u32) -> u32 {
+    let hash = xxh3_64(&[&b"K1"[..], record_key].concat());
+    u32::try_from(hash % u64::from(partition_count.max(1))).expect("less than a number of 32 bits")
 }
 
 /// Returns the position of a key on the ring.
@@ -66,10 +66,10 @@ pub fn place(key: u64) -> u64 {
     fmix64(key)
 }
 
-/// Returns the position of point `number` of a node on the ring.
+/// Returns the position of point `point_index` of a node on the ring.
 #[must_use]
-pub fn point(node_hash: u64, number: u32) -> u64 {
-    fmix64(node_hash ^ u64::from(number).wrapping_mul(GOLDEN_RATIO))
+pub fn point(node_hash: u64, point_index: u32) -> u64 {
+    fmix64(node_hash ^ u64::from(point_index).wrapping_mul(GOLDEN_RATIO))
 }
 
 /// Returns the score of a node for a key (Thaler and Ravishankar 1998: highest random weight).
@@ -88,19 +88,23 @@ fn fmix64(mut bits: u64) -> u64 {
 }
 
 /// Hashes `tag ‖ u32le(length of name) ‖ name ‖ suffix`.
-fn hash_tagged<const N: usize>(tag: [u8; TAG_BYTES], name: &[u8], suffix: [u8; N]) -> u64 {
+fn hash_tagged<const SUFFIX_BYTES: usize>(
+    tag: [u8; TAG_BYTES],
+    name: &[u8],
+    suffix: [u8; SUFFIX_BYTES],
+) -> u64 {
     // Names never reach 4 GiB. If they did, all of them would be hashed with this length.
-    let length = saturating_u32(name.len()).to_le_bytes();
-    if name.len() > SHORT_NAME_BYTES {
-        return xxh3_64(&[&tag[..], &length, name, &suffix].concat());
+    let name_length = saturating_u32(name.len()).to_le_bytes();
+    if name.len() > SHORT_NAME_BYTES_MAX {
+        return xxh3_64(&[&tag[..], &name_length, name, &suffix].concat());
     }
-    let mut bytes = [0; SHORT_NAME_BYTES + OVERHEAD_BYTES];
-    bytes[..TAG_BYTES].copy_from_slice(&tag);
-    bytes[TAG_BYTES..NAME_START].copy_from_slice(&length);
+    let mut input = [0; SHORT_NAME_BYTES_MAX + OVERHEAD_BYTES];
+    input[..TAG_BYTES].copy_from_slice(&tag);
+    input[TAG_BYTES..NAME_START].copy_from_slice(&name_length);
     let name_end = NAME_START + name.len();
-    bytes[NAME_START..name_end].copy_from_slice(name);
-    bytes[name_end..name_end + N].copy_from_slice(&suffix);
-    xxh3_64(&bytes[..name_end + N])
+    input[NAME_START..name_end].copy_from_slice(name);
+    input[name_end..name_end + SUFFIX_BYTES].copy_from_slice(&suffix);
+    xxh3_64(&input[..name_end + SUFFIX_BYTES])
 }
 
 #[cfg(test)]
@@ -109,7 +113,7 @@ mod tests {
 
     #[test]
     fn short_and_long_names_are_hashed_alike() {
-        for length in [0, 1, SHORT_NAME_BYTES - 1, SHORT_NAME_BYTES, SHORT_NAME_BYTES + 1, 1000] {
+        for length in [0, 1, SHORT_NAME_BYTES_MAX - 1, SHORT_NAME_BYTES_MAX, SHORT_NAME_BYTES_MAX + 1, 1000] {
             let topic = "t".repeat(length);
             let mut bytes = b"P1".to_vec();
             bytes.extend(u32::try_from(length).unwrap().to_le_bytes());

@@ -15,7 +15,7 @@ const STEPS: usize = 256;
 const STEP_BITS: u32 = 8;
 
 /// `log2(1 + i / 256)`, with 48 fractional bits.
-static TABLE: [u64; STEPS + 1] = table();
+static LOG2_TABLE: [u64; STEPS + 1] = table();
 
 const fn table() -> [u64; STEPS + 1] {
     let mut table = [0; STEPS + 1];
@@ -70,10 +70,10 @@ pub(super) fn negative_log2(hash: u64) -> u64 {
     let fraction = (hash << leading_zeros) << 1;
     let step = to_usize(fraction >> (u64::BITS - STEP_BITS));
     let position_in_step = u128::from((fraction << STEP_BITS) >> (u64::BITS - FRACTION_BITS));
-    let step_height = u128::from(TABLE[step + 1] - TABLE[step]);
+    let step_height = u128::from(LOG2_TABLE[step + 1] - LOG2_TABLE[step]);
     let interpolated =
         u64::try_from((step_height * position_in_step) >> FRACTION_BITS).expect("less than one step");
-    (u64::from(leading_zeros + 1) << FRACTION_BITS) - (TABLE[step] + interpolated)
+    (u64::from(leading_zeros + 1) << FRACTION_BITS) - (LOG2_TABLE[step] + interpolated)
 }
 
 #[cfg(test)]

@@ -176,7 +176,7 @@ impl Controller {
 
     /// Returns the time since the last heartbeat, or since this controller started if that is later.
     pub(super) fn silent_for(&self, now: Instant, watch: &Watch) -> Duration {
-        let silent_since = match watch.last_heartbeat() {
+        let silent_since = match watch.last_heartbeat_at() {
             Some(received_at) => received_at.max(self.observing_since),
             None => self.observing_since,
         };
@@ -187,7 +187,7 @@ impl Controller {
     pub(super) fn unfence_hold_for(&self, now: Instant, record: &NodeRecord, watch: &Watch) -> Duration {
         let settings = &self.settings;
         let fencing_half_life = settings.calm;
-        let recent_fencing_count = watch.flaps_now(now, fencing_half_life);
+        let recent_fencing_count = watch.recent_fencing_count(now, fencing_half_life);
         // A newly registered node is unfenced at once, unless it has been flapping.
         if recent_fencing_count == 0 && record.reason == FenceReason::New {
             return Duration::ZERO;
@@ -219,10 +219,10 @@ impl Controller {
             record: record.cloned(),
             verdict: self.verdict(now, node, metadata, observation),
             is_member: observation.is_member,
-            heard: watch.last_heartbeat().map(|received_at| now.saturating_since(received_at)),
+            heard: watch.last_heartbeat_at().map(|received_at| now.saturating_since(received_at)),
             hint: observation.hint,
             fenced_for: watch.fenced_for(now),
-            flaps: watch.flaps_now(now, self.settings.calm),
+            flaps: watch.recent_fencing_count(now, self.settings.calm),
             hold: record.map_or(Duration::ZERO, |record| self.unfence_hold_for(now, record, watch)),
             replace_after: self.settings.replace_after,
             is_given_up: record.is_some() && self.should_evacuate(now, node, metadata, observe),

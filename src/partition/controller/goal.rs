@@ -29,7 +29,7 @@ pub(super) struct Comparison<'a> {
 }
 
 impl Goal {
-    pub(super) fn compare<'a>(&'a self, metadata: &'a Metadata) -> Comparison<'a> {
+    pub(super) fn compare_with<'a>(&'a self, metadata: &'a Metadata) -> Comparison<'a> {
         Comparison { goal: self, metadata, racks: Racks::of(metadata) }
     }
 
@@ -44,12 +44,12 @@ impl Comparison<'_> {
     pub(super) fn move_reason(&self, id: PartitionId, partition: &Partition) -> Option<MoveReason> {
         // Without a leader there is nothing to copy from.
         partition.leader?;
-        if let Some(reason) = self.reason(id, partition.target()) {
+        if let Some(reason) = self.reason_to_move_from(id, partition.target()) {
             return Some(reason);
         }
         let reassignment = partition.reassignment.as_deref()?;
         let is_stuck = reassignment.target.iter().any(|node| self.goal.is_stuck(*node, partition));
-        if is_stuck { self.reason(id, &reassignment.original) } else { None }
+        if is_stuck { self.reason_to_move_from(id, &reassignment.original) } else { None }
     }
 
     /// Returns whether the nodes have changed since a plan was made, so that the rest of this change would need a repair.
@@ -59,23 +59,24 @@ impl Comparison<'_> {
             .to
             .iter()
             .any(|node| !partition.replicas.contains(node) && self.goal.evacuating.contains(node));
-        let crowds_a_rack = self.reason(change.partition, &change.to) == Some(MoveReason::TooFewRacks)
-            && self.reason(change.partition, &partition.replicas).is_none();
+        let crowds_a_rack = self.reason_to_move_from(change.partition, &change.to)
+            == Some(MoveReason::TooFewRacks)
+            && self.reason_to_move_from(change.partition, &partition.replicas).is_none();
         partition.reassignment.is_none() && (crowds_a_rack || adds_evacuating_node)
     }
 
     /// Returns why a partition cannot stay on these replicas.
-    pub(super) fn reason(&self, id: PartitionId, replicas: &[NodeId]) -> Option<MoveReason> {
+    pub(super) fn reason_to_move_from(&self, id: PartitionId, replicas: &[NodeId]) -> Option<MoveReason> {
         if let Some(node) = replicas.iter().copied().find(|node| self.goal.evacuating.contains(node)) {
             let is_draining = self.metadata.node(node).is_some_and(|record| record.is_draining);
             return Some(if is_draining { MoveReason::Draining(node) } else { MoveReason::NodeGone(node) });
         }
-        let factor = usize::from(self.metadata.topic(id.topic)?.spec.replicas);
+        let replication_factor = usize::from(self.metadata.topic(id.topic)?.spec.replicas);
         if self.goal.is_evacuation_only {
             None
-        } else if replicas.len() < factor {
+        } else if replicas.len() < replication_factor {
             Some(MoveReason::TooFewReplicas)
-        } else if replicas.len() > factor {
+        } else if replicas.len() > replication_factor {
             Some(MoveReason::TooManyReplicas)
         } else if self.racks.crowding(replicas).is_some() {
             Some(MoveReason::TooFewRacks)

@@ -12,9 +12,9 @@ use crate::base::time::Instant;
 use crate::partition::metadata::{Command, Election, Metadata, Partition, Why};
 
 /// Maximum number of partitions whose leadership is moved in one review.
-const ELECTIONS_AT_ONCE: usize = 64;
+const ELECTIONS_PER_REVIEW_MAX: usize = 64;
 /// Maximum number of partitions whose leadership is examined in one review.
-const PARTITIONS_AT_ONCE: usize = 10_000;
+const EXAMINED_PARTITIONS_MAX: usize = 10_000;
 /// Number of heartbeat intervals between the return of a node and the return of its preferred leaderships.
 const FAILBACK_HEARTBEATS: u32 = 5;
 /// Maximum factor by which the failback delay grows for a node that is repeatedly unfit. It doubles each time.
@@ -26,8 +26,8 @@ impl Controller {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
         for (node, Watch { fitness, unfit_periods, .. }) in &mut self.watches {
             *fitness = fitness_of(*node);
-            let has_long_been_fit = unfit_periods.ineligible_until + self.settings.calm <= now;
-            if has_long_been_fit {
+            let has_stayed_fit = unfit_periods.ineligible_until + self.settings.calm <= now;
+            if has_stayed_fit {
                 unfit_periods.count = 0;
             }
             let is_unfit = fitness.takeover_delay_max.is_some();
@@ -63,7 +63,7 @@ impl Controller {
     }
 
     /// Handles a change of a partition, which may have taken the leadership from its preferred leader.
-    pub(super) fn on_leader_change(&mut self, partition: &Partition) {
+    pub(super) fn on_partition_change(&mut self, partition: &Partition) {
         if let Some(preferred_leader) = partition.replicas.first()
             && partition.leader != Some(*preferred_leader)
             && let Some(watch) = self.watches.get_mut(preferred_leader)
@@ -89,13 +89,14 @@ impl Controller {
                 Some(interrupted) if interrupted.node == node => interrupted,
                 Some(_) | None => LeaderRebalance { node, last_examined: None, leads_all_preferred: true },
             };
-            let is_unfit = self.watches.get(&node).is_some_and(|watch| watch.unfit_periods.is_sustained);
-            if is_unfit {
+            let is_sustained_unfit =
+                self.watches.get(&node).is_some_and(|watch| watch.unfit_periods.is_sustained);
+            if is_sustained_unfit {
                 rebalance.leads_all_preferred = false;
             }
-            for id in metadata.partitions_after(node, rebalance.last_examined) {
-                if examined_count >= Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
-                    || commands.len() >= ELECTIONS_AT_ONCE
+            for id in metadata.partitions_of_node_after(node, rebalance.last_examined) {
+                if examined_count >= Knob::PartitionsPerStep.or(EXAMINED_PARTITIONS_MAX)
+                    || commands.len() >= ELECTIONS_PER_REVIEW_MAX
                 {
                     self.rebalance = Some(rebalance);
                     return commands;
@@ -103,16 +104,16 @@ impl Controller {
                 examined_count += 1;
                 rebalance.last_examined = Some(id);
                 let Some(partition) = metadata.partition(id) else { continue };
-                if let Some(command) = complete_reassignment(id, partition, metadata) {
+                if let Some(command) = completion_command(id, partition, metadata) {
                     rebalance.leads_all_preferred = false;
                     commands.push(command);
                     continue;
                 }
                 let is_leader = partition.leader == Some(node);
                 let is_preferred = partition.replicas.first() == Some(&node);
-                let election = if is_unfit && is_leader {
-                    self.successor(now, node, partition, metadata).map(Election::Designated)
-                } else if !is_unfit && !is_leader && is_preferred {
+                let election = if is_sustained_unfit && is_leader {
+                    self.replacement_leader(now, node, partition, metadata).map(Election::Designated)
+                } else if !is_sustained_unfit && !is_leader && is_preferred {
                     let can_fail_back = may_fail_back(node, partition) && !is_draining(node, metadata);
                     can_fail_back.then_some(Election::Preferred)
                 } else {
@@ -137,8 +138,8 @@ impl Controller {
         let is_due = |(node, watch): &(&NodeId, &Watch)| {
             let has_waited = watch.active_for(now).is_some_and(|active_for| active_for >= failback_delay);
             // A draining node regains no leadership, but a reassignment to it must end before its replica can move on.
-            let has_returned =
-                has_waited && (may_take_over(now, **node, watch, metadata) || is_draining(**node, metadata));
+            let has_returned = has_waited
+                && (is_fit_and_active(now, **node, watch, metadata) || is_draining(**node, metadata));
             watch.unfit_periods.is_sustained || (has_returned && !watch.leads_all_preferred)
         };
         let mut nodes: Vec<NodeId> = self.watches.iter().filter(is_due).map(|(node, _)| *node).collect();
@@ -152,22 +153,22 @@ impl Controller {
     /// Returns the first replica that can take over from an unfit leader.
     ///
     /// A draining node is the last choice. It must hand the leadership over again, but it serves records until then.
-    fn successor(
+    fn replacement_leader(
         &self,
         now: Instant,
         leader: NodeId,
         partition: &Partition,
         metadata: &Metadata,
     ) -> Option<NodeId> {
-        let delay_limit = self.watches.get(&leader)?.fitness.takeover_delay_max?;
-        let is_fitter = |node: &NodeId| {
+        let takeover_delay_max = self.watches.get(&leader)?.fitness.takeover_delay_max?;
+        let can_take_over = |node: &NodeId| {
             self.watches.get(node).is_some_and(|watch| {
-                watch.fitness.delay < delay_limit && may_take_over(now, *node, watch, metadata)
+                watch.fitness.delay < takeover_delay_max && is_fit_and_active(now, *node, watch, metadata)
             })
         };
         let in_sync = partition.replicas.iter().copied().filter(|node| partition.in_sync.contains(node));
         // `false` sorts first, so a node that is not draining wins.
-        in_sync.filter(is_fitter).min_by_key(|node| is_draining(*node, metadata))
+        in_sync.filter(can_take_over).min_by_key(|node| is_draining(*node, metadata))
     }
 }
 
@@ -178,7 +179,7 @@ fn is_draining(node: NodeId, metadata: &Metadata) -> bool {
 /// Returns the command that completes a reassignment whose only target replica has joined the ISR by its election.
 ///
 /// The metadata completes reassignments before it elects, so such a reassignment waits for another change, which may never come.
-fn complete_reassignment(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Option<Command> {
+fn completion_command(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Option<Command> {
     let target = &partition.reassignment.as_ref()?.target;
     let is_ready = *target == partition.in_sync && metadata.topic(id.topic)?.spec.min_in_sync == 1;
     is_ready.then(|| Command::StartReassignment {
@@ -189,15 +190,15 @@ fn complete_reassignment(id: PartitionId, partition: &Partition, metadata: &Meta
 }
 
 /// Returns whether a node is active, and has been fit for long enough to get a leadership.
-fn may_take_over(now: Instant, node: NodeId, watch: &Watch, metadata: &Metadata) -> bool {
+fn is_fit_and_active(now: Instant, node: NodeId, watch: &Watch, metadata: &Metadata) -> bool {
     let is_fit = watch.unfit_periods.since.is_none() && watch.unfit_periods.ineligible_until <= now;
     is_fit && watch.active_for(now).is_some() && metadata.node(node).is_some()
 }
 
 /// Returns whether the preferred leader can take over.
-fn may_fail_back(preferred: NodeId, partition: &Partition) -> bool {
+fn may_fail_back(preferred_leader: NodeId, partition: &Partition) -> bool {
     // A designated leader may have records that a follower needs and the preferred one cannot read.
     let is_current_leader_needed =
         partition.why == Why::Elected && partition.in_sync.len() < partition.replicas.len();
-    partition.leader.is_some() && partition.in_sync.contains(&preferred) && !is_current_leader_needed
+    partition.leader.is_some() && partition.in_sync.contains(&preferred_leader) && !is_current_leader_needed
 }

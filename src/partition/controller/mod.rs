@@ -341,11 +341,11 @@ impl Controller {
         &mut self,
         now: Instant,
         command: &Command,
-        answer: &Result<Outcome, Refusal>,
+        result: &Result<Outcome, Refusal>,
         deltas: &[Delta],
         metadata: &Metadata,
     ) {
-        match answer {
+        match result {
             // A rejected command may be proposed again when its timeout expires, not at once.
             Err(refusal) => {
                 // The rejection of an operator's command says nothing about the targets of a plan.
@@ -361,7 +361,7 @@ impl Controller {
                 }
             }
         }
-        let has_changed = matches!(answer, Ok(Outcome::Changed));
+        let has_changed = matches!(result, Ok(Outcome::Changed));
         if has_changed && let Command::FenceNode { node, reason, .. } = command {
             let watch = self.watches.entry(*node).or_default();
             watch.record_fencing(now, self.settings.calm);
@@ -380,7 +380,7 @@ impl Controller {
             if let Delta::Partition(id) = delta
                 && let Some(partition) = metadata.partition(*id)
             {
-                self.on_leader_change(partition);
+                self.on_partition_change(partition);
             }
         }
     }
@@ -407,35 +407,36 @@ impl Controller {
 
     /// Records that the log contains all commands of the last review up to this index.
     pub(crate) fn record_appended(&mut self, last_index: LogIndex) {
-        for command in self.pending_commands.values_mut().filter(|command| command.last_index == NOT_APPENDED)
+        for pending in self.pending_commands.values_mut().filter(|pending| pending.last_index == NOT_APPENDED)
         {
-            command.last_index = last_index;
+            pending.last_index = last_index;
         }
     }
 
     /// Postpones the retries of commands that are in the log but not applied yet. Call it before a review.
     ///
     /// To append them again would not help. It would make the log grow faster than slow disks can write it.
-    pub(crate) fn postpone_retries(&mut self, now: Instant, applied: LogIndex) {
+    pub(crate) fn postpone_retries(&mut self, now: Instant, applied_index: LogIndex) {
         let next_review = now + self.interval();
-        for command in self.pending_commands.values_mut().filter(|command| command.last_index > applied) {
-            command.retry_at = command.retry_at.max(next_review);
+        for pending in self.pending_commands.values_mut().filter(|pending| pending.last_index > applied_index)
+        {
+            pending.retry_at = pending.retry_at.max(next_review);
         }
     }
 
     /// Tells the mover how far the metadata lags behind the log, before a review.
-    pub(crate) fn record_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
-        self.moves.record_indexes(now, applied, commit);
+    pub(crate) fn record_indexes(&mut self, now: Instant, applied_index: LogIndex, commit_index: LogIndex) {
+        self.moves.record_indexes(now, applied_index, commit_index);
     }
 
     /// Runs one reconciliation pass over the nodes, the partitions and the current plan, and returns the commands to propose.
     ///
-    /// `observation` supplies the Raft membership and the SWIM state of a node.
+    /// `observe` supplies the Raft membership and the SWIM state of a node.
     pub fn review(
         &mut self,
         now: Instant,
         metadata: &Metadata,
-        observation: &dyn Fn(NodeId) -> NodeObservation,
+        observe: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Review {
         // After a pause of this process, the silence of the other nodes means nothing.
         let was_paused = now.saturating_since(self.reviewed_at)
@@ -446,13 +447,13 @@ impl Controller {
         self.reviewed_at = now;
         self.pending_commands.retain(|_, command| command.retry_at > now);
         self.update_watches(now, metadata);
-        let mut commands = self.reconcile_nodes(now, metadata, observation);
+        let mut commands = self.reconcile_nodes(now, metadata, observe);
         commands.extend(self.move_leaders(now, metadata));
-        self.reconcile_partitions(now, metadata, observation);
+        self.reconcile_partitions(now, metadata, observe);
         commands.extend(self.submit_plan(now, metadata));
         commands.extend(self.move_replicas(now, metadata));
         // Drop each command whose subject already has a command in progress, and record the others as in progress.
-        commands.retain(|command| self.track_command(now, command));
+        commands.retain(|command| self.try_track_command(now, command));
         Review { commands, is_braking: self.is_braking }
     }
 
@@ -469,16 +470,16 @@ impl Controller {
         &mut self,
         now: Instant,
         metadata: &Metadata,
-        observation: &dyn Fn(NodeId) -> NodeObservation,
+        observe: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Vec<Command> {
         let verdicts: Vec<(NodeId, Verdict)> = self
             .watches
             .keys()
-            .map(|node| (*node, self.verdict(now, *node, metadata, observation(*node))))
+            .map(|node| (*node, self.verdict(now, *node, metadata, observe(*node))))
             .collect();
-        let suspects: Vec<NodeId> =
+        let failed_nodes: Vec<NodeId> =
             verdicts.iter().filter(|(_, verdict)| verdict.seems_failed()).map(|(node, _)| *node).collect();
-        let mut remaining_fencings = self.update_circuit_breaker(now, metadata, &suspects);
+        let mut remaining_fencings = self.update_circuit_breaker(now, metadata, &failed_nodes);
         let mut commands = Vec::new();
         for (node, verdict) in &verdicts {
             if verdict.seems_failed() {
@@ -492,12 +493,17 @@ impl Controller {
         commands
     }
 
-    /// Opens or closes the circuit breaker, and returns how many of the `suspects`, which seem gone, may be fenced now.
+    /// Opens or closes the circuit breaker, and returns how many of the `failed_nodes`, which seem gone, may be fenced now.
     ///
     /// While the breaker is open, one node is fenced per heartbeat interval, and only after the previous command was answered or has
     /// timed out. Otherwise a leader without a majority could collect many proposals, which might all be committed
     /// later.
-    fn update_circuit_breaker(&mut self, now: Instant, metadata: &Metadata, suspects: &[NodeId]) -> usize {
+    fn update_circuit_breaker(
+        &mut self,
+        now: Instant,
+        metadata: &Metadata,
+        failed_nodes: &[NodeId],
+    ) -> usize {
         let fencing_window = self.settings.silence_max;
         while self
             .recent_fencings
@@ -508,23 +514,23 @@ impl Controller {
         }
         let active_count = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
         let recently_active_count = active_count + self.recent_fencings.len();
-        let failed_count = suspects.len() + self.recent_fencings.len();
+        let failed_count = failed_nodes.len() + self.recent_fencings.len();
         let failed_count_max = (recently_active_count * FAILED_TENTHS_MAX / 10).max(1);
         self.is_braking = failed_count > failed_count_max;
         if !self.is_braking {
-            return suspects.len();
+            return failed_nodes.len();
         }
-        let is_in_progress =
-            suspects.iter().any(|node| self.pending_commands.contains_key(&Subject::Node(*node)));
+        let has_pending_command =
+            failed_nodes.iter().any(|node| self.pending_commands.contains_key(&Subject::Node(*node)));
         let last_fencing = self.recent_fencings.back();
-        let has_waited = last_fencing
+        let has_interval_elapsed = last_fencing
             .is_none_or(|fenced_at| now.saturating_since(*fenced_at) >= self.settings.beat_interval);
-        let may_fence_one = has_waited && !is_in_progress;
+        let may_fence_one = has_interval_elapsed && !has_pending_command;
         if may_fence_one { 1 } else { 0 }
     }
 
     /// Records a command as in progress. Returns false if there is one for the same subject already.
-    fn track_command(&mut self, now: Instant, command: &Command) -> bool {
+    fn try_track_command(&mut self, now: Instant, command: &Command) -> bool {
         let Some(subject) = subject_of(command) else { return true };
         if self.pending_commands.contains_key(&subject) {
             return false;

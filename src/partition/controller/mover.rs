@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use super::disks::QUERIED_MAX;
 use super::moves::{Move, MoveList, MoveObstacle, MoveProgress, MoveReason};
-use super::status::{PartitionState, Status, reassignment_obstacle, status};
+use super::status::{ChangeStatus, StepInput, change_status, reassignment_obstacle};
 use super::{Controller, Subject};
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::sorted_map::SortedMap;
@@ -24,16 +24,16 @@ use crate::partition::planner::Change;
 use crate::partition::planner::steps::{self, Step};
 
 /// Maximum number of reassignments that are started or canceled in one review.
-const REASSIGNMENTS_AT_ONCE: usize = 64;
+const REASSIGNMENTS_PER_REVIEW_MAX: usize = 64;
 /// Number of heartbeat intervals after which a copy that does not grow is canceled, if its source is damaged.
 const DAMAGE_TIMEOUT_HEARTBEATS: u32 = 5;
 /// Maximum number of moves in a [`MoveList`].
-const LISTED_MAX: usize = 100;
+const LISTED_MOVES_MAX: usize = 100;
 
 impl Controller {
     /// Returns the commands that start and cancel reassignments, and finish a plan.
     pub(super) fn move_replicas(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
-        self.moves.follow_plan(metadata);
+        self.moves.sync_with_plan(metadata);
         if now < self.moves.next_check_at {
             return Vec::new();
         }
@@ -52,37 +52,40 @@ impl Controller {
         {
             return self.revert_plan(now, plan, metadata);
         }
-        let mut commands = self.cancel_failed(now, &reassigning, metadata);
-        self.drop_needless_repairs(metadata);
+        let mut commands = self.cancel_failed_reassignments(now, &reassigning, metadata);
+        self.drop_obsolete_repairs(metadata);
         let mut statuses = self.plan_statuses(plan, metadata);
         if let Some(plan) = plan {
             commands.extend(self.advance_plan(now, plan, &statuses));
         }
         let mut ready_repairs = BTreeSet::new();
         for (id, change) in &self.moves.repairs {
-            let repair_status = status(change, metadata, &self.disks);
-            if matches!(repair_status, Status::Ready(_)) {
+            let repair_status = change_status(change, metadata, &self.disks);
+            if matches!(repair_status, ChangeStatus::Ready(_)) {
                 ready_repairs.insert(*id);
             }
-            let overrides_plan = matches!(repair_status, Status::Ready(_) | Status::AwaitingReports);
+            let overrides_plan =
+                matches!(repair_status, ChangeStatus::Ready(_) | ChangeStatus::AwaitingReports);
             if overrides_plan || !statuses.contains_key(id) {
                 statuses.insert(*id, repair_status);
             }
         }
-        let waiting_partitions: BTreeSet<PartitionId> = statuses.keys().copied().collect();
-        for steps::Start { partition, target } in self.select_starts(now, statuses, &reassigning, metadata) {
+        let pending_partitions: BTreeSet<PartitionId> = statuses.keys().copied().collect();
+        for steps::Start { partition, target } in
+            self.select_steps_to_start(now, statuses, &reassigning, metadata)
+        {
             let Some(partition_state) = metadata.partition(partition) else { continue };
             if ready_repairs.contains(&partition) {
                 self.moves.exclude_from_plan(partition);
             }
             commands.push(Command::StartReassignment { partition, epoch: partition_state.epoch, target });
         }
-        self.disks.queue_queries(now, &waiting_partitions, metadata, self.settings.beat_interval);
+        self.disks.queue_queries(now, &pending_partitions, metadata, self.settings.beat_interval);
         commands
     }
 
     /// Cancels the reassignments whose copies would fill a disk, or have stalled.
-    fn cancel_failed(
+    fn cancel_failed_reassignments(
         &mut self,
         now: Instant,
         reassigning: &[(PartitionId, &Partition)],
@@ -90,9 +93,9 @@ impl Controller {
     ) -> Vec<Command> {
         let mut commands = Vec::new();
         for (id, partition) in reassigning {
-            let is_damaged = self.disks.is_leader_log_damaged(*id);
+            let is_source_damaged = self.disks.is_leader_log_damaged(*id);
             let mut timeout = self.settings.plan_patience;
-            if is_damaged {
+            if is_source_damaged {
                 timeout = timeout.min(self.settings.beat_interval.saturating_mul(DAMAGE_TIMEOUT_HEARTBEATS));
             }
             let has_failed = |(node, advanced_at): &(NodeId, Instant)| {
@@ -102,16 +105,17 @@ impl Controller {
             };
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
             // If the whole reassignment cannot be canceled safely, only the failed copy is dropped from it.
-            let cancel = cancel_command(*id, metadata).or_else(|| drop_target_command(*id, target, metadata));
+            let cancel =
+                cancel_command(*id, metadata).or_else(|| drop_replica_command(*id, target, metadata));
             let Some(cancel) = cancel else { continue };
             if let Some(source) = partition.leader
-                && !is_damaged
+                && !is_source_damaged
             {
                 self.disks.back_off(source, target, now + self.settings.plan_patience, metadata);
             }
             self.moves.abandon(*id);
             commands.push(cancel);
-            if commands.len() == REASSIGNMENTS_AT_ONCE {
+            if commands.len() == REASSIGNMENTS_PER_REVIEW_MAX {
                 break;
             }
         }
@@ -119,8 +123,8 @@ impl Controller {
     }
 
     /// Forgets the repairs that are done, and those that a later change of the topic or the nodes has made wrong.
-    fn drop_needless_repairs(&mut self, metadata: &Metadata) {
-        let comparison = self.moves.goal.compare(metadata);
+    fn drop_obsolete_repairs(&mut self, metadata: &Metadata) {
+        let comparison = self.moves.goal.compare_with(metadata);
         self.moves.repairs.retain(|id, change| {
             let Some(partition) = metadata.partition(*id) else { return false };
             let Some(topic) = metadata.topic(id.topic) else { return false };
@@ -136,10 +140,10 @@ impl Controller {
         &self,
         plan: Option<&ActivePlan>,
         metadata: &Metadata,
-    ) -> SortedMap<PartitionId, Status> {
+    ) -> SortedMap<PartitionId, ChangeStatus> {
         let changes = self.unskipped_changes(plan, metadata);
-        let statuses = changes.map(|change| (change.partition, status(change, metadata, &self.disks)));
-        statuses.filter(|(_, status)| *status != Status::Finished).collect()
+        let statuses = changes.map(|change| (change.partition, change_status(change, metadata, &self.disks)));
+        statuses.filter(|(_, status)| *status != ChangeStatus::Finished).collect()
     }
 
     /// Iterates over the changes in the current part of a plan that it does not skip.
@@ -148,14 +152,14 @@ impl Controller {
         plan: Option<&'a ActivePlan>,
         metadata: &'a Metadata,
     ) -> impl Iterator<Item = &'a Change> {
-        let comparison = self.moves.goal.compare(metadata);
+        let comparison = self.moves.goal.compare_with(metadata);
         let changes = match plan {
-            Some(plan) => self.moves.current_part(plan),
+            Some(plan) => self.moves.current_batch(plan),
             None => &[],
         };
-        changes
-            .iter()
-            .filter(move |change| !self.moves.skips(change.partition) && !comparison.is_outdated(change))
+        changes.iter().filter(move |change| {
+            !self.moves.is_skipped_by_plan(change.partition) && !comparison.is_outdated(change)
+        })
     }
 
     /// Finishes the current part of a plan if nothing is left to do in it.
@@ -163,29 +167,33 @@ impl Controller {
         &mut self,
         now: Instant,
         plan: &ActivePlan,
-        remaining_statuses: &SortedMap<PartitionId, Status>,
+        remaining_statuses: &SortedMap<PartitionId, ChangeStatus>,
     ) -> Option<Command> {
-        if remaining_statuses.values().any(|status| matches!(status, Status::UnderWay | Status::Ready(_))) {
+        if remaining_statuses
+            .values()
+            .any(|status| matches!(status, ChangeStatus::UnderWay | ChangeStatus::Ready(_)))
+        {
             self.moves.blocked_since = None;
             return None;
         }
-        let is_skippable = |status: &Status| {
-            matches!(status, Status::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
+        let is_skippable = |status: &ChangeStatus| {
+            matches!(status, ChangeStatus::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
         };
         let blocked_since = *self.moves.blocked_since.get_or_insert(now);
         let waiting_since = self.observing_since.max(blocked_since);
-        let has_waited = waiting_since + self.settings.plan_patience <= self.moves.metadata_current_at(now);
-        if remaining_statuses.values().all(is_skippable) || has_waited {
-            return self.moves.finish_part(now, plan);
+        let has_timed_out =
+            waiting_since + self.settings.plan_patience <= self.moves.metadata_current_at(now);
+        if remaining_statuses.values().all(is_skippable) || has_timed_out {
+            return self.moves.finish_batch(now, plan);
         }
         None
     }
 
     /// Selects as many of the reassignments that are ready as the limits and the disks allow, and reserves their room.
-    fn select_starts(
+    fn select_steps_to_start(
         &mut self,
         now: Instant,
-        statuses: SortedMap<PartitionId, Status>,
+        statuses: SortedMap<PartitionId, ChangeStatus>,
         reassigning: &[(PartitionId, &Partition)],
         metadata: &Metadata,
     ) -> Vec<steps::Start> {
@@ -196,15 +204,15 @@ impl Controller {
         let mut targets: SortedMap<PartitionId, Option<Vec<NodeId>>> =
             unblocked_reassignments.map(|(id, _)| (*id, None)).collect();
         for (id, status) in statuses {
-            if let Status::Ready(target) = status {
+            if let ChangeStatus::Ready(target) = status {
                 targets.insert(id, Some(target));
             }
         }
-        let states: Vec<_> = targets.keys().map(|id| PartitionState::of(*id, metadata)).collect();
+        let states: Vec<_> = targets.keys().map(|id| StepInput::of(*id, metadata)).collect();
         let mut candidate_steps = Vec::new();
         for ((partition, target), state) in targets.into_iter().zip(&states) {
             if let Some(state) = state {
-                candidate_steps.push(Step { partition, state: state.as_step_input(), target });
+                candidate_steps.push(Step { partition, state: state.current_state(), target });
             }
         }
         let mut admitted_count = 0;
@@ -212,7 +220,7 @@ impl Controller {
             let Some(leader) = metadata.partition(id).and_then(|partition| partition.leader) else {
                 return false;
             };
-            if admitted_count == REASSIGNMENTS_AT_ONCE
+            if admitted_count == REASSIGNMENTS_PER_REVIEW_MAX
                 || new_replicas.iter().any(|node| self.disks.obstacle(id, leader, *node).is_some())
             {
                 return false;
@@ -228,13 +236,13 @@ impl Controller {
 
     /// Cancels the reassignments of a canceled plan, and then ends it.
     fn revert_plan(&mut self, now: Instant, plan: &ActivePlan, metadata: &Metadata) -> Vec<Command> {
-        let changes = self.moves.current_part(plan).iter();
+        let changes = self.moves.current_batch(plan).iter();
         let cancellations = changes.filter_map(|change| cancel_command(change.partition, metadata));
-        let commands: Vec<Command> = cancellations.take(REASSIGNMENTS_AT_ONCE).collect();
+        let commands: Vec<Command> = cancellations.take(REASSIGNMENTS_PER_REVIEW_MAX).collect();
         if !commands.is_empty() {
             return commands;
         }
-        let Some(finish) = self.moves.finish_part(now, plan) else { return Vec::new() };
+        let Some(finish) = self.moves.finish_batch(now, plan) else { return Vec::new() };
         let has_pending_partition_command =
             self.pending_commands.keys().any(|subject| matches!(subject, Subject::Partition(_)));
         if has_pending_partition_command {
@@ -248,9 +256,9 @@ impl Controller {
 
     /// Lists the moves that are in progress, and those that have yet to start.
     pub(crate) fn list_moves(&self, metadata: &Metadata) -> MoveList {
-        let comparison = self.moves.goal.compare(metadata);
+        let comparison = self.moves.goal.compare_with(metadata);
         let describe = |partition, from: &[NodeId], to: &[NodeId], progress| {
-            let reason = comparison.reason(partition, from).unwrap_or(MoveReason::Requested);
+            let reason = comparison.reason_to_move_from(partition, from).unwrap_or(MoveReason::Requested);
             Move { partition, from: from.to_vec(), to: to.to_vec(), reason, progress }
         };
         let mut moves = Vec::new();
@@ -267,17 +275,17 @@ impl Controller {
         let planned_changes =
             self.unskipped_changes(metadata.plan().filter(|plan| !plan.is_cancelled), metadata);
         for change in self.moves.repairs.values().chain(planned_changes) {
-            let progress = match status(change, metadata, &self.disks) {
-                Status::Finished | Status::UnderWay => continue,
-                Status::AwaitingReports | Status::Ready(_) => MoveProgress::Waiting,
-                Status::Blocked(obstacle) => MoveProgress::Blocked(obstacle),
+            let progress = match change_status(change, metadata, &self.disks) {
+                ChangeStatus::Finished | ChangeStatus::UnderWay => continue,
+                ChangeStatus::AwaitingReports | ChangeStatus::Ready(_) => MoveProgress::Waiting,
+                ChangeStatus::Blocked(obstacle) => MoveProgress::Blocked(obstacle),
             };
             if listed_partitions.insert(change.partition) {
                 moves.push(describe(change.partition, &change.from, &change.to, progress));
             }
         }
-        let omitted = moves.len().saturating_sub(LISTED_MAX);
-        moves.truncate(LISTED_MAX);
+        let omitted = moves.len().saturating_sub(LISTED_MOVES_MAX);
+        moves.truncate(LISTED_MOVES_MAX);
         MoveList { moves, omitted }
     }
 }
@@ -293,7 +301,7 @@ fn cancel_command(id: PartitionId, metadata: &Metadata) -> Option<Command> {
 }
 
 /// Returns the command that ends the copy to one node, but keeps all complete replicas and the other copies.
-fn drop_target_command(id: PartitionId, failed_node: NodeId, metadata: &Metadata) -> Option<Command> {
+fn drop_replica_command(id: PartitionId, failed_node: NodeId, metadata: &Metadata) -> Option<Command> {
     let partition = metadata.partition(id)?;
     let stays = |node: &NodeId| partition.target().contains(node) || partition.in_sync.contains(node);
     let mut target = partition.replicas.clone();

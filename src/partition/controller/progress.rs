@@ -15,7 +15,7 @@ use crate::partition::planner::Change;
 
 /// Number of changes of a plan that are processed in one heartbeat interval. The next ones follow when nothing is left
 /// to do for these.
-const CHANGES_PER_PART: usize = 4096;
+const CHANGES_PER_BATCH: usize = 4096;
 
 /// The state of the search for repairs, and of the mover.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -91,15 +91,15 @@ pub(super) struct PlanDraft {
 
 impl MoverState {
     /// Records the indexes of the controller's node before a review.
-    pub(super) fn record_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
+    pub(super) fn record_indexes(&mut self, now: Instant, applied_index: LogIndex, commit_index: LogIndex) {
         self.lag = match self.lag {
-            _ if commit <= applied => None,
-            Some(lag) if applied < lag.next_commit => Some(lag),
+            _ if commit_index <= applied_index => None,
+            Some(lag) if applied_index < lag.next_commit => Some(lag),
             // The node has applied what was committed at `next_current_at`. The present commit index is the next milestone.
             Some(lag) => {
-                Some(Lag { current_at: lag.next_current_at, next_current_at: now, next_commit: commit })
+                Some(Lag { current_at: lag.next_current_at, next_current_at: now, next_commit: commit_index })
             }
-            None => Some(Lag { current_at: now, next_current_at: now, next_commit: commit }),
+            None => Some(Lag { current_at: now, next_current_at: now, next_commit: commit_index }),
         };
     }
 
@@ -120,7 +120,7 @@ impl MoverState {
     }
 
     /// Begins anew if the plan has changed, and gives partitions that have changed since their rejection another chance.
-    pub(super) fn follow_plan(&mut self, metadata: &Metadata) {
+    pub(super) fn sync_with_plan(&mut self, metadata: &Metadata) {
         let plan = metadata.plan().map(|plan| FollowedPlan { id: plan.id, is_cancelled: plan.is_cancelled });
         if self.plan != plan {
             self.plan = plan;
@@ -134,16 +134,16 @@ impl MoverState {
     }
 
     /// Returns the changes of a plan that are to be processed now.
-    pub(super) fn current_part<'a>(&self, plan: &'a ActivePlan) -> &'a [Change] {
+    pub(super) fn current_batch<'a>(&self, plan: &'a ActivePlan) -> &'a [Change] {
         let remaining_changes = &plan.changes[self.finished_change_count.min(plan.changes.len())..];
-        let part_length = remaining_changes.len().min(Knob::PartitionsPerStep.or(CHANGES_PER_PART));
-        &remaining_changes[..part_length]
+        let batch_length = remaining_changes.len().min(Knob::PartitionsPerStep.or(CHANGES_PER_BATCH));
+        &remaining_changes[..batch_length]
     }
 
     /// Finishes the current part of the plan, in which nothing is left to do. The next part follows at once, or the plan
     /// ends.
-    pub(super) fn finish_part(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
-        self.finished_change_count += self.current_part(plan).len();
+    pub(super) fn finish_batch(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
+        self.finished_change_count += self.current_batch(plan).len();
         self.blocked_since = None;
         if self.finished_change_count < plan.changes.len() {
             self.next_check_at = now;
@@ -153,7 +153,7 @@ impl MoverState {
     }
 
     /// Returns whether the plan leaves out a partition.
-    pub(super) fn skips(&self, id: PartitionId) -> bool {
+    pub(super) fn is_skipped_by_plan(&self, id: PartitionId) -> bool {
         self.refused.contains_key(&id) || self.abandoned.contains(&id)
     }
 

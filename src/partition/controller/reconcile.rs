@@ -15,7 +15,7 @@ use crate::base::time::Instant;
 use crate::partition::metadata::Metadata;
 
 /// Maximum number of partitions that one review compares with their topics.
-const COMPARED_MAX: usize = 1024;
+const COMPARED_PARTITIONS_MAX: usize = 1024;
 /// Number of heartbeat intervals between two searches, unless a node, a plan or a replication factor has changed.
 const SEARCH_INTERVAL_HEARTBEATS: u32 = 10;
 
@@ -72,7 +72,7 @@ impl Controller {
         now: Instant,
         node: NodeId,
         metadata: &Metadata,
-        observation: &dyn Fn(NodeId) -> NodeObservation,
+        observe: &dyn Fn(NodeId) -> NodeObservation,
     ) -> bool {
         let replace_after = self.settings.replace_after;
         let fenced_for = self.watches.get(&node).and_then(|watch| watch.fenced_for(now));
@@ -83,7 +83,7 @@ impl Controller {
             && fenced_for.is_some_and(|fenced_for| fenced_for >= replace_after);
         let is_draining = metadata.node(node).is_some_and(|record| record.is_draining);
         let is_superseded = fenced_for.is_some() && self.moves.superseded.contains(&node);
-        is_draining || has_timed_out || is_superseded || !observation(node).is_member
+        is_draining || has_timed_out || is_superseded || !observe(node).is_member
     }
 
     /// Compares some partitions with their topics, and begins a search if one is due.
@@ -91,9 +91,9 @@ impl Controller {
         &mut self,
         now: Instant,
         metadata: &Metadata,
-        observation: &dyn Fn(NodeId) -> NodeObservation,
+        observe: &dyn Fn(NodeId) -> NodeObservation,
     ) {
-        let goal = self.goal(now, metadata, observation);
+        let goal = self.goal(now, metadata, observe);
         let have_evacuations_changed = goal.evacuating != self.moves.goal.evacuating;
         if have_evacuations_changed || metadata.last_plan() != self.moves.last_plan {
             self.moves.discard_repairs(now);
@@ -105,8 +105,8 @@ impl Controller {
         self.moves.last_plan = metadata.last_plan();
         let is_plan_changing = self.moves.draft.is_some()
             || metadata.plan().is_some_and(|plan| !plan.is_complete || plan.is_cancelled);
-        let is_idle = matches!(self.moves.search, SearchState::Inline | SearchState::Idle);
-        if is_plan_changing || !is_idle || now < self.moves.next_search_at {
+        let can_start_search = matches!(self.moves.search, SearchState::Inline | SearchState::Idle);
+        if is_plan_changing || !can_start_search || now < self.moves.next_search_at {
             return;
         }
         let needs_search = self.scan_for_needed_move(metadata);
@@ -117,7 +117,7 @@ impl Controller {
             now + self.settings.beat_interval.saturating_mul(SEARCH_INTERVAL_HEARTBEATS);
         if self.moves.search == SearchState::Inline {
             self.adopt_repairs(find_repairs(
-                &self.moves.goal.compare(metadata),
+                &self.moves.goal.compare_with(metadata),
                 &self.disks,
                 &self.moves.skipped_by_plan(),
             ));
@@ -126,24 +126,19 @@ impl Controller {
         }
     }
 
-    fn goal(
-        &self,
-        now: Instant,
-        metadata: &Metadata,
-        observation: &dyn Fn(NodeId) -> NodeObservation,
-    ) -> Goal {
-        let nodes = || metadata.nodes().map(|(node, _)| node);
-        let is_absent = |node: &NodeId| {
+    fn goal(&self, now: Instant, metadata: &Metadata, observe: &dyn Fn(NodeId) -> NodeObservation) -> Goal {
+        let node_ids = || metadata.nodes().map(|(node, _)| node);
+        let is_long_fenced = |node: &NodeId| {
             let Some(watch) = self.watches.get(node) else { return false };
             let is_fenced_too_long =
                 watch.fenced_for(now).is_some_and(|fenced_for| fenced_for >= self.settings.plan_patience);
             is_fenced_too_long && !watch.fitness.lacks_state
         };
         Goal {
-            evacuating: nodes()
-                .filter(|node| self.should_evacuate(now, *node, metadata, observation))
+            evacuating: node_ids()
+                .filter(|node| self.should_evacuate(now, *node, metadata, observe))
                 .collect(),
-            stuck: nodes().filter(|node| is_absent(node) || self.disks.is_full(*node)).collect(),
+            stuck: node_ids().filter(|node| is_long_fenced(node) || self.disks.is_full(*node)).collect(),
             is_evacuation_only: self.settings.replace_after.is_zero(),
         }
     }
@@ -156,13 +151,13 @@ impl Controller {
         {
             return true;
         }
-        let comparison = goal.compare(metadata);
+        let comparison = goal.compare_with(metadata);
         let first_partition = || metadata.all_partitions().next().map(|(id, _)| id);
         let start_partition = self.moves.next_to_compare.take().or_else(first_partition);
         let Some(start_partition) = start_partition else { return false };
         for (compared_count, (id, partition)) in metadata.partitions_from(start_partition).enumerate() {
             let needs_move = comparison.move_reason(id, partition).is_some();
-            if needs_move || compared_count == COMPARED_MAX {
+            if needs_move || compared_count == COMPARED_PARTITIONS_MAX {
                 self.moves.next_to_compare = Some(id);
                 return needs_move;
             }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::disks::Disks;
 use super::goal::{Comparison, Goal};
 use super::moves::MoveReason;
-use super::status::{Status, status};
+use super::status::{ChangeStatus, change_status};
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::partition::metadata::{Metadata, Shared};
@@ -20,7 +20,7 @@ use crate::partition::planner::{self, Change, Placement, PlanNode};
 use crate::partition::planning;
 
 /// Maximum number of repairs that the controller keeps in memory. Later searches find the others.
-const PENDING_MAX: usize = 4096;
+const REPAIRS_MAX: usize = 4096;
 
 /// State of the search for repairs.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -59,7 +59,7 @@ pub(crate) struct Repairs {
 impl Search {
     pub(crate) fn run(self) -> Repairs {
         let metadata = self.metadata.into();
-        find_repairs(&self.goal.compare(&metadata), &self.disks, &self.skipped_by_plan)
+        find_repairs(&self.goal.compare_with(&metadata), &self.disks, &self.skipped_by_plan)
     }
 }
 
@@ -71,9 +71,9 @@ pub(super) fn find_repairs(
 ) -> Repairs {
     let Comparison { goal, metadata, .. } = *comparison;
     let (nodes, mut placements) =
-        planner_input(comparison, &planned_targets(comparison, disks, skipped_by_plan));
+        planner_input(comparison, &active_plan_targets(comparison, disks, skipped_by_plan));
     let mut projected_disks = disks.clone();
-    let mut changes = plan_safe_changes(&nodes, &placements, metadata, &mut |id, node| {
+    let mut changes = compute_safe_changes(&nodes, &placements, metadata, &mut |id, node| {
         let leader = metadata.partition(id).and_then(|partition| partition.leader);
         let fits = leader.is_some_and(|leader| projected_disks.obstacle(id, leader, node).is_none());
         if fits {
@@ -81,14 +81,16 @@ pub(super) fn find_repairs(
         }
         fits
     });
-    let is_blocked =
-        |change: &Change| matches!(status(change, metadata, disks), Status::Blocked(_) | Status::Finished);
+    let cannot_proceed = |change: &Change| {
+        matches!(change_status(change, metadata, disks), ChangeStatus::Blocked(_) | ChangeStatus::Finished)
+    };
     let evacuates = |change: &Change| {
         let Some(partition) = metadata.partition(change.partition) else { return false };
         partition.replicas.iter().any(|node| goal.evacuating.contains(node) && !change.to.contains(node))
     };
-    if metadata.plan().is_none() && changes.iter().any(|change| evacuates(change) && !is_blocked(change)) {
-        changes.retain(|change| !is_blocked(change));
+    if metadata.plan().is_none() && changes.iter().any(|change| evacuates(change) && !cannot_proceed(change))
+    {
+        changes.retain(|change| !cannot_proceed(change));
         return Repairs { changes, is_plan: true };
     }
     placements.retain(|placement| {
@@ -96,17 +98,17 @@ pub(super) fn find_repairs(
     });
     // The partitions that are left fit nowhere. They are planned regardless of free space.
     let admit_all = &mut |_, _| true;
-    changes.extend(plan_safe_changes(&nodes, &placements, metadata, admit_all));
+    changes.extend(compute_safe_changes(&nodes, &placements, metadata, admit_all));
     let isr_size =
         |change: &Change| metadata.partition(change.partition).map(|partition| partition.in_sync.len());
     // Changes that can start come first, and among them the partitions with the smallest ISR.
-    changes.sort_by_cached_key(|change| (is_blocked(change), isr_size(change)));
-    changes.truncate(PENDING_MAX);
+    changes.sort_by_cached_key(|change| (cannot_proceed(change), isr_size(change)));
+    changes.truncate(REPAIRS_MAX);
     Repairs { changes, is_plan: false }
 }
 
 /// Returns the targets of the partitions that the active plan is going to move, unless they would need an evacuation.
-fn planned_targets<'a>(
+fn active_plan_targets<'a>(
     comparison: &Comparison<'a>,
     disks: &Disks,
     skipped_by_plan: &BTreeSet<PartitionId>,
@@ -115,7 +117,10 @@ fn planned_targets<'a>(
     let is_pending = |change: &&Change| {
         !skipped_by_plan.contains(&change.partition)
             && !change.to.iter().any(|node| goal.evacuating.contains(node))
-            && !matches!(status(change, metadata, disks), Status::Finished | Status::Blocked(_))
+            && !matches!(
+                change_status(change, metadata, disks),
+                ChangeStatus::Finished | ChangeStatus::Blocked(_)
+            )
     };
     let Some(plan) = metadata.plan() else { return SortedMap::new() };
     plan.changes.iter().filter(is_pending).map(|change| (change.partition, &change.to[..])).collect()
@@ -128,17 +133,17 @@ fn planned_targets<'a>(
 /// spans too few racks.
 fn planner_input(
     comparison: &Comparison<'_>,
-    planned_targets: &SortedMap<PartitionId, &[NodeId]>,
+    active_plan_targets: &SortedMap<PartitionId, &[NodeId]>,
 ) -> (Vec<PlanNode>, Vec<Placement>) {
     let Comparison { goal, metadata, .. } = *comparison;
-    let mut burdens: SortedMap<NodeId, u64> = SortedMap::new();
+    let mut replica_counts: SortedMap<NodeId, u64> = SortedMap::new();
     let mut placements = Vec::new();
     for (mut placement, (id, partition)) in
         planning::placements(metadata).into_iter().zip(metadata.all_partitions())
     {
-        let planned_target = planned_targets.get(&id).copied();
+        let active_plan_target = active_plan_targets.get(&id).copied();
         let move_reason = comparison.move_reason(id, partition);
-        if planned_target.is_none()
+        if active_plan_target.is_none()
             && let Some(move_reason) = move_reason
         {
             if move_reason != MoveReason::TooFewRacks {
@@ -146,27 +151,27 @@ fn planner_input(
             }
             placements.push(placement);
         } else {
-            for node in planned_target.unwrap_or(partition.target()) {
-                *burdens.entry(*node).or_default() += 1;
+            for node in active_plan_target.unwrap_or(partition.target()) {
+                *replica_counts.entry(*node).or_default() += 1;
             }
         }
     }
     let mut nodes = planning::nodes(metadata, |node| goal.evacuating.contains(&node));
     for node in &mut nodes {
-        node.burden = burdens.get(&node.id).copied().unwrap_or(0);
+        node.burden = replica_counts.get(&node.id).copied().unwrap_or(0);
     }
     (nodes, placements)
 }
 
 /// Runs the planner, and returns those of its changes that lose no redundancy, in ascending order.
-fn plan_safe_changes(
+fn compute_safe_changes(
     nodes: &[PlanNode],
     placements: &[Placement],
     metadata: &Metadata,
-    admit: &mut dyn FnMut(PartitionId, NodeId) -> bool,
+    fits_on_node: &mut dyn FnMut(PartitionId, NodeId) -> bool,
 ) -> Vec<Change> {
     // The planner fails only on invalid input, such as a weight of 0. It then proposes nothing.
-    let changes = planner::repair(nodes, placements, admit).unwrap_or_default();
+    let changes = planner::repair(nodes, placements, fits_on_node).unwrap_or_default();
     let mut targets: SortedMap<_, _> =
         changes.into_iter().map(|change| (change.partition, change.to)).collect();
     let mut safe_changes = Vec::new();

@@ -10,7 +10,7 @@ use crate::partition::planner::steps::{self, ChangeProgress};
 
 /// The state of a change.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) enum Status {
+pub(super) enum ChangeStatus {
     /// It is done, or another command has reassigned the partition.
     Finished,
     /// Its reassignment is in progress, and nothing blocks it.
@@ -23,20 +23,20 @@ pub(super) enum Status {
 }
 
 /// A partition in the form that the [steps] need.
-pub(super) struct PartitionState<'a> {
+pub(super) struct StepInput<'a> {
     partition: &'a Partition,
     adding: Vec<NodeId>,
     min_in_sync: usize,
 }
 
-impl<'a> PartitionState<'a> {
-    pub(super) fn of(id: PartitionId, metadata: &'a Metadata) -> Option<PartitionState<'a>> {
+impl<'a> StepInput<'a> {
+    pub(super) fn of(id: PartitionId, metadata: &'a Metadata) -> Option<StepInput<'a>> {
         let partition = metadata.partition(id)?;
         let min_in_sync = partition.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
-        Some(PartitionState { partition, adding: partition.adding().collect(), min_in_sync })
+        Some(StepInput { partition, adding: partition.adding().collect(), min_in_sync })
     }
 
-    pub(super) fn as_step_input(&self) -> steps::Now<'_> {
+    pub(super) fn current_state(&self) -> steps::Now<'_> {
         steps::Now {
             replicas: &self.partition.replicas,
             adding: &self.adding,
@@ -48,28 +48,27 @@ impl<'a> PartitionState<'a> {
     }
 }
 
-pub(super) fn status(change: &Change, metadata: &Metadata, disks: &Disks) -> Status {
-    let Some(state) = PartitionState::of(change.partition, metadata) else { return Status::Finished };
+pub(super) fn change_status(change: &Change, metadata: &Metadata, disks: &Disks) -> ChangeStatus {
+    let Some(state) = StepInput::of(change.partition, metadata) else { return ChangeStatus::Finished };
     let partition = state.partition;
     if let Some(target) = redirected_target(change, partition, metadata, disks) {
-        return status_of_start(change.partition, partition, target, metadata, disks);
+        return next_step_status(change.partition, partition, target, metadata, disks);
     }
-    match steps::change_progress(change, &state.as_step_input()) {
-        ChangeProgress::Done | ChangeProgress::Stale => Status::Finished,
-        ChangeProgress::UnderWay => {
-            reassignment_obstacle(partition, metadata, disks).map_or(Status::UnderWay, Status::Blocked)
-        }
+    match steps::change_progress(change, &state.current_state()) {
+        ChangeProgress::Done | ChangeProgress::Stale => ChangeStatus::Finished,
+        ChangeProgress::UnderWay => reassignment_obstacle(partition, metadata, disks)
+            .map_or(ChangeStatus::UnderWay, ChangeStatus::Blocked),
         ChangeProgress::Next(target) => {
             let is_reordering = target.len() == partition.replicas.len()
                 && target.iter().all(|node| partition.replicas.contains(node));
             let is_lagging_replica =
                 |node: &&NodeId| partition.replicas.contains(node) && !partition.in_sync.contains(node);
             if partition.leader.is_none() {
-                Status::Blocked(MoveObstacle::NoLeader)
+                ChangeStatus::Blocked(MoveObstacle::NoLeader)
             } else if !is_reordering && let Some(node) = target.iter().find(is_lagging_replica) {
-                Status::Blocked(MoveObstacle::OutOfSync(*node))
+                ChangeStatus::Blocked(MoveObstacle::OutOfSync(*node))
             } else {
-                status_of_start(change.partition, partition, target, metadata, disks)
+                next_step_status(change.partition, partition, target, metadata, disks)
             }
         }
     }
@@ -85,10 +84,10 @@ pub(super) fn reassignment_obstacle(
         return Some(MoveObstacle::NoLeader);
     }
     let mut lagging_replicas = partition.target().iter().filter(|node| !partition.in_sync.contains(node));
-    lagging_replicas.find_map(|node| unavailability(*node, metadata, disks))
+    lagging_replicas.find_map(|node| node_obstacle(*node, metadata, disks))
 }
 
-fn unavailability(node: NodeId, metadata: &Metadata, disks: &Disks) -> Option<MoveObstacle> {
+fn node_obstacle(node: NodeId, metadata: &Metadata, disks: &Disks) -> Option<MoveObstacle> {
     if metadata.is_active(node) {
         disks.is_full(node).then_some(MoveObstacle::NoRoom(node))
     } else {
@@ -96,25 +95,25 @@ fn unavailability(node: NodeId, metadata: &Metadata, disks: &Disks) -> Option<Mo
     }
 }
 
-fn status_of_start(
+fn next_step_status(
     id: PartitionId,
     partition: &Partition,
     target: Vec<NodeId>,
     metadata: &Metadata,
     disks: &Disks,
-) -> Status {
-    let Some(leader) = partition.leader else { return Status::Blocked(MoveObstacle::NoLeader) };
+) -> ChangeStatus {
+    let Some(leader) = partition.leader else { return ChangeStatus::Blocked(MoveObstacle::NoLeader) };
     let new_replicas = || target.iter().copied().filter(|node| !partition.replicas.contains(node));
-    let obstacle = |node| unavailability(node, metadata, disks).or_else(|| disks.obstacle(id, leader, node));
+    let obstacle = |node| node_obstacle(node, metadata, disks).or_else(|| disks.obstacle(id, leader, node));
     let is_shrinking = target.len() < partition.in_sync.len();
     if let Some(obstacle) = new_replicas().find_map(obstacle) {
-        Status::Blocked(obstacle)
+        ChangeStatus::Blocked(obstacle)
     } else if is_shrinking && !target.iter().all(|node| disks.is_confirmed_alive(*node, metadata)) {
-        Status::AwaitingReports
+        ChangeStatus::AwaitingReports
     } else if new_replicas().all(|node| disks.has_reports(id, leader, node, metadata)) {
-        Status::Ready(target)
+        ChangeStatus::Ready(target)
     } else {
-        Status::AwaitingReports
+        ChangeStatus::AwaitingReports
     }
 }
 
@@ -133,7 +132,7 @@ fn redirected_target(
         return None;
     }
     let out_of_sync_targets = || change.to.iter().copied().filter(|node| !partition.in_sync.contains(node));
-    if out_of_sync_targets().any(|node| unavailability(node, metadata, disks).is_some()) {
+    if out_of_sync_targets().any(|node| node_obstacle(node, metadata, disks).is_some()) {
         return None;
     }
     let mut target = partition.in_sync.clone();
@@ -158,6 +157,6 @@ pub fn schedule(
 ) -> steps::Schedule {
     let partition_ids = plan.changes.iter().map(|change| change.partition).filter(|id| !is_refused(*id));
     let states: SortedMap<_, _> =
-        partition_ids.filter_map(|id| Some((id, PartitionState::of(id, metadata)?))).collect();
-    steps::next(&plan.changes, |id| states.get(&id).map(PartitionState::as_step_input), limits)
+        partition_ids.filter_map(|id| Some((id, StepInput::of(id, metadata)?))).collect();
+    steps::next(&plan.changes, |id| states.get(&id).map(StepInput::current_state), limits)
 }

@@ -66,9 +66,9 @@ fn submit_command(part: PlanPart, remaining_changes: &[Change]) -> Command {
     Command::SubmitPlan { part, changes, is_last: remaining_changes.len() <= part_length_max }
 }
 
-/// Checks that the last submitted part of a plan equals the same part of `changes`. The earlier parts were checked when
+/// Checks that the last submitted part of a plan equals the same part of `draft_changes`. The earlier parts were checked when
 /// they were the last.
-fn last_part_matches(submitted_changes: &[Change], changes: &[Change]) -> bool {
+fn last_part_matches(submitted_changes: &[Change], draft_changes: &[Change]) -> bool {
     let last_part_start = submitted_changes.len().saturating_sub(Knob::PlanPart.or(PLAN_PART));
-    changes[last_part_start..] == submitted_changes[last_part_start..]
+    draft_changes[last_part_start..] == submitted_changes[last_part_start..]
 }

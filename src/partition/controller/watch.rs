@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::partition::metadata::{NodeRecord, NodeState};
 
 /// Time without a heartbeat after which a node that is not in the metadata is forgotten.
-const UNREGISTERED_TIMEOUT: Duration = Duration::from_secs(60);
+const UNREGISTERED_NODE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of recent fencings that are counted. With so many doublings, any hold time has reached its maximum.
 const FLAPS_MAX: u32 = 16;
 
@@ -28,7 +28,7 @@ pub(super) struct HeartbeatSender {
 
 impl HeartbeatSender {
     pub(super) fn process(&self) -> Process {
-        Process::of_sender(&self.heartbeat)
+        Process::of_heartbeat(&self.heartbeat)
     }
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    fn of_sender(heartbeat: &Heartbeat) -> Process {
+    fn of_heartbeat(heartbeat: &Heartbeat) -> Process {
         Process { token: heartbeat.registration.token, boot: heartbeat.registration.boot }
     }
 
@@ -98,14 +98,18 @@ impl Watch {
         if let Some(record) = record {
             self.reclassify_senders(record);
         }
-        let process = Process::of_sender(&heartbeat);
-        let registered = record.map(Process::of_record);
+        let process = Process::of_heartbeat(&heartbeat);
+        let registered_process = record.map(Process::of_record);
         if record.is_some_and(|record| is_predecessor(process, record)) {
             // The heartbeat is from an older process with the same disk. That process is gone, and its heartbeat
             // arrived late.
             return;
         }
-        let slot = if registered == Some(process) { &mut self.registered_sender } else { &mut self.claimant };
+        let slot = if registered_process == Some(process) {
+            &mut self.registered_sender
+        } else {
+            &mut self.claimant
+        };
         let steady_since = match slot {
             Some(previous)
                 if previous.process() == process
@@ -143,11 +147,11 @@ impl Watch {
     /// This must run before the next heartbeat of that process is stored. Otherwise its older heartbeat in `claimant` would
     /// later overwrite the newer one.
     fn reclassify_senders(&mut self, record: &NodeRecord) {
-        let registered = Process::of_record(record);
-        if self.registered_sender.as_ref().is_some_and(|sender| sender.process() != registered) {
+        let registered_process = Process::of_record(record);
+        if self.registered_sender.as_ref().is_some_and(|sender| sender.process() != registered_process) {
             self.registered_sender = None;
         }
-        if let Some(claimant) = self.claimant.take_if(|claimant| claimant.process() == registered) {
+        if let Some(claimant) = self.claimant.take_if(|claimant| claimant.process() == registered_process) {
             self.registered_sender = Some(claimant);
         }
         if self.claimant.as_ref().is_some_and(|claimant| is_predecessor(claimant.process(), record)) {
@@ -157,7 +161,7 @@ impl Watch {
 
     /// Counts a fencing.
     pub(super) fn record_fencing(&mut self, now: Instant, half_life: Duration) {
-        self.flaps = self.flaps_now(now, half_life).saturating_add(1).min(FLAPS_MAX);
+        self.flaps = self.recent_fencing_count(now, half_life).saturating_add(1).min(FLAPS_MAX);
         self.last_fenced_at = Some(now);
         if let Some(sender) = &mut self.registered_sender {
             sender.steady_since = now;
@@ -165,7 +169,7 @@ impl Watch {
     }
 
     /// Returns the number of recent fencings. It is halved for each `half_life` since the last fencing.
-    pub(super) fn flaps_now(&self, now: Instant, half_life: Duration) -> u32 {
+    pub(super) fn recent_fencing_count(&self, now: Instant, half_life: Duration) -> u32 {
         let time_since_fencing =
             self.last_fenced_at.map_or(Duration::ZERO, |fenced_at| now.saturating_since(fenced_at));
         // A half-life of zero disables the decay.
@@ -175,7 +179,7 @@ impl Watch {
     }
 
     /// Returns the time of the last heartbeat of the process that is registered in the metadata.
-    pub(super) fn last_heartbeat(&self) -> Option<Instant> {
+    pub(super) fn last_heartbeat_at(&self) -> Option<Instant> {
         self.registered_sender.as_ref().map(|sender| sender.received_at)
     }
 
@@ -195,7 +199,7 @@ impl Watch {
             .flatten()
             .map(|sender| sender.received_at)
             .max();
-        received_at.is_some_and(|received_at| now.saturating_since(received_at) < UNREGISTERED_TIMEOUT)
+        received_at.is_some_and(|received_at| now.saturating_since(received_at) < UNREGISTERED_NODE_TIMEOUT)
     }
 }
 

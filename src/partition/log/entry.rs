@@ -66,7 +66,7 @@ impl<T> Entry<T> {
 
 impl Entry<()> {
     /// Returns the parts of this placeholder before and after `other`.
-    pub(super) fn around<T>(&self, other: &Entry<T>) -> impl Iterator<Item = Entry<()>> {
+    pub(super) fn remainders_around<T>(&self, other: &Entry<T>) -> impl Iterator<Item = Entry<()>> {
         let placeholder_for = |Range { start, end }: Range<Offset>| {
             if end <= start {
                 return None;

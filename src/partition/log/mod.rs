@@ -130,11 +130,11 @@ impl<T> Logs<T> {
         log.batches.push_back(entry);
     }
 
-    /// Applies any change. `store_records` converts the records of an append into what the log holds for them.
-    fn apply_with(&mut self, change: &Change, store_records: impl Fn(&Bytes) -> T) {
+    /// Applies any change. `convert_records` converts the records of an append into what the log holds for them.
+    fn apply_with(&mut self, change: &Change, convert_records: impl Fn(&Bytes) -> T) {
         match &change.what {
             What::Append(batch) => {
-                self.append(change.partition, Entry::of(batch, store_records(&batch.records)));
+                self.append(change.partition, Entry::of(batch, convert_records(&batch.records)));
             }
             operation @ (What::Truncate(_)
             | What::Trim(_)
@@ -147,8 +147,8 @@ impl<T> Logs<T> {
     }
 
     /// Applies a change other than an append. Ignores appends.
-    pub fn change(&mut self, partition: PartitionId, what: &What) {
-        self.change_with_removed(partition, what, |_| {});
+    pub fn change(&mut self, partition: PartitionId, operation: &What) {
+        self.change_with_removed(partition, operation, |_| {});
     }
 
     /// Applies a change other than an append, and calls `on_removed` for each batch that it removes.
@@ -281,16 +281,16 @@ impl<T> Logs<T> {
     #[must_use]
     pub fn stored(&self) -> Vec<Stored> {
         let summarize = |(partition, log): (&PartitionId, &Log<T>)| {
-            let mut stored = Stored::new(*partition, log.start, log.high_watermark);
+            let mut summary = Stored::new(*partition, log.start, log.high_watermark);
             match &self.summaries {
-                Some(summaries) => summaries.fill(&mut stored),
+                Some(summaries) => summaries.fill(&mut summary),
                 None => {
                     for batch in &log.batches {
-                        stored.push(batch);
+                        summary.push(batch);
                     }
                 }
             }
-            stored
+            summary
         };
         self.by_partition.iter().map(summarize).collect()
     }
@@ -357,9 +357,9 @@ impl<T> Log<T> {
 
     /// Returns the batch that begins at this offset.
     #[must_use]
-    pub fn find(&self, first: Offset) -> Option<&Entry<T>> {
-        let position = self.batches.partition_point(|batch| batch.first < first);
-        self.batches.get(position).filter(|batch| batch.first == first)
+    pub fn find(&self, first_offset: Offset) -> Option<&Entry<T>> {
+        let position = self.batches.partition_point(|batch| batch.first < first_offset);
+        self.batches.get(position).filter(|batch| batch.first == first_offset)
     }
 
     /// Returns whether the batches cover the log from start to end without a gap.
@@ -383,9 +383,9 @@ impl<T> Log<T> {
         let mut remaining_bytes = read.bytes;
         let mut is_first = true;
         self.batches.iter().skip(position).take_while(move |batch| {
-            let bytes = to_usize(batch.length);
-            let fits = is_first || (batch.end() <= until && bytes <= remaining_bytes);
-            remaining_bytes = remaining_bytes.saturating_sub(bytes);
+            let batch_bytes = to_usize(batch.length);
+            let fits = is_first || (batch.end() <= until && batch_bytes <= remaining_bytes);
+            remaining_bytes = remaining_bytes.saturating_sub(batch_bytes);
             is_first = false;
             fits
         })
@@ -433,7 +433,7 @@ impl Log<()> {
             && placeholder.first < entry.end()
         {
             self.batches.remove(position);
-            for remainder in placeholder.around(&entry) {
+            for remainder in placeholder.remainders_around(&entry) {
                 self.place(remainder);
             }
         }

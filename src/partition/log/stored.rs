@@ -40,12 +40,12 @@ impl Stored {
 
     /// Adds a batch to the summary. The first batch may begin before the start of the log.
     pub fn push<T>(&mut self, entry: &Entry<T>) {
-        let first = entry.first;
-        self.epochs.begin(entry.epoch, first.max(self.start));
+        let first_offset = entry.first;
+        self.epochs.begin(entry.epoch, first_offset.max(self.start));
         self.end = entry.end();
-        self.chunks.push(first, self.end, entry.length, entry.time);
+        self.chunks.push(first_offset, self.end, entry.length, entry.time);
         if let Some(producer_sequence) = entry.stamp {
-            self.producers.add(producer_sequence, first, entry.count, self.high_watermark);
+            self.producers.add(producer_sequence, first_offset, entry.count, self.high_watermark);
         }
     }
 

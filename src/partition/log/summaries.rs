@@ -19,8 +19,8 @@ use crate::base::time::WallSeconds;
 pub(crate) struct Summaries(SortedMap<PartitionId, Vec<Stored>>);
 
 impl Summaries {
-    pub(super) fn of(logs: Vec<Stored>) -> Summaries {
-        Summaries(logs.into_iter().map(|log| (log.partition, vec![log])).collect())
+    pub(super) fn of(summaries: Vec<Stored>) -> Summaries {
+        Summaries(summaries.into_iter().map(|summary| (summary.partition, vec![summary])).collect())
     }
 
     /// Returns whether the sizes of all runs add up.
@@ -43,12 +43,12 @@ impl Summaries {
         high_watermark: Offset,
     ) {
         // A tombstone log has no high watermark, and only committed batches are deleted.
-        let committed = if partition.tombstones_of().is_some() { entry.end() } else { high_watermark };
+        let committed_end = if partition.tombstones_of().is_some() { entry.end() } else { high_watermark };
         let runs = self.0.entry(partition).or_default();
-        carve_placeholder(runs, entry);
+        split_placeholder(runs, entry);
         let mut position = runs.partition_point(|run| run.start < entry.end());
         let can_merge =
-            |previous_run: &Stored| !entry.is_placeholder() && as_placeholder(previous_run).is_none();
+            |previous_run: &Stored| !entry.is_placeholder() && to_placeholder(previous_run).is_none();
         match runs[..position].last() {
             // The run contains the batch already.
             Some(previous_run) if entry.first < previous_run.end => return,
@@ -58,7 +58,7 @@ impl Summaries {
         }
         runs[position].push(entry);
         if let Some(producer_sequence) = entry.stamp {
-            runs[position].producers.keep_recent(producer_sequence.producer, committed);
+            runs[position].producers.keep_recent(producer_sequence.producer, committed_end);
         }
     }
 
@@ -103,38 +103,38 @@ impl Summaries {
     }
 
     /// Appends all runs of its partition to an empty log.
-    pub(crate) fn fill(&self, log: &mut Stored) {
-        let Some(runs) = self.0.get(&log.partition) else { return };
+    pub(crate) fn fill(&self, summary: &mut Stored) {
+        let Some(runs) = self.0.get(&summary.partition) else { return };
         for run in runs {
-            log.end = run.end;
-            for (epoch, first) in run.epochs.iter() {
-                log.epochs.begin(epoch, first.max(log.start));
+            summary.end = run.end;
+            for (epoch, first_offset) in run.epochs.iter() {
+                summary.epochs.begin(epoch, first_offset.max(summary.start));
             }
-            log.producers.extend(&run.producers, log.high_watermark);
-            log.chunks.extend(&run.chunks);
+            summary.producers.extend(&run.producers, summary.high_watermark);
+            summary.chunks.extend(&run.chunks);
         }
     }
 }
 
 /// Removes the offsets of a batch from the placeholder that has them, if there is one.
-fn carve_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
+fn split_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
     let position = runs.partition_point(|run| run.end <= entry.first);
     let Some(run) = runs.get(position) else { return };
     if run.start >= entry.end() {
         return;
     }
-    let Some(lost_records) = as_placeholder(run) else { return };
+    let Some(placeholder) = to_placeholder(run) else { return };
     let partition = run.partition;
     let to_run = |remainder: Entry<()>| {
         let mut new_run = Stored::new(partition, remainder.first, Offset::default());
         new_run.push(&remainder);
         new_run
     };
-    runs.splice(position..=position, lost_records.around(entry).map(to_run));
+    runs.splice(position..=position, placeholder.remainders_around(entry).map(to_run));
 }
 
 /// Returns the run as a placeholder for lost records, or `None` if it has real batches.
-fn as_placeholder(run: &Stored) -> Option<Entry<()>> {
+fn to_placeholder(run: &Stored) -> Option<Entry<()>> {
     let has_payload = run.chunks.bytes() > 0;
     let has_timestamp = run.chunks.last_timestamp() != WallSeconds::default();
     if has_payload || has_timestamp {

@@ -318,7 +318,7 @@ pub enum Refusal {
     #[error("node {0} is not registered")]
     NodeUnknown(NodeId),
     /// The session of the node has changed. Fetch the metadata and retry.
-    #[error("the session of node {node} has changed to {}; fetch the metadata and retry", or_none(.current))]
+    #[error("the session of node {node} has changed to {}; fetch the metadata and retry", display_or_none(.current))]
     NodeEpochStale {
         /// ID of the node.
         node: NodeId,
@@ -487,7 +487,7 @@ pub enum Refusal {
     #[error("plan {0} is still in progress; wait until it ends, or cancel it")]
     PlanIsActive(PlanId),
     /// Another plan was submitted in the meantime. Fetch the metadata and retry.
-    #[error("the latest plan has changed to {}; fetch the metadata and retry", or_none(.0))]
+    #[error("the latest plan has changed to {}; fetch the metadata and retry", display_or_none(.0))]
     PlanStale(Option<PlanId>),
     /// The part does not continue the earlier parts. Contains the number of changes submitted so far.
     #[error("the plan has {0} changes so far; continue after them")]
@@ -523,7 +523,7 @@ pub enum Refusal {
     },
 }
 
-fn or_none<T: core::fmt::Display>(value: &Option<T>) -> String {
+fn display_or_none<T: core::fmt::Display>(value: &Option<T>) -> String {
     match value {
         Some(value) => value.to_string(),
         None => "none".to_owned(),

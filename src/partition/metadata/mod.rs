@@ -166,7 +166,7 @@ impl Shared {
 
 impl From<Shared> for Metadata {
     fn from(shared: Shared) -> Metadata {
-        Metadata::with_indexes(shared.0)
+        Metadata::from_state(shared.0)
     }
 }
 
@@ -320,11 +320,11 @@ impl Metadata {
 
     /// Iterates over all partitions in ascending order of ID.
     pub fn all_partitions(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
-        self.state.topics.iter().flat_map(|(topic, topic_record)| {
-            let numbered = (0..).zip(&topic_record.partitions);
+        self.state.topics.iter().flat_map(|(topic_id, topic)| {
+            let numbered = (0..).zip(&topic.partitions);
             numbered.map(|(number, partition)| {
                 effort::spend(1);
-                (PartitionId { topic: *topic, number }, partition)
+                (PartitionId { topic: *topic_id, number }, partition)
             })
         })
     }
@@ -346,7 +346,7 @@ impl Metadata {
         partition_count_before: usize,
     ) -> usize {
         let alteration_count = if let Ok(Outcome::Each(results)) = result { results.len() } else { 0 };
-        let examined_for = |delta: &Delta| match delta {
+        let examined_count_of = |delta: &Delta| match delta {
             Delta::Node(node) | Delta::NodeGone(node) => {
                 self.partitions_by_node.get(node).map_or(0, BTreeSet::len)
             }
@@ -354,7 +354,7 @@ impl Metadata {
             Delta::Partition(_) => 1,
             Delta::TopicGone(_) | Delta::MayHaveLost(_) | Delta::Plan | Delta::FeatureLevel => 0,
         };
-        let examined_count: usize = deltas.iter().map(examined_for).sum();
+        let examined_count: usize = deltas.iter().map(examined_count_of).sum();
         examined_count + alteration_count + partition_count_before.abs_diff(self.partition_count)
     }
 
@@ -368,12 +368,12 @@ impl Metadata {
         &self,
         first: PartitionId,
     ) -> impl Iterator<Item = (PartitionId, &Partition)> {
-        self.state.topics.range(first.topic..).flat_map(move |(topic, topic_record)| {
-            let first_number = if *topic == first.topic { first.number } else { 0 };
-            let partitions = topic_record.partitions.get(to_usize(first_number)..).unwrap_or_default();
+        self.state.topics.range(first.topic..).flat_map(move |(topic_id, topic)| {
+            let first_number = if *topic_id == first.topic { first.number } else { 0 };
+            let partitions = topic.partitions.get(to_usize(first_number)..).unwrap_or_default();
             (first_number..)
                 .zip(partitions)
-                .map(|(number, partition)| (PartitionId { topic: *topic, number }, partition))
+                .map(|(number, partition)| (PartitionId { topic: *topic_id, number }, partition))
         })
     }
 
@@ -385,25 +385,25 @@ impl Metadata {
 
     /// Iterates over the partitions that lose their last complete copy with `node`, by topic name and number.
     ///
-    /// A copy is complete if it is in sync or eligible. Only copies on nodes for which `stays` is `true` count as others.
+    /// A copy is complete if it is in sync or eligible. Only copies on nodes for which `is_remaining` is `true` count as others.
     pub fn partitions_lost_with(
         &self,
         node: NodeId,
-        stays: impl Fn(NodeId) -> bool,
+        is_remaining: impl Fn(NodeId) -> bool,
     ) -> impl Iterator<Item = (&str, u32)> {
         self.partitions_of(node).filter_map(move |id| {
             let partition = self.partition(id)?;
             let topic = self.topic(id.topic)?;
             let complete_replicas = || partition.in_sync.iter().chain(&partition.eligible).copied();
             let has_complete_copy = complete_replicas().any(|replica| replica == node);
-            let is_lost =
-                has_complete_copy && !complete_replicas().any(|replica| replica != node && stays(replica));
+            let is_lost = has_complete_copy
+                && !complete_replicas().any(|replica| replica != node && is_remaining(replica));
             is_lost.then_some((topic.spec.name.as_str(), id.number))
         })
     }
 
     /// Iterates over the partitions that have a replica on `node` and an ID above `after`, or over all if that is `None`.
-    pub(crate) fn partitions_after(
+    pub(crate) fn partitions_of_node_after(
         &self,
         node: NodeId,
         after: Option<PartitionId>,
@@ -497,7 +497,7 @@ impl Metadata {
         if self.state.names.len() != self.state.topics.len() {
             return Err("the index of names has a name without a topic".to_owned());
         }
-        let rebuilt = Metadata::with_indexes(self.state.clone());
+        let rebuilt = Metadata::from_state(self.state.clone());
         let sets_match = rebuilt.partitions_by_node == self.partitions_by_node
             && rebuilt.leaderless == self.leaderless
             && rebuilt.reassigning == self.reassigning;
@@ -511,12 +511,12 @@ impl Metadata {
     }
 
     /// Builds the derived indexes.
-    fn with_indexes(state: State) -> Metadata {
+    fn from_state(state: State) -> Metadata {
         let mut metadata = Metadata { state, ..Metadata::default() };
-        for (topic, topic_record) in &metadata.state.topics {
-            metadata.partition_count += topic_record.partitions.len();
-            for (number, partition) in (0..).zip(&topic_record.partitions) {
-                let id = PartitionId { topic: *topic, number };
+        for (topic_id, topic) in &metadata.state.topics {
+            metadata.partition_count += topic.partitions.len();
+            for (number, partition) in (0..).zip(&topic.partitions) {
+                let id = PartitionId { topic: *topic_id, number };
                 for node in &partition.replicas {
                     metadata.partitions_by_node.entry(*node).or_default().insert(id);
                 }
@@ -544,7 +544,7 @@ impl TryFrom<State> for Metadata {
     type Error = Contradiction;
 
     fn try_from(state: State) -> Result<Metadata, Contradiction> {
-        let metadata = Metadata::with_indexes(state);
+        let metadata = Metadata::from_state(state);
         metadata.check().map_err(Contradiction)?;
         Ok(metadata)
     }

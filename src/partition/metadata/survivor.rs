@@ -78,7 +78,7 @@ impl Metadata {
                 };
             }
         }
-        *self = Metadata::with_indexes(state);
+        *self = Metadata::from_state(state);
     }
 
     /// Removes all nodes but `survivor`, whose address is `address`. The log continues at index `recovery_index`.
@@ -126,6 +126,6 @@ impl Metadata {
             }
         }
         state.plan = None;
-        *self = Metadata::with_indexes(state);
+        *self = Metadata::from_state(state);
     }
 }
