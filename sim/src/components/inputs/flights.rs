@@ -15,23 +15,23 @@ const SECRET: &str = "a value that belongs to the user";
 
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let payloads = *pick(rng, &[Payloads::Hashed, Payloads::Whole]);
-    let file = record(rng, payloads);
-    let has_secret = String::from_utf8_lossy(&file).contains(SECRET);
+    let recording = record_flight(rng, payloads);
+    let has_secret = String::from_utf8_lossy(&recording).contains(SECRET);
     assert_eq!(has_secret, payloads == Payloads::Whole, "whether a recording contains the user's data");
     for _ in 0..4 {
-        let mut damaged = file.clone();
+        let mut damaged = recording.clone();
         // Half of the damage hits the header.
-        let damage_end = *pick(rng, &[32, file.len()]);
+        let offset_bound = *pick(rng, &[32, recording.len()]);
         match rng.below(4) {
-            0 => damaged.truncate(below(rng, damage_end)),
+            0 => damaged.truncate(below(rng, offset_bound)),
             1 => damaged.push(0),
-            _ => damaged[below(rng, damage_end)] ^= 1 << rng.below(8),
+            _ => damaged[below(rng, offset_bound)] ^= 1 << rng.below(8),
         }
         // `Malformed` would mean that the damage has passed the checksum.
         let is_detected = !matches!(Flight::decode(&damaged), Ok(_) | Err(FlightError::Malformed(_)));
         assert!(is_detected, "the damage of a recording went unnoticed");
     }
-    let mut flight = Flight::decode(&file).expect("the recording is intact");
+    let mut flight = Flight::decode(&recording).expect("the recording is intact");
     assert_eq!(first_difference(&flight), None, "an intact recording does not replay");
     let output_positions: Vec<usize> = (0..flight.steps.len())
         .filter(|position| matches!(flight.steps[*position], Step::Output(_)))
@@ -44,9 +44,9 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     marks.add(Mark::DifferenceFound, 1);
 }
 
-fn record(rng: &mut Stream, payloads: Payloads) -> Vec<u8> {
+fn record_flight(rng: &mut Stream, payloads: Payloads) -> Vec<u8> {
     let mut single_node = SingleNode::start(Seed::new(rng.draw()));
-    single_node.ring = Some(Ring::new(1 << 20, payloads, Key::draw(rng)));
+    single_node.flight_recorder = Some(Ring::new(1 << 20, payloads, Key::draw(rng)));
     for _ in 0..rng.between(2, 5) {
         if rng.chance(1, 3) {
             let reply = single_node.send_request(Request::snapshot());
@@ -56,7 +56,10 @@ fn record(rng: &mut Stream, payloads: Payloads) -> Vec<u8> {
         let reply = single_node.send_request(Request::Propose(Proposal::Command(command.encode())));
         assert!(matches!(reply, Reply::Done { .. }), "a write failed: {reply:?}");
     }
-    let tape = single_node.ring.and_then(|mut ring| ring.take(Reason::Asked)).expect("the node was recorded");
+    let tape = single_node
+        .flight_recorder
+        .and_then(|mut recorder| recorder.take(Reason::Asked))
+        .expect("the node was recorded");
     tape.into_chunks().flatten().collect()
 }
 

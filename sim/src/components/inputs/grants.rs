@@ -48,15 +48,11 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
 
 /// Checks that the authorizer allows access to a key exactly if the model does.
 fn check_single_key(rng: &mut Stream, grants: &[Grant], access: Access) {
-    let (key, lock_or_group) = *pick(rng, &KEYS);
+    let (key, owner) = *pick(rng, &KEYS);
     let repetitions = if is_system(key) { 1 } else { *pick(rng, &[1, 1, LONG_KEY_REPETITIONS]) };
     let key = key.repeat(repetitions);
     let is_allowed = authorizer_allows(grants, access, Range::key(key.clone()));
-    assert_eq!(
-        is_allowed,
-        model_allows(grants, access, &key, lock_or_group),
-        "{access} of {key:?} with {grants:?}"
-    );
+    assert_eq!(is_allowed, model_allows(grants, access, &key, owner), "{access} of {key:?} with {grants:?}");
 }
 
 /// Checks that the authorizer allows access to a range only if the model allows it to each key in the range.
@@ -64,12 +60,12 @@ fn check_range(rng: &mut Stream, grants: &[Grant], access: Access, marks: &mut M
     let (start, range) = random_checked_range(rng);
     if authorizer_allows(grants, access, range.clone()) {
         marks.add(Mark::Granted, 1);
-        for (key, lock_or_group) in KEYS {
+        for (key, owner) in KEYS {
             // Only a range that starts among the system keys sees them.
             let is_visible = is_system(start) || !is_system(key);
             let is_accessed = range.contains(key.as_bytes()) && is_visible;
             assert!(
-                !is_accessed || model_allows(grants, access, key, lock_or_group),
+                !is_accessed || model_allows(grants, access, key, owner),
                 "{grants:?} allow {access} of {key} in {range:?}"
             );
         }
@@ -136,21 +132,16 @@ fn authorizer_allows(grants: &[Grant], access: Access, range: Range) -> bool {
     false
 }
 
-fn model_allows(
-    grants: &[Grant],
-    access: Access,
-    key: &str,
-    lock_or_group: Option<(Resource, &str)>,
-) -> bool {
+fn model_allows(grants: &[Grant], access: Access, key: &str, owner: Option<(Resource, &str)>) -> bool {
     // A grant to write includes reading.
-    grants.iter().any(|grant| grant.access >= access && covers_key(grant, key, lock_or_group))
+    grants.iter().any(|grant| grant.access >= access && covers_key(grant, key, owner))
 }
 
 /// Returns whether a grant covers a key, either directly or through the lock or the group that owns the key.
-fn covers_key(grant: &Grant, key: &str, lock_or_group: Option<(Resource, &str)>) -> bool {
+fn covers_key(grant: &Grant, key: &str, owner: Option<(Resource, &str)>) -> bool {
     // Only a grant whose own prefix is a system key covers system keys directly.
     let is_direct = covers_name(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
-    is_direct || lock_or_group.is_some_and(|(resource, name)| covers_name(grant, resource, name))
+    is_direct || owner.is_some_and(|(resource, name)| covers_name(grant, resource, name))
 }
 
 fn covers_name(grant: &Grant, resource: Resource, name: &str) -> bool {

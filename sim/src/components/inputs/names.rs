@@ -18,11 +18,11 @@ use crate::kit::runtime::choice::{below, pick};
 
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let text = random_name(rng);
-    let name = parse::<ClusterName>(&text, is_label(&text));
+    let name = check_parse::<ClusterName>(&text, is_dns_label(&text));
     marks.add(Mark::NameAccepted, u64::from(name.is_some()));
-    parse::<Principal>(&text, is_principal(&text));
-    parse::<CertificateId>(&text, text.len() == 32 && consists_of(&text, "0123456789abcdefABCDEF"));
-    if let Some(address) = parse::<PeerName>(&text, is_address(&text)) {
+    check_parse::<Principal>(&text, is_principal(&text));
+    check_parse::<CertificateId>(&text, text.len() == 32 && consists_of(&text, "0123456789abcdefABCDEF"));
+    if let Some(address) = check_parse::<PeerName>(&text, is_address(&text)) {
         let is_local = match address.host().parse() {
             Ok(IpAddr::V4(ip)) => ip.octets()[0] == 127,
             Ok(IpAddr::V6(ip)) => ip.to_bits() == 1,
@@ -40,19 +40,19 @@ fn random_name(rng: &mut Stream) -> String {
             .to_owned(),
     };
     let suffix = pick(rng, &["", "", ":0", ":1", ":65535", ":65536", ".client", ".operator", ".node-1"]);
-    let mut letters: Vec<char> = stem.chars().chain(suffix.chars()).collect();
+    let mut characters: Vec<char> = stem.chars().chain(suffix.chars()).collect();
     for _ in 0..rng.below(3) {
-        let start = below(rng, letters.len() + 1);
-        let end = letters.len().min(start + below(rng, 2));
+        let start = below(rng, characters.len() + 1);
+        let end = characters.len().min(start + below(rng, 2));
         // A draw beyond the last character inserts nothing.
         let replacement = "--.:[]+0aZ_ \né".chars().nth(below(rng, 16));
-        letters.splice(start..end, replacement);
+        characters.splice(start..end, replacement);
     }
-    letters.into_iter().collect()
+    characters.into_iter().collect()
 }
 
 /// Checks that parsing succeeds exactly if the text is valid, and that the value survives all round trips.
-fn parse<T: Debug + DeserializeOwned + Display + FromStr + PartialEq + Serialize>(
+fn check_parse<T: Debug + DeserializeOwned + Display + FromStr + PartialEq + Serialize>(
     text: &str,
     is_valid: bool,
 ) -> Option<T> {
@@ -72,7 +72,7 @@ pub(super) fn check_encodings<T: Debug + DeserializeOwned + PartialEq + Serializ
     assert_eq!(decoded.ok().as_ref(), Some(value), "JSON changed a value");
 }
 
-fn is_label(text: &str) -> bool {
+fn is_dns_label(text: &str) -> bool {
     (1..=63).contains(&text.len())
         && text.trim_matches('-') == text
         && consists_of(text, "abcdefghijklmnopqrstuvwxyz0123456789-")
@@ -81,7 +81,7 @@ fn is_label(text: &str) -> bool {
 fn is_principal(text: &str) -> bool {
     match text.split('.').collect::<Vec<_>>()[..] {
         ["client" | "operator"] => true,
-        [name, "client" | "operator"] => is_label(name),
+        [name, "client" | "operator"] => is_dns_label(name),
         _ => text.strip_prefix("node-").is_some_and(|id| id.parse::<NonZeroU64>().is_ok()),
     }
 }
@@ -95,5 +95,5 @@ fn is_address(text: &str) -> bool {
 }
 
 fn consists_of(text: &str, alphabet: &str) -> bool {
-    text.chars().all(|letter| alphabet.contains(letter))
+    text.chars().all(|character| alphabet.contains(character))
 }

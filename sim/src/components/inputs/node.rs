@@ -17,12 +17,12 @@ use crate::cluster::world::identities::node_id;
 pub(super) struct SingleNode {
     pub(super) node: Node<KeyValue>,
     /// The flight recorder, if the node is recorded.
-    pub(super) ring: Option<Ring>,
+    pub(super) flight_recorder: Option<Ring>,
     now: Instant,
     last_request_id: RequestId,
 }
 
-pub(super) fn config() -> Config {
+pub(super) fn single_node_config() -> Config {
     let mut config = Config::new(node_id(1), "node1:1".parse().expect("an address"), BTreeSet::new());
     config.limits.founding_delay = Duration::ZERO;
     config
@@ -32,11 +32,16 @@ impl SingleNode {
     /// Starts the node, and runs it until it leads at the latest feature level.
     pub(super) fn start(seed: Seed) -> SingleNode {
         let started_at = Instant::ORIGIN;
-        let node = Node::start(config(), seed, Durable::default(), KeyValue::default(), started_at)
-            .expect("valid settings");
-        let mut single_node =
-            SingleNode { node, ring: None, now: started_at, last_request_id: RequestId::default() };
-        single_node.drain();
+        let node =
+            Node::start(single_node_config(), seed, Durable::default(), KeyValue::default(), started_at)
+                .expect("valid settings");
+        let mut single_node = SingleNode {
+            node,
+            flight_recorder: None,
+            now: started_at,
+            last_request_id: RequestId::default(),
+        };
+        single_node.drain_outputs();
         while single_node.node.metadata().feature_level() < FEATURE_LEVEL {
             assert!(
                 single_node.now < started_at + Duration::from_secs(60),
@@ -44,7 +49,7 @@ impl SingleNode {
             );
             single_node.now = single_node.now + Duration::from_millis(100);
             single_node.node.handle_timeout(single_node.now);
-            single_node.drain();
+            single_node.drain_outputs();
         }
         single_node
     }
@@ -53,31 +58,31 @@ impl SingleNode {
     pub(super) fn send_request(&mut self, request: Request) -> Reply {
         self.last_request_id = self.last_request_id.next();
         self.handle(Input::Request { id: self.last_request_id, from: Caller::Operator, request });
-        let [reply] = self.drain().try_into().expect("a request has one reply");
+        let [reply] = self.drain_outputs().try_into().expect("a request has one reply");
         reply
     }
 
     fn handle(&mut self, input: Input) {
-        if let Some(ring) = &mut self.ring {
-            ring.input(self.now, &input);
+        if let Some(recorder) = &mut self.flight_recorder {
+            recorder.input(self.now, &input);
         }
         self.node.handle(self.now, input);
     }
 
-    fn drain(&mut self) -> Vec<Reply> {
-        let mut inputs = VecDeque::new();
+    fn drain_outputs(&mut self) -> Vec<Reply> {
+        let mut completions = VecDeque::new();
         let mut replies = Vec::new();
         loop {
             while let Some(output) = self.node.poll() {
-                if let Some(ring) = &mut self.ring {
-                    ring.output(&output);
+                if let Some(recorder) = &mut self.flight_recorder {
+                    recorder.output(&output);
                 }
                 match output {
-                    Output::Write(batch) => inputs.push_back(Input::Written(batch.id)),
+                    Output::Write(batch) => completions.push_back(Input::Written(batch.id)),
                     Output::BuildSnapshot => {
-                        inputs.extend(self.node.poll_job().map(rivven_cluster::node::Job::run))
+                        completions.extend(self.node.poll_job().map(rivven_cluster::node::Job::run))
                     }
-                    Output::SaveSnapshot(_) => inputs.push_back(Input::SnapshotSaved),
+                    Output::SaveSnapshot(_) => completions.push_back(Input::SnapshotSaved),
                     Output::Reply { reply, .. } => replies.push(reply),
                     Output::Read { .. }
                     | Output::Send { .. }
@@ -87,10 +92,10 @@ impl SingleNode {
                     | Output::Event(_) => {}
                 }
             }
-            if let Some(ring) = &mut self.ring {
-                ring.settled(&self.node);
+            if let Some(recorder) = &mut self.flight_recorder {
+                recorder.settled(&self.node);
             }
-            let Some(input) = inputs.pop_front() else { return replies };
+            let Some(input) = completions.pop_front() else { return replies };
             self.handle(input);
         }
     }

@@ -15,10 +15,10 @@ use crate::components::MarkCounts;
 use crate::components::envelope::{self, CHANGE_POLICY};
 use crate::kit::runtime::choice::pick;
 
-const CLIENTS_MAX: usize = 1024;
+const RESTRICTED_CLIENTS_MAX: usize = 1024;
 const REVOCATIONS_MAX: usize = 16_384;
 /// Maximum number of grants of one client.
-const GRANTS_MAX: usize = 64;
+const GRANTS_PER_CLIENT_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 128;
 
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
@@ -26,7 +26,9 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     // A few seeds begin with a table that is full.
     let mut changes = match rng.below(200) {
         0 => (0..REVOCATIONS_MAX).map(|number| Change::Revoke(Revocation::Name(client(number)))).collect(),
-        1..=4 => (0..CLIENTS_MAX).map(|number| Change::Restrict(client(number), Vec::new())).collect(),
+        1..=4 => {
+            (0..RESTRICTED_CLIENTS_MAX).map(|number| Change::Restrict(client(number), Vec::new())).collect()
+        }
         _ => Vec::new(),
     };
     changes.extend((0..30).map(|_| random_change(rng)));
@@ -58,7 +60,7 @@ fn random_change(rng: &mut Stream) -> Change {
     let topic_grant = |prefix_bytes| Grant::new(Access::Read, Resource::Topic, "t".repeat(prefix_bytes));
     // The first two arms are at a limit or just beyond it: the number of grants, and the length of a prefix.
     let grants = match rng.below(12) {
-        0 => (0..*pick(rng, &[GRANTS_MAX, GRANTS_MAX + 1])).map(topic_grant).collect(),
+        0 => (0..*pick(rng, &[GRANTS_PER_CLIENT_MAX, GRANTS_PER_CLIENT_MAX + 1])).map(topic_grant).collect(),
         1 => vec![topic_grant(*pick(rng, &[PREFIX_BYTES_MAX, PREFIX_BYTES_MAX + 1]))],
         2..=5 => vec![topic_grant(1)],
         _ => vec![random_grant(rng)],
@@ -139,11 +141,11 @@ impl Model {
     fn validate(&self, client: &Principal, grants: &BTreeSet<Grant>) -> Result<(), PolicyError> {
         if client.role() != Caller::Client {
             Err(PolicyError::NotAClient)
-        } else if grants.len() > GRANTS_MAX
+        } else if grants.len() > GRANTS_PER_CLIENT_MAX
             || grants.iter().any(|grant| grant.prefix.len() > PREFIX_BYTES_MAX)
         {
             Err(PolicyError::TooLarge)
-        } else if self.clients.len() == CLIENTS_MAX && !self.clients.contains_key(client) {
+        } else if self.clients.len() == RESTRICTED_CLIENTS_MAX && !self.clients.contains_key(client) {
             Err(PolicyError::Full)
         } else {
             Ok(())

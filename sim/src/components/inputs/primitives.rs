@@ -12,7 +12,7 @@ use crate::kit::runtime::choice::{below, pick};
 
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     check_tape(rng);
-    check_map(rng);
+    check_shared_map(rng);
     if rng.chance(1, 32) {
         let id = 1;
         let request = Request::Query { query: vec![0; FRAME_BYTES_MAX - below(rng, 14)].into() };
@@ -35,11 +35,11 @@ fn check_tape(rng: &mut Stream) {
 }
 
 /// A shared map behaves like an ordered one, and a change does not affect its copies.
-fn check_map(rng: &mut Stream) {
+fn check_shared_map(rng: &mut Stream) {
     let mut map = SharedMap::default();
     let mut model = SortedMap::new();
     for _ in 0..32 {
-        let copy = map.clone();
+        let previous_map = map.clone();
         let previous_model = model.clone();
         let key = rng.below(8);
         let value = rng.below(3);
@@ -49,9 +49,9 @@ fn check_map(rng: &mut Stream) {
         } else {
             assert_eq!(map.insert(key, value), model.insert(key, value), "wrong replaced value");
         }
-        assert!(copy.iter().eq(&previous_model), "a change affected a copy");
+        assert!(previous_map.iter().eq(&previous_model), "a change affected a copy");
         assert_eq!(
-            map == copy,
+            map == previous_map,
             model == previous_model,
             "wrong comparison of {model:?} and {previous_model:?}"
         );

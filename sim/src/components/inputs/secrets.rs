@@ -8,8 +8,8 @@ use super::marks::Mark;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
-const UPPER: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZ";
-const LOWER: &str = "abcdefghijklmnopqrstuvwxyz";
+const UPPERCASE: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZ";
+const LOWERCASE: &str = "abcdefghijklmnopqrstuvwxyz";
 const DIGITS: &str = "0123456789";
 const HEXADECIMAL: &str = "0123456789abcdef";
 const BASE64: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -18,21 +18,21 @@ const LINE_BREAKS: [&str; 8] = ["\n", "\r\n", " ", "", "\\n", "\n    ", "\", \""
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let prefix = random_harmless_text(rng);
     let suffix = random_harmless_text(rng);
-    let quote = |value: &str| format!("{prefix}: {value} is wrong: {suffix}");
-    assert_eq!(redact(&quote("it")), quote("it"), "harmless text was redacted");
+    let error_quoting = |value: &str| format!("{prefix}: {value} is wrong: {suffix}");
+    assert_eq!(redact(&error_quoting("it")), error_quoting("it"), "harmless text was redacted");
     let (secret, placeholder) = if rng.chance(1, 6) {
         (
             format!(
                 "rivven1-prod-{}-{}",
-                random_word(rng, &[HEXADECIMAL], 40),
-                random_word(rng, &[HEXADECIMAL], 44)
+                random_string(rng, &[HEXADECIMAL], 40),
+                random_string(rng, &[HEXADECIMAL], 44)
             ),
             "<token>",
         )
     } else {
         (random_key_material(rng), "<key material>")
     };
-    assert_eq!(redact(&quote(&secret)), quote(placeholder), "wrong redaction of {secret:?}");
+    assert_eq!(redact(&error_quoting(&secret)), error_quoting(placeholder), "wrong redaction of {secret:?}");
     let error = secret.parse::<ClusterName>().expect_err("a secret is no name").to_string();
     assert!(error.starts_with(&format!("{placeholder:?}")), "an error shows a secret: {error}");
     marks.add(Mark::Redacted, 1);
@@ -41,11 +41,15 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
 fn random_harmless_text(rng: &mut Stream) -> String {
     // Each text resembles a secret: a path with a hash, a hash, a path in mixed case, a host name and a long word.
     match rng.below(5) {
-        0 => format!("/var/lib/volumes/{}/_data", random_word(rng, &[HEXADECIMAL], 64)),
-        1 => random_word(rng, &[HEXADECIMAL], 64).to_uppercase(),
-        2 => random_word(rng, &["/", UPPER, LOWER, DIGITS, UPPER, LOWER], 48),
-        3 => format!("rivven1-{}:9093", random_word(rng, &[LOWER], 8)),
-        _ => random_word(rng, &[UPPER, LOWER, LOWER, LOWER, LOWER, LOWER, LOWER], 40),
+        0 => format!("/var/lib/volumes/{}/_data", random_string(rng, &[HEXADECIMAL], 64)),
+        1 => random_string(rng, &[HEXADECIMAL], 64).to_uppercase(),
+        2 => random_string(rng, &["/", UPPERCASE, LOWERCASE, DIGITS, UPPERCASE, LOWERCASE], 48),
+        3 => format!("rivven1-{}:9093", random_string(rng, &[LOWERCASE], 8)),
+        _ => random_string(
+            rng,
+            &[UPPERCASE, LOWERCASE, LOWERCASE, LOWERCASE, LOWERCASE, LOWERCASE, LOWERCASE],
+            40,
+        ),
     }
 }
 
@@ -53,22 +57,29 @@ fn random_key_material(rng: &mut Stream) -> String {
     let line_break = *pick(rng, &LINE_BREAKS);
     match rng.below(5) {
         // An Ed25519 key in PKCS #8: in Base64, in hexadecimal, as lossy text and in PEM.
-        0 => format!("MC4CAQAwBQYDK2VwBCIEI{}", random_word(rng, &[BASE64], 43)),
-        1 => random_word(rng, &[HEXADECIMAL], 96),
-        2 => format!("\x02\x01\x000\x05\x06\x03+ep{}\u{fffd}", random_word(rng, &[BASE64, "\x01\x7f\n"], 30)),
+        0 => format!("MC4CAQAwBQYDK2VwBCIEI{}", random_string(rng, &[BASE64], 43)),
+        1 => random_string(rng, &[HEXADECIMAL], 96),
+        2 => {
+            format!("\x02\x01\x000\x05\x06\x03+ep{}\u{fffd}", random_string(rng, &[BASE64, "\x01\x7f\n"], 30))
+        }
         3 => {
-            let body = [64, 64, 20].map(|length| random_word(rng, &[BASE64], length)).join(line_break);
+            let body = [64, 64, 20].map(|length| random_string(rng, &[BASE64], length)).join(line_break);
             ["-----BEGIN PRIVATE KEY-----", &body, "-----END PRIVATE KEY-----"].join(line_break)
         }
         // Without markers, a key is recognized by its statistics. These lines are certain to look random.
         _ => {
             let lengths = [64, 64, 4 + 4 * below(rng, 16)];
-            lengths.map(|length| random_word(rng, &[UPPER, LOWER, DIGITS], length)).join(line_break)
+            lengths.map(|length| random_string(rng, &[UPPERCASE, LOWERCASE, DIGITS], length)).join(line_break)
         }
     }
 }
 
 /// Draws a word whose letters come from the alphabets in turn.
-fn random_word(rng: &mut Stream, alphabets: &[&str], length: usize) -> String {
-    alphabets.iter().cycle().take(length).map(|letters| char::from(*pick(rng, letters.as_bytes()))).collect()
+fn random_string(rng: &mut Stream, alphabets: &[&str], length: usize) -> String {
+    alphabets
+        .iter()
+        .cycle()
+        .take(length)
+        .map(|alphabet| char::from(*pick(rng, alphabet.as_bytes())))
+        .collect()
 }

@@ -7,7 +7,7 @@ use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 
 /// Number of cases without random draws: all combinations of a transfer, a partition count, a round trip and a bandwidth.
-pub const FIXED_CASES: u64 = 36;
+pub const FIXED_CASE_COUNT: u64 = 36;
 /// Bytes of a producer's full batch.
 pub(super) const BATCH_BYTES: u64 = 256 * 1024;
 
@@ -49,9 +49,9 @@ pub struct Case {
 impl Case {
     /// Returns the case of a seed.
     #[must_use]
-    pub fn of(seed: u64) -> Case {
+    pub fn from_seed(seed: u64) -> Case {
         // Each digit of the fixed case's number, in a mixed radix, selects the value of one dimension.
-        let mut remaining_digits = to_usize(seed % FIXED_CASES);
+        let mut remaining_digits = to_usize(seed % FIXED_CASE_COUNT);
         let mut next_digit = |base| {
             let digit = remaining_digits % base;
             remaining_digits /= base;
@@ -86,7 +86,7 @@ impl Case {
             fixed_case.transfer == Transfer::CatchUp && fixed_case.partition_count == 1 && rng.chance(2, 3);
         let random_case =
             Case { round_trip, record_bytes, queue_delay_max, neighbor, has_diverged, ..fixed_case };
-        if seed <= FIXED_CASES { fixed_case } else { random_case }
+        if seed <= FIXED_CASE_COUNT { fixed_case } else { random_case }
     }
 
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
@@ -95,9 +95,8 @@ impl Case {
         let duration_millis = 1000 + 45 * saturating_u64(self.round_trip.as_millis());
         // In a round, each partition transfers one full batch.
         let rounds_min = if self.neighbor == Some(Neighbor::Quiet) { 3 } else { 0 };
-        let bytes = (self.bytes_per_milli() * duration_millis)
-            .max(6_000_000)
-            .max(self.first_round_bytes() * rounds_min);
+        let bytes =
+            (self.bytes_per_milli() * duration_millis).max(6_000_000).max(self.round_bytes() * rounds_min);
         bytes.div_ceil(self.record_bytes * u64::from(self.partition_count))
     }
 
@@ -107,7 +106,7 @@ impl Case {
     }
 
     /// Returns the bytes of one full batch of each partition.
-    pub(super) fn first_round_bytes(&self) -> u64 {
+    pub(super) fn round_bytes(&self) -> u64 {
         BATCH_BYTES * u64::from(self.partition_count)
     }
 
@@ -116,7 +115,7 @@ impl Case {
     }
 
     /// Returns the percentage of the link that a transfer must fill. If its queue is very short, each loss leaves the link idle.
-    pub(super) fn used_percent_min(&self) -> u64 {
+    pub(super) fn utilization_percent_min(&self) -> u64 {
         if self.queue_delay_max <= Duration::from_millis(20) { 50 } else { 70 }
     }
 

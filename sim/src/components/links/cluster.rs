@@ -18,7 +18,7 @@ use rivven_cluster::{Client, ClientConfig, KeyValue, PartitionManager};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::disk::Medium;
+use super::disk::DiskImage;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::identities::{credentials, node_id};
 use crate::components::wire::Wire;
@@ -33,7 +33,7 @@ pub(super) const SECOND_NODE: u8 = 2;
 /// The node on the far side of the link.
 pub(super) const FAR_NODE: u8 = 3;
 /// The host of the client, also on the far side.
-const FAR_CLIENT: u8 = 4;
+const FAR_CLIENT_HOST: u8 = 4;
 /// The node whose disk is full in the cases with an overloaded neighbor.
 pub(super) const OVERLOADED_NODE: u8 = SECOND_NODE;
 /// Number of the certificate authority that issues all credentials.
@@ -51,7 +51,7 @@ pub(in crate::components) struct Cluster {
     /// The running nodes, by host.
     nodes: SortedMap<u8, RaftNode>,
     /// The disk of each host, which outlives its node.
-    disks: SortedMap<u8, Medium>,
+    disks: SortedMap<u8, DiskImage>,
 }
 
 pub(super) fn address(host: u8, port: u16) -> SocketAddr {
@@ -59,11 +59,11 @@ pub(super) fn address(host: u8, port: u16) -> SocketAddr {
     SocketAddr::new(Ipv4Addr::new(10, 0, subnet, host).into(), port)
 }
 
-fn name(host: u8) -> PeerName {
+fn peer_name(host: u8) -> PeerName {
     address(host, PORT).to_string().parse().expect("an address is a name")
 }
 
-pub(super) fn id(host: u8) -> NodeId {
+pub(super) fn id_of_node(host: u8) -> NodeId {
     node_id(host.into())
 }
 
@@ -103,9 +103,9 @@ impl Cluster {
 
     pub(super) async fn start_node(&mut self, host: u8) {
         let mut config = Config::new(
-            id(host),
-            name(host),
-            (FIRST_NODE..=FAR_NODE).filter(|peer| *peer != host).map(name).collect(),
+            id_of_node(host),
+            peer_name(host),
+            (FIRST_NODE..=FAR_NODE).filter(|peer| *peer != host).map(peer_name).collect(),
         );
         config.partitioning = Some(Partitioning::default());
         let environment = self.environment(host, Some(PORT));
@@ -119,7 +119,7 @@ impl Cluster {
             config,
             address(host, PORT),
             PathBuf::new(),
-            credentials(Caller::Node(id(host)), ISSUER),
+            credentials(Caller::Node(id_of_node(host)), ISSUER),
         );
         // The node may open only one further socket, which is that of its own client.
         let client_socket = Mutex::new(Some(client_socket));
@@ -138,25 +138,25 @@ impl Cluster {
         self.nodes.insert(host, node.expect("a node starts"));
     }
 
-    pub(super) async fn stop(&mut self, host: u8) {
+    pub(super) async fn stop_node(&mut self, host: u8) {
         self.nodes.remove(&host).expect("it runs").shutdown().await.expect("a node stops");
     }
 
     /// Ends a node without a graceful shutdown.
-    pub(super) fn kill(&mut self, host: u8) {
+    pub(super) fn kill_node(&mut self, host: u8) {
         self.nodes.remove(&host);
     }
 
     /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
-    pub(super) async fn create_topic(&self, partition_count: u32, is_replicated: bool) {
+    pub(super) async fn create_transfer_topic(&self, partition_count: u32, is_replicated: bool) {
         let replicas = |leader| if is_replicated { vec![leader, FAR_NODE] } else { vec![leader] };
         let hosts = (0..partition_count).map(leader_of).map(replicas).collect();
         let min_in_sync = 1;
-        self.create_with_replicas(TOPIC, hosts, min_in_sync).await;
+        self.create_topic_on(TOPIC, hosts, min_in_sync).await;
     }
 
     /// Creates a topic with a partition on each of these lists of nodes.
-    pub(super) async fn create_with_replicas(&self, name: &str, hosts: Vec<Vec<u8>>, min_in_sync: u16) {
+    pub(super) async fn create_topic_on(&self, name: &str, hosts: Vec<Vec<u8>>, min_in_sync: u16) {
         let replicas = u16::try_from(hosts[0].len()).expect("there are three nodes");
         let spec = TopicSpec {
             name: name.to_owned(),
@@ -165,8 +165,10 @@ impl Cluster {
             recovery: Default::default(),
             retention: Default::default(),
         };
-        let assignments =
-            hosts.into_iter().map(|replica_hosts| replica_hosts.into_iter().map(id).collect()).collect();
+        let assignments = hosts
+            .into_iter()
+            .map(|replica_hosts| replica_hosts.into_iter().map(id_of_node).collect())
+            .collect();
         let result = self.near_client().propose_metadata(Command::CreateTopic { spec, assignments }).await;
         result.expect("the cluster answers").answer.expect("the topic is valid");
     }
@@ -177,7 +179,7 @@ impl Cluster {
         let election_command = |metadata: &Metadata| {
             let partition = metadata.leaderless().next()?;
             let epoch = metadata.partition(partition)?.epoch;
-            let election = Election::Unclean(id(host));
+            let election = Election::Unclean(id_of_node(host));
             Some(Command::ElectLeader { partition, epoch, election })
         };
         let operator = self.open_client(host, Caller::Operator);
@@ -198,12 +200,12 @@ impl Cluster {
     }
 
     pub(in crate::components) fn far_client(&mut self) -> Client {
-        self.open_client(FAR_CLIENT, Caller::Client)
+        self.open_client(FAR_CLIENT_HOST, Caller::Client)
     }
 
     pub(in crate::components) fn open_client(&mut self, host: u8, caller: Caller) -> Client {
         let config = ClientConfig {
-            addresses: vec![name(FIRST_NODE), name(SECOND_NODE)],
+            addresses: vec![peer_name(FIRST_NODE), peer_name(SECOND_NODE)],
             timeout: Duration::from_secs(10),
         };
         Client::open(&self.environment(host, None), &credentials(caller, ISSUER), config)
@@ -211,13 +213,13 @@ impl Cluster {
     }
 
     /// Returns the Raft term of a near node.
-    pub(super) async fn term(&self) -> Option<Term> {
+    pub(super) async fn raft_term(&self) -> Option<Term> {
         Some(self.nodes[&FIRST_NODE].status().await?.raft?.term)
     }
 
     /// Returns the number of records on the disk of a node.
     pub(super) fn record_count(&self, host: u8) -> u64 {
-        self.disks[&host].records()
+        self.disks[&host].record_count()
     }
 
     /// Waits until the disk of a node has this many records.

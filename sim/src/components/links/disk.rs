@@ -19,7 +19,7 @@ const LATENCY: Duration = Duration::from_millis(2);
 
 /// The content of a disk, which outlasts the processes of its node.
 #[derive(Clone, Default)]
-pub(super) struct Medium(Arc<Mutex<Content>>);
+pub(super) struct DiskImage(Arc<Mutex<Content>>);
 
 #[derive(Default)]
 struct Content {
@@ -29,28 +29,28 @@ struct Content {
 
 /// The disk of one process.
 pub(super) struct MemoryDisk {
-    medium: Medium,
+    image: DiskImage,
     /// Each completion with the time at which it is due.
     in_flight: VecDeque<(Instant, Completion)>,
 }
 
-impl Medium {
+impl DiskImage {
     pub(super) fn open(&self) -> (MemoryDisk, Durable) {
-        let disk = MemoryDisk { medium: self.clone(), in_flight: VecDeque::new() };
+        let disk = MemoryDisk { image: self.clone(), in_flight: VecDeque::new() };
         (disk, lock(&self.0).durable.clone())
     }
 
     /// Returns the number of records in all logs.
-    pub(super) fn records(&self) -> u64 {
-        self.lengths().values().sum()
+    pub(super) fn record_count(&self) -> u64 {
+        self.record_counts().values().sum()
     }
 
     /// Returns the partitions that have records.
     pub(super) fn nonempty_partitions(&self) -> Vec<u32> {
-        self.lengths().into_iter().filter(|(_, length)| *length > 0).map(|(id, _)| id.number).collect()
+        self.record_counts().into_iter().filter(|(_, length)| *length > 0).map(|(id, _)| id.number).collect()
     }
 
-    fn lengths(&self) -> SortedMap<PartitionId, u64> {
+    fn record_counts(&self) -> SortedMap<PartitionId, u64> {
         let content = lock(&self.0);
         let record_logs = content.logs.iter().filter(|(id, _)| id.tombstones_of().is_none());
         record_logs.map(|(id, log)| (id, log.end().value() - log.start().value())).collect()
@@ -58,7 +58,7 @@ impl Medium {
 }
 
 impl MemoryDisk {
-    fn complete(&mut self, completion: Completion) {
+    fn schedule_completion(&mut self, completion: Completion) {
         self.in_flight.push_back((Instant::now() + LATENCY, completion));
     }
 }
@@ -66,27 +66,27 @@ impl MemoryDisk {
 impl Disk for MemoryDisk {
     fn submit(&mut self, batch: WriteBatch) {
         {
-            let Content { durable, logs } = &mut *lock(&self.medium.0);
+            let Content { durable, logs } = &mut *lock(&self.image.0);
             durable.apply(&batch);
             for change in &batch.logs {
                 logs.apply(change);
             }
         }
-        self.complete(Completion::Written(batch.id, Ok(())));
+        self.schedule_completion(Completion::Written(batch.id, Ok(())));
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
-        let batches = lock(&self.medium.0).logs.read(&read);
-        self.complete(Completion::Read(id, Ok(batches)));
+        let batches = lock(&self.image.0).logs.read(&read);
+        self.schedule_completion(Completion::Read(id, Ok(batches)));
     }
 
     fn save(&mut self, _: Snapshot) {
         // The write batch that compacts the log carries the snapshot, too.
-        self.complete(Completion::Saved(Ok(())));
+        self.schedule_completion(Completion::Saved(Ok(())));
     }
 
     fn build(&mut self, job: Frozen) {
-        self.complete(Completion::Built(job.write()));
+        self.schedule_completion(Completion::Built(job.write()));
     }
 
     async fn completed(&mut self) -> Completion {

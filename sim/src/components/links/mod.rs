@@ -46,7 +46,7 @@ use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-pub use self::case::{Case, FIXED_CASES};
+pub use self::case::{Case, FIXED_CASE_COUNT};
 use self::case::{Neighbor, Transfer};
 use self::cluster::{
     Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, TOPIC, open_manager,
@@ -70,7 +70,7 @@ const SENT_PERCENT_MAX: u64 = 120;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Measurement {
     /// Share of the link's bandwidth that the values have filled, in percent.
-    pub used_percent: u64,
+    pub utilization_percent: u64,
     /// Bytes sent over the link in the direction of the records, in percent of the values.
     pub sent_percent: u64,
     /// Time of the slowest write to the key-value store.
@@ -79,10 +79,10 @@ pub struct Measurement {
 
 impl fmt::Display for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Measurement { used_percent, sent_percent, slowest_write } = self;
+        let Measurement { utilization_percent, sent_percent, slowest_write } = self;
         write!(
             f,
-            "{used_percent}% of the link used, {sent_percent}% of the payload sent, slowest write {slowest_write:?}"
+            "{utilization_percent}% of the link used, {sent_percent}% of the payload sent, slowest write {slowest_write:?}"
         )
     }
 }
@@ -90,13 +90,13 @@ impl fmt::Display for Measurement {
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
-    let case = Case::of(seed);
+    let case = Case::from_seed(seed);
     let seed = Seed::new(seed);
     let time_limit = case.transmission_time(case.payload_bytes()) * 5 + Duration::from_secs(300);
     let result = caught(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
     let (is_ok, summary) = match result {
         Ok(Ok(measurement)) => {
-            let is_efficient = measurement.used_percent >= case.used_percent_min()
+            let is_efficient = measurement.utilization_percent >= case.utilization_percent_min()
                 && measurement.sent_percent <= SENT_PERCENT_MAX;
             (is_efficient, measurement.to_string())
         }
@@ -119,11 +119,11 @@ async fn prepare_cluster(case: Case, seed: Seed) -> Cluster {
     )
     .await;
     let is_replicated = case.transfer == Transfer::CatchUp;
-    cluster.create_topic(case.partition_count, is_replicated).await;
+    cluster.create_transfer_topic(case.partition_count, is_replicated).await;
     if case.has_diverged {
         diverge_far_node(&mut cluster).await;
     } else if case.transfer == Transfer::CatchUp {
-        cluster.stop(FAR_NODE).await;
+        cluster.stop_node(FAR_NODE).await;
     }
     if let Some(neighbor) = case.neighbor {
         neighbor.prepare(&mut cluster).await;
@@ -139,21 +139,21 @@ async fn run(case: Case, seed: Seed) -> Measurement {
     let client = cluster.far_client();
     let partition_manager = open_manager(client.clone()).await;
     client.put("key", "value").await.expect("an idle cluster takes a write");
-    let mut neighbors = match case.neighbor {
+    let mut neighbor_tasks = match case.neighbor {
         Some(neighbor) => neighbor.start(&cluster, &partition_manager, case).await,
         None => JoinSet::new(),
     };
-    let term_before = cluster.term().await;
+    let term_before = cluster.raft_term().await;
     let to_far = case.transfer != Transfer::Produce;
     let sent_before = cluster.wire.sent_bytes(to_far);
     // The bytes of the values that cross the link while the time is measured.
-    let mut remaining_bytes = case.payload_bytes();
+    let mut measured_payload_bytes = case.payload_bytes();
     if case.transfer == Transfer::CatchUp {
         cluster.start_node(FAR_NODE).await;
         let received_records =
             timeout(case.restart_timeout(), cluster.wait_for_all_leaders(FAR_NODE, case.partition_count))
                 .await;
-        remaining_bytes -=
+        measured_payload_bytes -=
             received_records.expect("each leader sends records soon after the restart") * case.record_bytes;
     }
     let started_at = Instant::now();
@@ -177,19 +177,20 @@ async fn run(case: Case, seed: Seed) -> Measurement {
         biased;
         () = transfer => {}
         () = keep_writing(&client, &mut slowest_write) => {}
-        () = propagate_panics(&mut neighbors) => {}
+        () = propagate_panics(&mut neighbor_tasks) => {}
     }
     let elapsed = started_at.elapsed();
     let sent_bytes = cluster.wire.sent_bytes(to_far) - sent_before;
-    assert_eq!(cluster.term().await, term_before, "Raft has held an election");
+    assert_eq!(cluster.raft_term().await, term_before, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
         check_partial_batch_is_sent(&mut cluster).await;
     }
-    let used_percent =
-        saturating_u64(case.transmission_time(remaining_bytes).as_micros() * 100 / elapsed.as_micros());
+    let utilization_percent = saturating_u64(
+        case.transmission_time(measured_payload_bytes).as_micros() * 100 / elapsed.as_micros(),
+    );
     Measurement {
-        used_percent,
+        utilization_percent,
         sent_percent: (sent_bytes * 100).div_ceil(case.payload_bytes()),
         slowest_write,
     }
@@ -197,7 +198,7 @@ async fn run(case: Case, seed: Seed) -> Measurement {
 
 /// Lets the far node write and delete some records alone. Then it stops, and node 1 leads without them.
 async fn diverge_far_node(cluster: &mut Cluster) {
-    cluster.stop(FIRST_NODE).await;
+    cluster.stop_node(FIRST_NODE).await;
     let partition_manager = open_manager(cluster.far_client()).await;
     let producer = Producer::new(Arc::clone(&partition_manager), TOPIC, ProducerSettings::default());
     for _ in 0..DIVERGED_RECORDS {
@@ -207,7 +208,7 @@ async fn diverge_far_node(cluster: &mut Cluster) {
     let mut consumer = Consumer::new(partition_manager, TOPIC, only_partition, StartAt::Earliest);
     let end = consumer.offsets().await.expect("the far node leads").high_watermark;
     consumer.delete_before(end).await.expect("the records are deleted");
-    cluster.stop(FAR_NODE).await;
+    cluster.stop_node(FAR_NODE).await;
     cluster.start_node(FIRST_NODE).await;
     cluster.elect_uncleanly(FIRST_NODE).await;
 }
@@ -226,7 +227,7 @@ async fn check_partial_batch_is_sent(cluster: &mut Cluster) {
         records_before = cluster.record_count(FIRST_NODE);
         sleep(Duration::from_secs(1)).await;
     }
-    cluster.kill(FAR_NODE);
+    cluster.kill_node(FAR_NODE);
     let send_partial_batch = async {
         sleep(Duration::from_millis(100)).await;
         producer.send(Record::default()).await
@@ -255,29 +256,29 @@ async fn keep_writing(client: &Client, slowest_write: &mut Duration) {
 async fn produce(partition_manager: Arc<PartitionManager>, case: Case) {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let producer = Arc::new(Producer::new(partition_manager, TOPIC, settings));
-    let mut sends = JoinSet::new();
+    let mut writers = JoinSet::new();
     let value = Bytes::from(vec![FILLER_BYTE; to_usize(case.record_bytes)]);
     // Each partition has this many callers, each of which has one record in flight at a time.
-    let caller_count = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partition_count))
+    let writer_count = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partition_count))
         .clamp(1, case.records_per_partition());
-    for caller in 0..caller_count {
+    for writer_index in 0..writer_count {
         // The callers of a partition share its records evenly. The first ones also take the remainder.
-        let record_count = (case.records_per_partition() - caller).div_ceil(caller_count);
+        let record_count = (case.records_per_partition() - writer_index).div_ceil(writer_count);
         for partition in 0..case.partition_count {
             let producer = Arc::clone(&producer);
             let record = Record { key: None, value: value.clone() };
-            sends.spawn(async move {
+            writers.spawn(async move {
                 for _ in 0..record_count {
                     producer.send_to(partition, record.clone()).await.expect("a record is written");
                 }
             });
         }
     }
-    sends.join_all().await;
+    writers.join_all().await;
 }
 
 async fn consume(partition_manager: Arc<PartitionManager>, case: Case) {
-    let read = |partition| {
+    let read_partition = |partition| {
         let mut consumer = Consumer::new(Arc::clone(&partition_manager), TOPIC, partition, StartAt::Earliest);
         async move {
             let mut next_offset = 0;
@@ -293,5 +294,5 @@ async fn consume(partition_manager: Arc<PartitionManager>, case: Case) {
             }
         }
     };
-    (0..case.partition_count).map(read).collect::<JoinSet<()>>().join_all().await;
+    (0..case.partition_count).map(read_partition).collect::<JoinSet<()>>().join_all().await;
 }

@@ -18,39 +18,41 @@ use super::cluster::{
 use super::quiet;
 
 /// Number of partitions of a topic that accepts no records.
-const BLOCKED_PARTITIONS: u32 = 16;
+const BLOCKED_PARTITION_COUNT: u32 = 16;
 /// Bytes that wait for each blocked partition.
-const BLOCKED_BYTES: usize = 200_000;
+const BLOCKED_RECORD_BYTES: usize = 200_000;
 /// Bytes of the backlog of a group.
 const BACKLOG_BYTES: u32 = 80_000_000;
 /// The memory of a manager for records that the application has not taken, as `PartitionManager` documents.
-const BUDGET_BYTES: u64 = 32 * 1024 * 1024;
+const MEMORY_BUDGET_BYTES: u64 = 32 * 1024 * 1024;
 
 impl Neighbor {
     /// Creates the neighbor's topic, and the conditions that the neighbor stands for.
     pub(super) async fn prepare(self, cluster: &mut Cluster) {
         let (partition_count, replicas) = match self {
             Neighbor::Quiet => (quiet::PARTITION_COUNT, vec![FIRST_NODE]),
-            Neighbor::OutOfSync => (BLOCKED_PARTITIONS, vec![FIRST_NODE, FAR_NODE]),
-            Neighbor::Overloaded => (BLOCKED_PARTITIONS, vec![OVERLOADED_NODE]),
+            Neighbor::OutOfSync => (BLOCKED_PARTITION_COUNT, vec![FIRST_NODE, FAR_NODE]),
+            Neighbor::Overloaded => (BLOCKED_PARTITION_COUNT, vec![OVERLOADED_NODE]),
             Neighbor::Stalled(partition_count) => (partition_count, vec![FIRST_NODE]),
         };
         let min_in_sync = if self == Neighbor::OutOfSync { 2 } else { 1 };
-        cluster
-            .create_with_replicas(NEIGHBOR_TOPIC, vec![replicas; to_usize(partition_count)], min_in_sync)
-            .await;
+        cluster.create_topic_on(NEIGHBOR_TOPIC, vec![replicas; to_usize(partition_count)], min_in_sync).await;
         match self {
             Neighbor::Quiet | Neighbor::Overloaded => {}
             Neighbor::OutOfSync => {
-                cluster.stop(FAR_NODE).await;
+                cluster.stop_node(FAR_NODE).await;
                 // Wait until the node is fenced.
                 sleep(Duration::from_secs(15)).await;
             }
             Neighbor::Stalled(_) => {
-                let bytes = to_usize(BACKLOG_BYTES / partition_count);
-                write_to_each(open_manager(cluster.near_client()).await, partition_count, bytes)
-                    .join_all()
-                    .await;
+                let record_bytes = to_usize(BACKLOG_BYTES / partition_count);
+                write_to_each_partition(
+                    open_manager(cluster.near_client()).await,
+                    partition_count,
+                    record_bytes,
+                )
+                .join_all()
+                .await;
             }
         }
     }
@@ -66,7 +68,8 @@ impl Neighbor {
         match self {
             Neighbor::Quiet => quiet::start(cluster, partition_manager, case).await,
             Neighbor::OutOfSync | Neighbor::Overloaded => {
-                let writers = write_to_each(partition_manager, BLOCKED_PARTITIONS, BLOCKED_BYTES);
+                let writers =
+                    write_to_each_partition(partition_manager, BLOCKED_PARTITION_COUNT, BLOCKED_RECORD_BYTES);
                 // This is time enough to send all of these records more than twice.
                 sleep(case.transmission_time(8_000_000) + case.round_trip * 20).await;
                 writers
@@ -84,7 +87,7 @@ impl Neighbor {
                 let member = member.expect("the member joins");
                 // A member that ignores its budget has time to exceed it by a quarter.
                 sleep(
-                    case.transmission_time(BUDGET_BYTES * 5 / 4)
+                    case.transmission_time(MEMORY_BUDGET_BYTES * 5 / 4)
                         + Duration::from_secs(5)
                         + case.round_trip * 60,
                 )
@@ -92,7 +95,7 @@ impl Neighbor {
                 // The bytes that have crossed the link are an upper bound of what the member holds. At least 1 MiB shows that it reads.
                 let received_bytes = cluster.wire.sent_bytes(to_far) - sent_before;
                 assert!(
-                    (1 << 20..BUDGET_BYTES).contains(&received_bytes),
+                    (1 << 20..MEMORY_BUDGET_BYTES).contains(&received_bytes),
                     "a member has received {received_bytes} bytes"
                 );
                 // This task keeps the member in its group.
@@ -105,15 +108,15 @@ impl Neighbor {
     }
 }
 
-/// Writes one record of `bytes` to each of `partition_count` partitions, however long that takes.
-fn write_to_each(
+/// Writes one record of `record_bytes` to each of `partition_count` partitions, however long that takes.
+fn write_to_each_partition(
     partition_manager: Arc<PartitionManager>,
     partition_count: u32,
-    bytes: usize,
+    record_bytes: usize,
 ) -> JoinSet<()> {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let producer = Arc::new(Producer::new(partition_manager, NEIGHBOR_TOPIC, settings));
-    let value = Bytes::from(vec![FILLER_BYTE; bytes]);
+    let value = Bytes::from(vec![FILLER_BYTE; record_bytes]);
     let write = |partition| {
         let producer = Arc::clone(&producer);
         let record = Record { key: None, value: value.clone() };

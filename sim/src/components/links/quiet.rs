@@ -19,23 +19,24 @@ pub(super) const PARTITION_COUNT: u32 = 2;
 const SMALL_RECORDS_PARTITION: u32 = 0;
 const LARGE_RECORD_PARTITION: u32 = 1;
 /// Size of the value of an empty record.
-const EMPTY_BYTES: u64 = 0;
+const EMPTY_RECORD_BYTES: u64 = 0;
 
 /// Starts the producers and consumers of the topic.
 pub(super) async fn start(cluster: &Cluster, far_manager: Arc<PartitionManager>, case: Case) -> JoinSet<()> {
-    let quiet = QuietTopic { case, wire: cluster.wire.clone() };
+    let topic = QuietTopic { case, wire: cluster.wire.clone() };
     let near_manager = open_manager(cluster.near_client()).await;
-    let mut tasks = JoinSet::from_iter([quiet.clone().exchange_small_records(Arc::clone(&far_manager))]);
+    let mut tasks =
+        JoinSet::from_iter([topic.clone().write_and_read_small_records(Arc::clone(&far_manager))]);
     if case.transfer == Transfer::Consume {
-        tasks.spawn(quiet.clone().delete_in_backlog(Arc::clone(&far_manager)));
+        tasks.spawn(topic.clone().delete_in_backlog(Arc::clone(&far_manager)));
     }
     // The large record crosses the link once, in the direction of the transfer.
-    let (writer, reader) = if case.transfer == Transfer::Produce {
+    let (producer_manager, consumer_manager) = if case.transfer == Transfer::Produce {
         (far_manager, near_manager)
     } else {
         (near_manager, far_manager)
     };
-    tasks.spawn(quiet.pass_large_record(writer, reader));
+    tasks.spawn(topic.write_and_read_large_record(producer_manager, consumer_manager));
     tasks
 }
 
@@ -47,7 +48,7 @@ struct QuietTopic {
 
 impl QuietTopic {
     /// Returns the bytes that the connection of node 2 has sent in the direction of the transfer.
-    fn bytes_of_second_node(&self) -> u64 {
+    fn second_node_traffic_bytes(&self) -> u64 {
         let to_far = self.case.transfer != Transfer::Produce;
         let any_port = 0;
         self.wire.sent_bytes_of(to_far, address(SECOND_NODE, any_port).ip())
@@ -55,23 +56,23 @@ impl QuietTopic {
 
     /// Checks that a call for a record of some bytes waits for no more than the smallest window and two batches. A large
     /// record may also follow one more of its size, because a busy partition looks quiet while its own batches are all in flight.
-    async fn assert_prompt(&self, action: &str, bytes: u64, call: impl Future<Output = ()>) {
+    async fn assert_latency(&self, action: &str, record_bytes: u64, call: impl Future<Output = ()>) {
         let started_at = Instant::now();
-        let sent_before = self.bytes_of_second_node();
+        let sent_before = self.second_node_traffic_bytes();
         call.await;
         let elapsed = started_at.elapsed();
-        let other_bytes = self.bytes_of_second_node() - sent_before;
-        let queued_bytes = 3 * BATCH_BYTES + 2 * bytes;
+        let competing_bytes = self.second_node_traffic_bytes() - sent_before;
+        let queued_bytes = 3 * BATCH_BYTES + 2 * record_bytes;
         // The limit has a margin of 10%, and node 2 shares the link.
-        let transmission_time = self.case.transmission_time(queued_bytes * 11 / 10 + other_bytes);
+        let transmission_time = self.case.transmission_time(queued_bytes * 11 / 10 + competing_bytes);
         let time_limit = Duration::from_millis(350) + self.case.round_trip * 3 + transmission_time;
         assert!(
             elapsed <= time_limit,
-            "a record of {bytes} bytes is {action} in {elapsed:?}, not in {time_limit:?}, beside {other_bytes} bytes of node 2"
+            "a record of {record_bytes} bytes is {action} in {elapsed:?}, not in {time_limit:?}, beside {competing_bytes} bytes of node 2"
         );
     }
 
-    async fn exchange_small_records(self, partition_manager: Arc<PartitionManager>) {
+    async fn write_and_read_small_records(self, partition_manager: Arc<PartitionManager>) {
         let producer =
             Producer::new(Arc::clone(&partition_manager), NEIGHBOR_TOPIC, ProducerSettings::default());
         let mut consumer = Consumer::new(
@@ -82,27 +83,35 @@ impl QuietTopic {
         );
         loop {
             sleep(Duration::from_millis(300)).await;
-            self.assert_prompt(
+            self.assert_latency(
                 "written",
-                EMPTY_BYTES,
-                write(&producer, SMALL_RECORDS_PARTITION, EMPTY_BYTES),
+                EMPTY_RECORD_BYTES,
+                write(&producer, SMALL_RECORDS_PARTITION, EMPTY_RECORD_BYTES),
             )
             .await;
-            self.assert_prompt("read", EMPTY_BYTES, read(&mut consumer)).await;
+            self.assert_latency("read", EMPTY_RECORD_BYTES, read(&mut consumer)).await;
         }
     }
 
     /// Passes a small and then a large record to a consumer at the end of its partition.
-    async fn pass_large_record(self, writer: Arc<PartitionManager>, reader: Arc<PartitionManager>) {
-        let producer = Producer::new(writer, NEIGHBOR_TOPIC, ProducerSettings::default());
-        let mut consumer =
-            Consumer::new(reader, NEIGHBOR_TOPIC, LARGE_RECORD_PARTITION, StartAt::Offset(Offset::default()));
+    async fn write_and_read_large_record(
+        self,
+        producer_manager: Arc<PartitionManager>,
+        consumer_manager: Arc<PartitionManager>,
+    ) {
+        let producer = Producer::new(producer_manager, NEIGHBOR_TOPIC, ProducerSettings::default());
+        let mut consumer = Consumer::new(
+            consumer_manager,
+            NEIGHBOR_TOPIC,
+            LARGE_RECORD_PARTITION,
+            StartAt::Offset(Offset::default()),
+        );
         timeout(self.first_round_time(), read(&mut consumer)).await.expect_err("the partition is empty");
-        for bytes in [100, BATCH_BYTES] {
+        for record_bytes in [100, BATCH_BYTES] {
             let write_and_read = async {
-                _ = tokio::join!(write(&producer, LARGE_RECORD_PARTITION, bytes), read(&mut consumer))
+                _ = tokio::join!(write(&producer, LARGE_RECORD_PARTITION, record_bytes), read(&mut consumer))
             };
-            self.assert_prompt("written and read", bytes, write_and_read).await;
+            self.assert_latency("written and read", record_bytes, write_and_read).await;
         }
     }
 
@@ -112,17 +121,17 @@ impl QuietTopic {
         let mut consumer = Consumer::new(partition_manager, TOPIC, 0, StartAt::Earliest);
         let deletion =
             async { _ = consumer.delete_before(Offset::new(1)).await.expect("a deletion is committed") };
-        self.assert_prompt("deleted", EMPTY_BYTES, deletion).await;
+        self.assert_latency("deleted", EMPTY_RECORD_BYTES, deletion).await;
     }
 
     /// Returns a time in which each busy partition has had its first batch.
     fn first_round_time(&self) -> Duration {
-        self.case.transmission_time(self.case.first_round_bytes() * 3 / 2) + self.case.round_trip * 10
+        self.case.transmission_time(self.case.round_bytes() * 3 / 2) + self.case.round_trip * 10
     }
 }
 
-async fn write(producer: &Producer, partition: u32, bytes: u64) {
-    let record = Record { key: None, value: vec![FILLER_BYTE; to_usize(bytes)].into() };
+async fn write(producer: &Producer, partition: u32, record_bytes: u64) {
+    let record = Record { key: None, value: vec![FILLER_BYTE; to_usize(record_bytes)].into() };
     producer.send_to(partition, record).await.expect("a quiet topic takes a record");
 }
 

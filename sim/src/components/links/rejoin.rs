@@ -14,10 +14,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::case::Case;
-use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, id, open_manager, propagate_panics};
+use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, id_of_node, open_manager, propagate_panics};
 
 /// Interval between two records.
-const INTERVAL: Duration = Duration::from_millis(4);
+const WRITE_INTERVAL: Duration = Duration::from_millis(4);
 /// Time for which the node is down.
 const DOWNTIME: Duration = Duration::from_secs(1);
 
@@ -25,42 +25,47 @@ const DOWNTIME: Duration = Duration::from_secs(1);
 pub(super) async fn check(cluster: &mut Cluster, case: Case, rng: &mut Stream) {
     let partition_manager = open_manager(cluster.near_client()).await;
     // On a fast link, the node has its records before the controller has unfenced it.
-    let is_active =
-        |metadata: &Metadata| metadata.node(id(FAR_NODE)).is_some_and(|node| node.state == NodeState::Active);
+    let is_active = |metadata: &Metadata| {
+        metadata.node(id_of_node(FAR_NODE)).is_some_and(|node| node.state == NodeState::Active)
+    };
     while !partition_manager.with_metadata(is_active) {
-        sleep(INTERVAL).await;
+        sleep(WRITE_INTERVAL).await;
     }
-    cluster.create_with_replicas(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
+    cluster.create_topic_on(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
     // A record occupies the link for 1, 1/8 or 1/64 of a millisecond.
     let record_bytes = case.bytes_per_milli() >> (3 * rng.below(3));
     let value = Bytes::from(vec![7; to_usize(record_bytes)]);
-    let retention = rng.chance(1, 2).then(|| Duration::from_millis(1 << rng.below(11)));
-    cluster.stop(FAR_NODE).await;
-    wait_for_isr(&partition_manager, 1).await;
-    let mut load = JoinSet::new();
-    load.spawn(write_steadily(Arc::clone(&partition_manager), value, retention));
+    let deletion_delay = rng.chance(1, 2).then(|| Duration::from_millis(1 << rng.below(11)));
+    cluster.stop_node(FAR_NODE).await;
+    wait_for_isr_size(&partition_manager, 1).await;
+    let mut writer = JoinSet::new();
+    writer.spawn(write_steadily(Arc::clone(&partition_manager), value, deletion_delay));
     sleep(DOWNTIME).await;
     cluster.start_node(FAR_NODE).await;
     tokio::select! {
         biased;
-        result = timeout(case.restart_timeout() * 3, wait_for_isr(&partition_manager, 2)) => {
-            assert!(result.is_ok(), "under steady writes, a follower stays outside the ISR (deletion after {retention:?})");
+        result = timeout(case.restart_timeout() * 3, wait_for_isr_size(&partition_manager, 2)) => {
+            assert!(result.is_ok(), "under steady writes, a follower stays outside the ISR (deletion after {deletion_delay:?})");
         }
-        () = propagate_panics(&mut load) => {}
+        () = propagate_panics(&mut writer) => {}
     }
 }
 
-async fn wait_for_isr(partition_manager: &PartitionManager, size: usize) {
+async fn wait_for_isr_size(partition_manager: &PartitionManager, expected_size: usize) {
     let isr_size = |metadata: &Metadata| {
         let (_, topic) = metadata.topic_named(NEIGHBOR_TOPIC)?;
         Some(topic.partitions[0].in_sync.len())
     };
-    while partition_manager.with_metadata(isr_size) != Some(size) {
-        sleep(INTERVAL).await;
+    while partition_manager.with_metadata(isr_size) != Some(expected_size) {
+        sleep(WRITE_INTERVAL).await;
     }
 }
 
-async fn write_steadily(partition_manager: Arc<PartitionManager>, value: Bytes, retention: Option<Duration>) {
+async fn write_steadily(
+    partition_manager: Arc<PartitionManager>,
+    value: Bytes,
+    deletion_delay: Option<Duration>,
+) {
     let producer =
         Arc::new(Producer::new(Arc::clone(&partition_manager), NEIGHBOR_TOPIC, ProducerSettings::default()));
     let mut calls = JoinSet::new();
@@ -72,10 +77,10 @@ async fn write_steadily(partition_manager: Arc<PartitionManager>, value: Bytes, 
         calls.spawn(async move {
             let acknowledgment =
                 producer.send(record).await.expect("a record is written while a follower joins");
-            if let Some(retention) = retention
+            if let Some(deletion_delay) = deletion_delay
                 && let Some(offset) = acknowledgment.offset
             {
-                sleep(retention).await;
+                sleep(deletion_delay).await;
                 consumer
                     .delete_before(offset.plus(1))
                     .await
@@ -85,7 +90,7 @@ async fn write_steadily(partition_manager: Arc<PartitionManager>, value: Bytes, 
         tokio::select! {
             biased;
             () = propagate_panics(&mut calls) => {}
-            () = sleep(INTERVAL) => {}
+            () = sleep(WRITE_INTERVAL) => {}
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::kit::runtime::panics::caught;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Number of requests of a flood that must succeed.
-const FLOOD_SERVED_MIN: u64 = 4096;
+const FLOOD_SUCCESSES_MIN: u64 = 4096;
 
 /// Size of a value in the scenarios in which it does not matter.
 const SMALL_VALUE_BYTES: usize = 10;
@@ -33,13 +33,13 @@ const SMALL_VALUE_BYTES: usize = 10;
 type Disturbance = fn(&mut World);
 
 const SCENARIOS: [(&str, Disturbance); 7] = [
-    ("callers in the process flooded the leader", flood),
-    ("a follower came back during constant reads", constant_reads),
-    ("a quiet cluster committed a command", quiet_commit),
-    ("a writer never rested", busy_commits),
-    ("the leader was paused", pause),
-    ("a follower restarted while it received a large state", restart_in_transfer),
-    ("the leader was lost while it sent a large state", lost_sender),
+    ("callers in the process flooded the leader", flood_leader),
+    ("a follower came back during constant reads", reconnect_during_reads),
+    ("a quiet cluster committed a command", commit_when_idle),
+    ("a writer never rested", commit_continuously),
+    ("the leader was paused", pause_leader),
+    ("a follower restarted while it received a large state", restart_snapshot_receiver),
+    ("the leader was lost while it sent a large state", isolate_snapshot_sender),
 ];
 
 /// Runs one seed. With `verbose`, it prints the events of the run.
@@ -57,12 +57,12 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     Outcome { trace: 0, marks: MarkCounts([(name, 1)].into()), violation }
 }
 
-fn put(key: u64, value_bytes: usize) -> Request {
+fn put_request(key: u64, value_bytes: usize) -> Request {
     let command = Command::Put { key: key.to_string().into(), value: vec![7; value_bytes].into() };
     Request::Propose(Proposal::Command(command.encode()))
 }
 
-fn get() -> Request {
+fn get_request() -> Request {
     Request::Query { query: "0".into() }
 }
 
@@ -74,14 +74,14 @@ impl World {
     }
 
     fn send_and_await_success(&mut self, node: NodeId, request: Request, timeout: Duration) -> bool {
-        let served_before = self.served_count;
+        let successes_before = self.success_count;
         self.send_request(node, request);
-        self.run_until(timeout, |world| world.served_count > served_before)
+        self.run_until(timeout, |world| world.success_count > successes_before)
     }
 
-    fn write(&mut self, node: NodeId, key: u64, value_bytes: usize) {
+    fn write_and_await(&mut self, node: NodeId, key: u64, value_bytes: usize) {
         assert!(
-            self.send_and_await_success(node, put(key, value_bytes), SECOND),
+            self.send_and_await_success(node, put_request(key, value_bytes), SECOND),
             "a write at node {node} has failed"
         );
     }
@@ -93,26 +93,26 @@ impl World {
     }
 }
 
-fn flood(world: &mut World) {
+fn flood_leader(world: &mut World) {
     let [leader, ..] = world.leader_and_followers();
-    let soft_state = world.processes.node(leader).standing();
+    let soft_state_before = world.processes.node(leader).standing();
     for key in 0..world.rng.between(5000, 30_000) {
-        world.send_request(leader, if key % 2 == 0 { put(key, 50) } else { get() });
+        world.send_request(leader, if key % 2 == 0 { put_request(key, 50) } else { get_request() });
     }
     world.run_for(SECOND * 2);
     assert_eq!(
         world.processes.node(leader).standing(),
-        soft_state,
+        soft_state_before,
         "its own callers have deposed the leader"
     );
-    assert!(world.served_count >= FLOOD_SERVED_MIN, "only {} callers were served", world.served_count);
+    assert!(world.success_count >= FLOOD_SUCCESSES_MIN, "only {} callers were served", world.success_count);
 }
 
-fn constant_reads(world: &mut World) {
+fn reconnect_during_reads(world: &mut World) {
     let [leader, follower, _] = world.leader_and_followers();
     world.isolated_nodes.insert(follower);
     for key in 0..4 {
-        world.write(leader, key, SMALL_VALUE_BYTES);
+        world.write_and_await(leader, key, SMALL_VALUE_BYTES);
     }
     let reconnect_at = world.processes.now + SECOND / 10;
     let leader_applied = world.processes.applied_index(leader);
@@ -121,57 +121,57 @@ fn constant_reads(world: &mut World) {
         if world.processes.now >= reconnect_at {
             world.isolated_nodes.clear();
         }
-        world.send_request(leader, get());
+        world.send_request(leader, get_request());
         world.idle_micros(1..200);
     }
 }
 
-fn quiet_commit(world: &mut World) {
+fn commit_when_idle(world: &mut World) {
     let [leader, follower, _] = world.leader_and_followers();
-    let two_round_trips = world.latency * 4 + SYNC_TIME;
+    let two_round_trips = world.latency_max * 4 + SYNC_TIME;
     for key in 0..10 {
         world.idle_micros(20_000..100_000);
-        world.write(leader, key, SMALL_VALUE_BYTES);
+        world.write_and_await(leader, key, SMALL_VALUE_BYTES);
         assert!(
             world.run_until_caught_up(follower, leader, two_round_trips),
             "a follower learns of a commit late"
         );
         for _ in 0..2 {
-            world.write(leader, key, SMALL_VALUE_BYTES);
+            world.write_and_await(leader, key, SMALL_VALUE_BYTES);
         }
         assert!(
-            world.send_and_await_success(follower, get(), two_round_trips),
+            world.send_and_await_success(follower, get_request(), two_round_trips),
             "a read after a write takes long at a follower"
         );
     }
 }
 
-fn busy_commits(world: &mut World) {
+fn commit_continuously(world: &mut World) {
     let [leader, follower, _] = world.leader_and_followers();
-    let until = world.processes.now + SECOND;
+    let writes_end_at = world.processes.now + SECOND;
     let heartbeats_before = world.heartbeat_count;
-    while world.processes.now < until {
+    while world.processes.now < writes_end_at {
         let key = 0;
-        world.write(leader, key, SMALL_VALUE_BYTES);
+        world.write_and_await(leader, key, SMALL_VALUE_BYTES);
     }
     // Each of the two followers gets twenty periodic heartbeats, and one for the first commit. One more is tolerated.
     let heartbeat_count = world.heartbeat_count - heartbeats_before;
     assert!(heartbeat_count <= 2 * 22, "the leader sends {heartbeat_count} heartbeats in a second of writes");
-    let timeout = world.latency * 4 + SYNC_TIME + Duration::from_millis(1);
+    let timeout = world.latency_max * 4 + SYNC_TIME + Duration::from_millis(1);
     assert!(
         world.run_until_caught_up(follower, leader, timeout),
         "a follower learns of the last commit late"
     );
 }
 
-fn pause(world: &mut World) {
+fn pause_leader(world: &mut World) {
     for _ in 0..10 {
         world.idle_micros(3_000_000..4_000_000);
         let [leader, followers @ ..] = world.leader_and_followers();
-        let soft_state = world.processes.node(leader).standing();
+        let soft_state_before = world.processes.node(leader).standing();
         let pause = Duration::from_millis(world.rng.between(100, 900));
         world.processes.process_mut(leader).busy_until = world.processes.now + pause;
-        world.run_for(pause + world.latency * 2);
+        world.run_for(pause + world.latency_max * 2);
         let follows_leader = |id: &NodeId| {
             world
                 .processes
@@ -183,7 +183,7 @@ fn pause(world: &mut World) {
             world.run_for(SECOND);
             assert_eq!(
                 world.processes.node(leader).standing(),
-                soft_state,
+                soft_state_before,
                 "a pause of {pause:?} has deposed a leader that had its followers"
             );
         }
@@ -193,11 +193,11 @@ fn pause(world: &mut World) {
 /// Lets a follower miss a state of 8 to 15 MiB, and receive a part of its snapshot. Only the leader has compacted its log.
 ///
 /// Returns the leader, the follower that receives the snapshot, and the other follower.
-fn begin_transfer(world: &mut World) -> [NodeId; 3] {
+fn begin_snapshot_transfer(world: &mut World) -> [NodeId; 3] {
     let roles @ [leader, follower, _] = world.leader_and_followers();
     world.isolated_nodes.insert(follower);
     for key in 0..world.rng.between(16, 30) {
-        world.write(leader, key, 512 * 1024);
+        world.write_and_await(leader, key, 512 * 1024);
     }
     world.run_for(SECOND * 2);
     world.send_request(leader, Request::snapshot());
@@ -212,8 +212,8 @@ fn begin_transfer(world: &mut World) -> [NodeId; 3] {
     roles
 }
 
-fn restart_in_transfer(world: &mut World) {
-    let [leader, follower, _] = begin_transfer(world);
+fn restart_snapshot_receiver(world: &mut World) {
+    let [leader, follower, _] = begin_snapshot_transfer(world);
     world.restart(follower);
     assert!(
         world.run_until_caught_up(follower, leader, SECOND),
@@ -225,8 +225,8 @@ fn restart_in_transfer(world: &mut World) {
     );
 }
 
-fn lost_sender(world: &mut World) {
-    let [leader, follower, other_follower] = begin_transfer(world);
+fn isolate_snapshot_sender(world: &mut World) {
+    let [leader, follower, other_follower] = begin_snapshot_transfer(world);
     world.isolated_nodes.insert(leader);
     world.run_for(SECOND * 8);
     assert_eq!(

@@ -19,9 +19,9 @@ use rivven_cluster::time::Instant;
 use crate::components::driver::{Driver, Processes, Work, config, recipient, three_node_ids};
 
 /// Time that each input takes, beside the effort that the node reports.
-const INPUT_COST: Duration = Duration::from_micros(1);
+const INPUT_TIME: Duration = Duration::from_micros(1);
 /// Longest time that one turn of a node may take.
-const STEP_MAX: Duration = Duration::from_millis(20);
+const TURN_TIME_MAX: Duration = Duration::from_millis(20);
 /// Time that a task of the store takes.
 pub(super) const SYNC_TIME: Duration = Duration::from_micros(300);
 /// Time that a job takes, such as encoding the largest state.
@@ -32,9 +32,9 @@ pub(super) struct World {
     pub(super) rng: Stream,
     pub(super) isolated_nodes: BTreeSet<NodeId>,
     /// Longest time that a message takes. It takes at least half as long.
-    pub(super) latency: Duration,
+    pub(super) latency_max: Duration,
     /// Number of successful requests.
-    pub(super) served_count: u64,
+    pub(super) success_count: u64,
     pub(super) heartbeat_count: u64,
     limits: Limits,
     disks: SortedMap<NodeId, MemoryStorage>,
@@ -47,10 +47,10 @@ impl World {
     pub(super) fn start(mut rng: Stream, limits: Limits) -> World {
         let mut world = World {
             processes: Processes::new(),
-            latency: Duration::from_micros(rng.between(100, 2000)),
+            latency_max: Duration::from_micros(rng.between(100, 2000)),
             rng,
             isolated_nodes: BTreeSet::new(),
-            served_count: 0,
+            success_count: 0,
             heartbeat_count: 0,
             limits,
             disks: SortedMap::new(),
@@ -86,7 +86,7 @@ impl World {
         self.processes.schedule(node, Duration::ZERO, Work::Input(input));
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
+    fn send_message(&mut self, from: NodeId, to: NodeId, message: Message) {
         let is_heartbeat =
             matches!(&message, Message::Raft(raft) if matches!(raft.body, Body::Heartbeat { .. }));
         if is_heartbeat {
@@ -96,7 +96,7 @@ impl World {
             return self.processes.schedule(from, Duration::ZERO, Work::Input(NodeInput::unreachable(to)));
         }
         let now = self.processes.now;
-        let delay = self.latency * saturating_u32(self.rng.between(50, 100)) / 100;
+        let delay = self.latency_max * saturating_u32(self.rng.between(50, 100)) / 100;
         let arrival = self.last_arrivals.entry((from, to)).or_insert(now);
         *arrival = (now + delay).max(*arrival);
         self.processes.schedule(
@@ -121,11 +121,11 @@ impl Driver for World {
             NodeOutput::Store(task) => self.processes.schedule(id, SYNC_TIME, Work::Task(task)),
             NodeOutput::Job(job) => self.processes.schedule(id, JOB_TIME, Work::Job(job)),
             NodeOutput::Send { to, message } => {
-                self.send(id, recipient(&to).expect("a member"), message.into())
+                self.send_message(id, recipient(&to).expect("a member"), message.into())
             }
             NodeOutput::Reply { reply, .. } => {
                 if matches!(reply.into(), Reply::Done { .. } | Reply::Answer { .. }) {
-                    self.served_count += 1;
+                    self.success_count += 1;
                 }
             }
             _ => {}
@@ -138,8 +138,8 @@ impl Driver for World {
 
     fn end_turn(&mut self, id: NodeId, input_count: u32) {
         // Handling the timers costs as much as one more input.
-        let elapsed = INPUT_COST * (input_count + 1) + effort::UNIT * saturating_u32(effort::take());
-        assert!(elapsed <= STEP_MAX, "one step of node {id} takes {elapsed:?}");
+        let elapsed = INPUT_TIME * (input_count + 1) + effort::UNIT * saturating_u32(effort::take());
+        assert!(elapsed <= TURN_TIME_MAX, "one step of node {id} takes {elapsed:?}");
         self.processes.process_mut(id).busy_until = self.processes.now + elapsed;
     }
 }

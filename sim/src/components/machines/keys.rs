@@ -38,7 +38,7 @@ pub(super) struct KeyValueChecker {
     values: Vec<Bytes>,
     model: Model,
     /// Index at which a session last ended.
-    last_session_end: LogIndex,
+    last_session_end_index: LogIndex,
 }
 
 impl KeyValueChecker {
@@ -87,21 +87,21 @@ impl KeyValueChecker {
     }
 
     fn random_scan(&self, rng: &mut Stream) -> Scan {
-        Scan { range: random_range(rng), limit: below(rng, 6), at: self.random_index(rng) }
+        Scan { range: random_range(rng), limit: below(rng, 6), at: self.random_past_index(rng) }
     }
 
     /// Draws the index of one of the last ten changes, but none before the start of the history. `None` if there is no such change.
-    fn random_index(&self, rng: &mut Stream) -> Option<LogIndex> {
+    fn random_past_index(&self, rng: &mut Stream) -> Option<LogIndex> {
         let recent_change = self.model.changes.iter().nth_back(below(rng, 10))?;
         let history_start = self.model.first?;
         Some(recent_change.at.max(history_start.at))
     }
 
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
-        let applied = Applied { at: context.index, session: context.session, level: context.feature_level };
+        let log_entry = Applied { at: context.index, session: context.session, level: context.feature_level };
         if let Ok(put @ Command::Put { .. }) = codec::decode(command) {
             assert_eq!(Answer::decode(answer), Ok(Answer::Stored));
-            return self.model.execute(applied, put);
+            return self.model.execute(log_entry, put);
         }
         let transaction = decode_transaction(command).expect("a transaction");
         let result = kv::decode_answer::<Transacted>(answer).expect("the answer to a transaction");
@@ -110,10 +110,10 @@ impl KeyValueChecker {
             operations.iter().any(|operation| matches!(operation, Operation::Scan(Scan { at: Some(_), .. })));
         if reads_history && matches!(result, Err(Refusal::Compacted(_))) {
             // The model never compacts its history, so it skips the transaction and only records the feature level.
-            self.model.level = applied.level;
+            self.model.level = log_entry.level;
             return;
         }
-        let expected = self.model.transact(applied, transaction);
+        let expected = self.model.transact(log_entry, transaction);
         assert_eq!(result.as_ref().err(), expected.as_ref().err(), "wrong refusal of a transaction");
         let Ok(transacted) = result else { return };
         let Ok(mut expected) = expected else { return };
@@ -124,7 +124,8 @@ impl KeyValueChecker {
                 && let Some(at) = &scan.at
                 && let Outcome::Scanned(page) = actual_outcome
             {
-                let is_exact = context.feature_level >= EXACT_SCANS_LEVEL || *at >= self.last_session_end;
+                let is_exact =
+                    context.feature_level >= EXACT_SCANS_LEVEL || *at >= self.last_session_end_index;
                 if is_exact {
                     self.check_page(scan, page);
                 }
@@ -140,14 +141,14 @@ impl KeyValueChecker {
     }
 
     pub(super) fn end_session(&mut self, at: LogIndex, session: LogIndex) {
-        self.last_session_end = at;
+        self.last_session_end_index = at;
         self.model.on_session_end(at, session);
     }
 
     pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine, marks: &mut MarkCounts) {
         let scan = self.random_scan(rng);
-        if let Some(after) = scan.at {
-            self.check_watch(&scan.range, after, machine, marks);
+        if let Some(after_index) = scan.at {
+            self.check_watch(&scan.range, after_index, machine, marks);
         }
         match kv::decode_answer(&machine.query(&Query::Scan(scan.clone()).encode())).expect("a page") {
             Ok(page) => {
@@ -192,10 +193,15 @@ impl KeyValueChecker {
     }
 
     /// Checks a watch of each key.
-    pub(super) fn check_watches(&self, after: LogIndex, machine: &dyn StateMachine, marks: &mut MarkCounts) {
-        if self.model.first.is_some_and(|history_start| history_start.at <= after) {
+    pub(super) fn check_watch_of_each_key(
+        &self,
+        after_index: LogIndex,
+        machine: &dyn StateMachine,
+        marks: &mut MarkCounts,
+    ) {
+        if self.model.first.is_some_and(|history_start| history_start.at <= after_index) {
             for key in FIXED_KEYS {
-                self.check_watch(&Range::key(key), after, machine, marks);
+                self.check_watch(&Range::key(key), after_index, machine, marks);
             }
         }
     }
@@ -203,16 +209,16 @@ impl KeyValueChecker {
     fn check_watch(
         &self,
         range: &Range,
-        after: LogIndex,
+        after_index: LogIndex,
         machine: &dyn StateMachine,
         marks: &mut MarkCounts,
     ) {
-        let watch = Query::Watch { range: range.clone(), after };
+        let watch = Query::Watch { range: range.clone(), after: after_index };
         let expected_changes: Vec<_> = self
             .model
             .changes
             .iter()
-            .filter(|change| change.at > after && self.model.covers(range, &change.key))
+            .filter(|change| change.at > after_index && self.model.covers(range, &change.key))
             .collect();
         assert!(
             expected_changes.is_empty() || machine.waits_for(&watch.encode()).is_none(),
@@ -221,7 +227,7 @@ impl KeyValueChecker {
         let Changes { changes: actual_changes, until } =
             match kv::decode_answer(&machine.query(&watch.encode())).expect("changes") {
                 Ok(changes) => changes,
-                Err(Refusal::Compacted(compacted)) if after < compacted.kept => {
+                Err(Refusal::Compacted(compacted)) if after_index < compacted.kept => {
                     return marks.add(Mark::Compacted, 1);
                 }
                 Err(refusal) => panic!("{watch:?} was refused: {refusal}"),
@@ -232,10 +238,12 @@ impl KeyValueChecker {
             "whether {watch:?} returns no change"
         );
         // A large answer omits the value that each key had before its change, so only the rest is compared.
-        let effect = |change: &Change<Entry>| (change.at, change.key.clone(), change.after.clone());
-        let covered_changes = expected_changes.into_iter().filter(|change| change.at <= until).map(effect);
+        let without_previous_value =
+            |change: &Change<Entry>| (change.at, change.key.clone(), change.after.clone());
+        let covered_changes =
+            expected_changes.into_iter().filter(|change| change.at <= until).map(without_previous_value);
         assert!(
-            covered_changes.eq(actual_changes.iter().map(effect)),
+            covered_changes.eq(actual_changes.iter().map(without_previous_value)),
             "{watch:?} misses or invents a change"
         );
         marks.add(Mark::Watched, u64::from(!actual_changes.is_empty()));

@@ -37,9 +37,9 @@ impl Replica {
         self.state.metadata().feature_level()
     }
 
-    pub(super) fn apply(&mut self, at: Position, entry: &[u8]) -> (Applied, Vec<Call>) {
+    pub(super) fn apply(&mut self, position: Position, entry: &[u8]) -> (Applied, Vec<Call>) {
         let mut recorder = CallRecorder { machine: &mut self.machine, calls: Vec::new() };
-        (self.state.apply_to(at, entry, &mut recorder), recorder.calls)
+        (self.state.apply_to(position, entry, &mut recorder), recorder.calls)
     }
 
     pub(super) fn snapshot(&self) -> Bytes {

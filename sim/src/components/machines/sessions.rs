@@ -28,14 +28,14 @@ pub(super) struct Session {
     /// Whether the table was full at a feature level that evicts sessions.
     pub(super) may_be_evicted: bool,
     /// The restricted client that has sent commands.
-    pub(super) restricted_caller: Option<Principal>,
+    pub(super) first_restricted_caller: Option<Principal>,
     /// The answer to each sequence number.
     pub(super) answers: SortedMap<u64, Bytes>,
 }
 
 /// One use of a session.
 #[derive(Debug)]
-pub(super) struct SessionUse {
+pub(super) struct SessionRequest {
     pub(super) ticket: Ticket,
     pub(super) caller_info: Option<CallerInfo>,
     pub(super) has_command: bool,
@@ -50,7 +50,7 @@ impl Session {
     pub(super) fn check(
         &mut self,
         now: ClusterTime,
-        request: &SessionUse,
+        request: &SessionRequest,
         applied: &Applied,
         marks: &mut MarkCounts,
     ) {
@@ -85,7 +85,7 @@ impl Session {
             return;
         }
         if let Some(CallerInfo { caller, is_restricted: true }) = request.caller_info {
-            let first_caller = *self.restricted_caller.get_or_insert(caller);
+            let first_caller = *self.first_restricted_caller.get_or_insert(caller);
             assert_eq!(first_caller, caller, "restricted clients share a session");
         }
         self.next_sequence = self.next_sequence.max(sequence + 1);

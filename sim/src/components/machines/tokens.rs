@@ -27,29 +27,31 @@ pub(super) fn random_addition(model: &Enrollment, rng: &mut Stream) -> Change {
 }
 
 fn roll_change(model: &Enrollment, rng: &mut Stream, roll_count: u64) -> Change {
-    let key = [rng.draw().to_le_bytes()[0]; 32];
+    let random_key = [rng.draw().to_le_bytes()[0]; 32];
     // The position after the last token stands for one that may not exist.
     let token_position = below(rng, model.tokens.len() + 1);
-    let token = *model.tokens.keys().nth(token_position).unwrap_or(&key);
-    let next_node = model.last.unwrap_or_default() + 1;
-    let node = 1 + rng.below(next_node);
-    let joiner = match model.admissions.get(&node) {
+    let token_key = *model.tokens.keys().nth(token_position).unwrap_or(&random_key);
+    let next_node_id = model.last.unwrap_or_default() + 1;
+    let any_node_id = 1 + rng.below(next_node_id);
+    let joining_node = match model.admissions.get(&any_node_id) {
         Some(admission) if rng.chance(1, 3) => admission.newcomer.clone(),
-        Some(_) | None => JoiningNode { token, key, address: "host:1".to_owned(), replaces: None },
+        Some(_) | None => {
+            JoiningNode { token: token_key, key: random_key, address: "host:1".to_owned(), replaces: None }
+        }
     };
     match rng.below(roll_count) {
         0 => {
             let lifetime = *pick(rng, &[DAY / 100_000, DAY, DAY * 3, Duration::MAX]);
-            Change::Create { key, authority: [0; 20], uses: *pick(rng, &[1, 3, 100]), lifetime }
+            Change::Create { key: random_key, authority: [0; 20], uses: *pick(rng, &[1, 3, 100]), lifetime }
         }
-        1 | 2 => Change::Admit(next_node, joiner),
-        3 => Change::Admit(node, joiner),
+        1 | 2 => Change::Admit(next_node_id, joining_node),
+        3 => Change::Admit(any_node_id, joining_node),
         // The ID is empty, correct or too long.
-        4 => Change::Revoke(id_of(&token).repeat(below(rng, 3))),
-        5 => Change::Certify(node, vec![key[0]]),
-        6 => Change::Close(node),
+        4 => Change::Revoke(id_of(&token_key).repeat(below(rng, 3))),
+        5 => Change::Certify(any_node_id, vec![random_key[0]]),
+        6 => Change::Close(any_node_id),
         7 => Change::Tick,
-        _ => Change::Amend(node, joiner),
+        _ => Change::Amend(any_node_id, joining_node),
     }
 }
 

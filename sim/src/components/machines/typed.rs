@@ -21,13 +21,13 @@ const TYPED_COMMAND_TAG: u8 = 0xfd;
 /// Length of the prefix that `own_command` adds, and of the tag.
 const COMMAND_PREFIX_BYTES: usize = 2;
 // The encoded variants of `Number`.
-const ZERO: u8 = 0;
-const NEXT: u8 = 1;
+const ZERO_TAG: u8 = 0;
+const NEXT_TAG: u8 = 1;
 const DEPTH_MAX: usize = 16;
 /// Feature level from which the depth of a command is limited.
 const DEPTH_LIMITED_LEVEL: u16 = 5;
 /// Suffix of a query that waits until its reply changes.
-const WATCH_SUFFIX: u8 = 1;
+const WATCH_MODE: u8 = 1;
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct Counter {
@@ -143,8 +143,8 @@ pub(super) fn random_command(rng: &mut Stream) -> Bytes {
     let version_min = *pick(rng, &[1, 1, 2, 3]);
     let depth = *pick(rng, &[1, 2, 3, DEPTH_MAX + 1]);
     let mut bytes = vec![TYPED_COMMAND_TAG, version_min];
-    bytes.extend(vec![NEXT; depth]);
-    bytes.push(ZERO);
+    bytes.extend(vec![NEXT_TAG; depth]);
+    bytes.push(ZERO_TAG);
     match rng.below(8) {
         0 => bytes.truncate(1 + below(rng, bytes.len())),
         1 => bytes.push(0),
@@ -170,8 +170,8 @@ impl CounterModel {
             [version_min, ..] if u16::from(*version_min) > context.version => {
                 CommandResult::TooEarly(context.version)
             }
-            [_version_min, successors @ .., ZERO] if !successors.contains(&ZERO) && !is_too_deep => {
-                self.total += to_u64(successors.len());
+            [_version_min, next_tags @ .., ZERO_TAG] if !next_tags.contains(&ZERO_TAG) && !is_too_deep => {
+                self.total += to_u64(next_tags.len());
                 CommandResult::Answer(self.total)
             }
             _ => CommandResult::Malformed,
@@ -181,9 +181,9 @@ impl CounterModel {
 
     pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine) {
         let seen_total = self.total + rng.below(2);
-        // The suffix is `WATCH_SUFFIX` or one of its neighbors, and half of the queries lose their last byte.
-        let suffix = rng.below(3);
-        let mut query = codec::encode(&(seen_total, suffix));
+        // The suffix is `WATCH_MODE` or one of its neighbors, and half of the queries lose their last byte.
+        let mode = rng.below(3);
+        let mut query = codec::encode(&(seen_total, mode));
         let dropped_bytes = below(rng, 2);
         query.truncate(query.len() - dropped_bytes);
         let database_result = CounterModel::serve_query(&query, |_| Ok(self.total));
@@ -191,7 +191,7 @@ impl CounterModel {
     }
 
     /// Returns a query that waits for the next change.
-    pub(super) fn watch(&self) -> Bytes {
-        own_query(&codec::encode(&(self.total, WATCH_SUFFIX)))
+    pub(super) fn watch_query(&self) -> Bytes {
+        own_query(&codec::encode(&(self.total, WATCH_MODE)))
     }
 }

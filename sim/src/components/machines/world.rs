@@ -25,7 +25,7 @@ use super::entries::{self, CallerInfo, control_entry, with_caller_info};
 use super::keys::{self, KeyValueChecker};
 use super::marks::Mark;
 use super::replica::{Call, Replica};
-use super::sessions::{Session, SessionUse};
+use super::sessions::{Session, SessionRequest};
 use super::tokens;
 use super::typed::{self, Counter, CounterModel};
 use crate::cluster::checkers::model::tokens::{Change as EnrollmentChange, DAY, Enrollment};
@@ -33,9 +33,9 @@ use crate::cluster::world::identities::node_id;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
 
-const STEPS: usize = 200;
+const STEP_COUNT: usize = 200;
 /// Number of changes that fill the tables of tokens and admissions.
-const FLOOD_CHANGES: usize = 500;
+const FLOOD_CHANGE_COUNT: usize = 500;
 const KNOBS: [Knob; 8] = [
     Knob::HistoryChanges,
     Knob::ChangeGroups,
@@ -50,7 +50,7 @@ const KNOBS: [Knob; 8] = [
 /// Value of a knob that leaves its limit at the default.
 const KNOB_UNSET: u16 = 0;
 /// First index of the log of a restored cluster, which begins far ahead.
-const RESTORED_LOG_START: u64 = 1 << 41;
+const HIGH_START_INDEX: u64 = 1 << 41;
 /// The lineage in each `BEGIN_LINEAGE` entry. Its value does not matter here.
 const LINEAGE: u64 = 7;
 /// Number of bytes of each entry that are printed.
@@ -61,9 +61,9 @@ pub(super) struct World {
     verbose: bool,
     pub(super) marks: MarkCounts,
     /// Index of the last applied entry.
-    index: LogIndex,
+    last_applied_index: LogIndex,
     /// The cluster time that the next entry carries.
-    time: ClusterTime,
+    cluster_time: ClusterTime,
     /// First version of the application that has the key-value store.
     store_version_min: u16,
     /// First version of the application that has the counter.
@@ -92,11 +92,11 @@ impl World {
         let empty_replica = Replica { state: ClusterState::default(), machine };
         World {
             store_checker: KeyValueChecker::new(&mut rng),
-            index: LogIndex::new(*pick(&mut rng, &[1, RESTORED_LOG_START])),
+            last_applied_index: LogIndex::new(*pick(&mut rng, &[1, HIGH_START_INDEX])),
             rng,
             verbose,
             marks: MarkCounts::default(),
-            time: ClusterTime::default(),
+            cluster_time: ClusterTime::default(),
             store_version_min,
             counter_version_min,
             reference_replica: empty_replica.clone(),
@@ -114,13 +114,13 @@ impl World {
         for _ in 0..self.rng.below(FEATURE_LEVEL.into()) {
             self.raise_feature_level();
         }
-        for _ in 0..STEPS {
+        for _ in 0..STEP_COUNT {
             self.step();
         }
         if self.rng.chance(1, 32) {
-            for _ in 0..FLOOD_CHANGES {
+            for _ in 0..FLOOD_CHANGE_COUNT {
                 let change = tokens::random_addition(&self.enrollment, &mut self.rng);
-                self.apply_enrollment(change);
+                self.apply_enrollment_change(change);
             }
         }
         self.restore_and_compare();
@@ -148,26 +148,28 @@ impl World {
     }
 
     fn step(&mut self) {
-        let level = self.reference_replica.feature_level();
+        let feature_level = self.reference_replica.feature_level();
         match self.rng.below(100) {
             0 => self.raise_feature_level(),
             1 | 2 => self.raise_version(),
-            3 => self.time = self.time.after(DAY / 3),
-            4..=8 => self.time = self.time.after(Duration::from_millis(500 * self.rng.below(4))),
+            3 => self.cluster_time = self.cluster_time.after(DAY / 3),
+            4..=8 => {
+                self.cluster_time = self.cluster_time.after(Duration::from_millis(500 * self.rng.below(4)))
+            }
             9 => self.skip_indexes(),
             10..=12 => self.restore_and_compare(),
             13 | 14 => self.apply_control(entries::TIMER, &()),
-            15 if level >= ACCESS_CHANGES => self.apply_control(entries::BEGIN_LINEAGE, &LINEAGE),
-            16 if level >= ACCESS_CHANGES => self.terminate_session(),
+            15 if feature_level >= ACCESS_CHANGES => self.apply_control(entries::BEGIN_LINEAGE, &LINEAGE),
+            16 if feature_level >= ACCESS_CHANGES => self.terminate_session(),
             17 | 18 => self.change_policy(),
             19..=33 => {
                 let change = tokens::random_change(&self.enrollment, &mut self.rng);
-                self.apply_enrollment(change);
+                self.apply_enrollment_change(change);
             }
             34..=40 => self.open_session(),
             41..=48 => {
                 let command = self.random_command();
-                self.apply(&Proposal::Command(command).seal(self.time));
+                self.apply_entry(&Proposal::Command(command).seal(self.cluster_time));
             }
             49..=64 => self.check_random_query(),
             _ => self.use_session(),
@@ -176,7 +178,7 @@ impl World {
 
     /// Lets the log index jump ahead by up to about four million.
     fn skip_indexes(&mut self) {
-        self.index = LogIndex::new(self.index.value() + self.rng.below(1 << 22));
+        self.last_applied_index = LogIndex::new(self.last_applied_index.value() + self.rng.below(1 << 22));
     }
 
     /// Puts the next version of the application in force.
@@ -196,11 +198,11 @@ impl World {
     }
 
     fn apply_metadata(&mut self, command: Command) {
-        self.apply(&Proposal::Metadata(Box::new(command)).seal(self.time));
+        self.apply_entry(&Proposal::Metadata(Box::new(command)).seal(self.cluster_time));
     }
 
     fn apply_control(&mut self, kind: u8, content: &impl Serialize) {
-        self.apply(&control_entry(self.time, kind, content));
+        self.apply_entry(&control_entry(self.cluster_time, kind, content));
     }
 
     /// Replaces the restored replica with one that is built from its snapshot, and compares the replicas.
@@ -239,10 +241,10 @@ impl World {
     }
 
     /// Applies a change of the join tokens or admissions to the replicas and to the model.
-    fn apply_enrollment(&mut self, change: EnrollmentChange) {
+    fn apply_enrollment_change(&mut self, change: EnrollmentChange) {
         self.apply_control(entries::ENROLL, &change);
         let highest_admitted_id_before = self.enrollment.last;
-        let has_capacity = self.enrollment.apply(self.time.elapsed(), change);
+        let has_capacity = self.enrollment.apply(self.cluster_time.elapsed(), change);
         self.marks.add(Mark::EnrollmentFull, u64::from(!has_capacity));
         self.marks.add(Mark::Admitted, u64::from(self.enrollment.last > highest_admitted_id_before));
     }
@@ -258,8 +260,8 @@ impl World {
                 session.may_be_evicted = true;
             }
         }
-        let entry = with_caller_info(owner, Proposal::Open { lifetime }.seal(self.time));
-        let Applied::Opened(id) = self.apply(&entry) else {
+        let entry = with_caller_info(owner, Proposal::Open { lifetime }.seal(self.cluster_time));
+        let Applied::Opened(id) = self.apply_entry(&entry) else {
             let has_no_capacity = is_full && !evicts_session;
             let is_restricted = owner.is_some_and(|owner| owner.is_restricted);
             assert!(has_no_capacity || is_restricted, "a session was refused");
@@ -267,7 +269,7 @@ impl World {
         };
         self.sessions.insert(
             id,
-            Session { owner, lifetime, expires_at: self.time.after(lifetime), ..Session::default() },
+            Session { owner, lifetime, expires_at: self.cluster_time.after(lifetime), ..Session::default() },
         );
     }
 
@@ -277,7 +279,7 @@ impl World {
         let release = *pick(&mut self.rng, &[Release::AtExpiry, Release::UnsafeImmediate]);
         self.session_mut(id).is_ended = true;
         if release == Release::UnsafeImmediate {
-            self.session_mut(id).expires_at = self.time;
+            self.session_mut(id).expires_at = self.cluster_time;
         }
         self.apply_control(entries::END_SESSIONS, &(vec![id], release));
     }
@@ -300,10 +302,17 @@ impl World {
         let oldest_needed_sequence = if releases_answers { next_sequence } else { 0 };
         let ticket = Ticket { session: id, number: sequence, oldest: oldest_needed_sequence };
         let command = if has_command { self.random_command() } else { Bytes::new() };
-        let applied =
-            self.apply(&with_caller_info(caller_info, Proposal::Once { ticket, command }.seal(self.time)));
+        let applied = self.apply_entry(&with_caller_info(
+            caller_info,
+            Proposal::Once { ticket, command }.seal(self.cluster_time),
+        ));
         let session = self.sessions.get_mut(&id).expect("the session was drawn");
-        session.check(self.time, &SessionUse { ticket, caller_info, has_command }, &applied, &mut self.marks);
+        session.check(
+            self.cluster_time,
+            &SessionRequest { ticket, caller_info, has_command },
+            &applied,
+            &mut self.marks,
+        );
         let is_end_accepted = sequence == Ticket::END && applied != Applied::Expired;
         if is_end_accepted && self.reference_replica.feature_level() >= SESSIONS_END {
             session.is_ended = true;
@@ -321,37 +330,37 @@ impl World {
     }
 
     /// Applies the next entry to both replicas, and checks its results and the watches that it must wake.
-    fn apply(&mut self, entry: &[u8]) -> Applied {
-        let previous_index = self.index;
+    fn apply_entry(&mut self, entry: &[u8]) -> Applied {
+        let previous_index = self.last_applied_index;
         let watch = self.random_watch();
         // The prefix of the keys that the watch waits for. `None` if it does not wait.
         let watched_prefix = self.restored_replica.machine.waits_for(&watch);
-        self.index = previous_index.next();
-        let at = Position { index: self.index, term: Term::new(1) };
+        self.last_applied_index = previous_index.next();
+        let position = Position { index: self.last_applied_index, term: Term::new(1) };
         if self.verbose {
             let entry_prefix = entry[..entry.len().min(PRINTED_BYTES_MAX)].escape_ascii();
             println!(
                 "{} at {:?}, level {}: {entry_prefix}",
-                at.index,
-                self.time.elapsed(),
+                position.index,
+                self.cluster_time.elapsed(),
                 self.reference_replica.feature_level()
             );
         }
-        let result = self.reference_replica.apply(at, entry);
+        let result = self.reference_replica.apply(position, entry);
         assert!(
-            result == self.restored_replica.apply(at, entry),
+            result == self.restored_replica.apply(position, entry),
             "the replicas apply entry {} differently",
-            at.index
+            position.index
         );
         let (applied, calls) = result;
-        assert!(applied != Applied::Malformed, "entry {} was not understood", at.index);
+        assert!(applied != Applied::Malformed, "entry {} was not understood", position.index);
         // An entry causes several calls if it ends a session beside its command, or ends several sessions.
         let has_several_calls = calls.len() > 1;
         for call in calls {
             self.check_call(entry, call);
         }
         if has_several_calls {
-            self.store_checker.check_watches(
+            self.store_checker.check_watch_of_each_key(
                 previous_index,
                 &self.reference_replica.machine,
                 &mut self.marks,
@@ -365,7 +374,7 @@ impl World {
             assert!(
                 changed_keys.iter().any(|key| key.starts_with(&prefix)),
                 "entry {} wakes no watch",
-                at.index
+                position.index
             );
         }
         applied
@@ -374,9 +383,9 @@ impl World {
     /// Draws a query that waits for a change after the last applied entry.
     fn random_watch(&mut self) -> Bytes {
         if self.sample_is_for_store() {
-            Query::Watch { range: keys::random_range(&mut self.rng), after: self.index }.encode()
+            Query::Watch { range: keys::random_range(&mut self.rng), after: self.last_applied_index }.encode()
         } else {
-            self.counter_model.watch()
+            self.counter_model.watch_query()
         }
     }
 
@@ -400,10 +409,10 @@ impl World {
                     ticket.is_some_and(|ticket| ticket.session == id && ticket.number == Ticket::END);
                 let session = &self.sessions[&id];
                 assert!(
-                    is_requested || session.may_be_evicted || session.expires_at <= self.time,
+                    is_requested || session.may_be_evicted || session.expires_at <= self.cluster_time,
                     "session {id} ends early"
                 );
-                self.store_checker.end_session(self.index, id);
+                self.store_checker.end_session(self.last_applied_index, id);
             }
         }
     }
@@ -416,7 +425,7 @@ impl World {
     fn random_session(&mut self) -> Option<LogIndex> {
         let must_be_live = self.rng.chance(7, 8);
         let candidates =
-            self.sessions.iter().filter(|(_, session)| !must_be_live || session.is_live(self.time));
+            self.sessions.iter().filter(|(_, session)| !must_be_live || session.is_live(self.cluster_time));
         let newest_ids: Vec<LogIndex> = candidates.rev().take(3).map(|(id, _)| *id).collect();
         if newest_ids.is_empty() { None } else { Some(*pick(&mut self.rng, &newest_ids)) }
     }

@@ -1,6 +1,6 @@
 //! Generates metadata commands. Most are nearly valid, because they usually carry the current epochs.
 //!
-//! The fuzz corpus depends on the order of the draws in [`command`], so further variations belong in [`distort`].
+//! The fuzz corpus depends on the order of the draws in [`random_command`], so further variations belong in [`distort`].
 #![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use rivven_cluster::id::{BootId, LogIndex, NodeEpoch, NodeId, PartitionId, Token, TopicId};
@@ -18,39 +18,39 @@ use crate::kit::runtime::choice::below;
 pub(super) const NODE_COUNT: u64 = 5;
 
 /// Draws any command. `last_index` is the index of the last command that was applied.
-pub(super) fn command(rng: &mut Stream, metadata: &Metadata, last_index: LogIndex) -> Command {
+pub(super) fn random_command(rng: &mut Stream, metadata: &Metadata, last_index: LogIndex) -> Command {
     let node = random_node(rng);
-    let record = metadata.node(node);
-    let current_epoch = record.map_or(0, |record| record.epoch.value());
-    let epoch = NodeEpoch::new(maybe_stale(rng, current_epoch));
+    let node_record = metadata.node(node);
+    let current_epoch = node_record.map_or(0, |node_record| node_record.epoch.value());
+    let epoch = NodeEpoch::new(maybe_off_by_one(rng, current_epoch));
     // The version of the node's record that the command is based on.
-    let seen = record.map_or(last_index, |record| record.changed);
+    let seen_version = node_record.map_or(last_index, |node_record| node_record.changed);
     match rng.below(20) {
-        0..=2 => Command::RegisterNode(registration(rng, metadata, node)),
-        3..=5 => Command::UnfenceNode { node, epoch, seen, applied: last_index },
-        6 => Command::FenceNode { node, epoch, seen, reason: FenceReason::Dead },
-        7 => Command::BeginShutdown { node, epoch, seen },
-        8 => Command::SetDraining { node, seen, is_draining: rng.chance(1, 2) },
-        9 => Command::SetShare { node, seen, weight: small_number(rng, 3), rack: None },
+        0..=2 => Command::RegisterNode(random_registration(rng, metadata, node)),
+        3..=5 => Command::UnfenceNode { node, epoch, seen: seen_version, applied: last_index },
+        6 => Command::FenceNode { node, epoch, seen: seen_version, reason: FenceReason::Dead },
+        7 => Command::BeginShutdown { node, epoch, seen: seen_version },
+        8 => Command::SetDraining { node, seen: seen_version, is_draining: rng.chance(1, 2) },
+        9 => Command::SetShare { node, seen: seen_version, weight: random_below(rng, 3), rack: None },
         10 => Command::DeregisterNode { node, epoch },
-        11 => Command::CreateTopic { spec: random_spec(rng), assignments: assignments(rng) },
-        12..=17 => topic_command(rng, metadata),
-        _ => plan_command(rng, metadata),
+        11 => Command::CreateTopic { spec: random_topic_spec(rng), assignments: random_assignments(rng) },
+        12..=17 => random_topic_command(rng, metadata),
+        _ => random_plan_command(rng, metadata),
     }
 }
 
-fn registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> Registration {
-    let record = metadata.node(node);
-    let token = record.map_or(1, |record| record.token.value());
-    let boot = record.map_or(1, |record| record.boot.value());
-    let epoch = record.map(|record| record.epoch);
+fn random_registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> Registration {
+    let node_record = metadata.node(node);
+    let token = node_record.map_or(1, |node_record| node_record.token.value());
+    let boot = node_record.map_or(1, |node_record| node_record.boot.value());
+    let epoch = node_record.map(|node_record| node_record.epoch);
     let known_epoch = if epoch.is_some() && !rng.chance(1, 8) { epoch } else { None };
     let cleanly_ended_epoch = if epoch.is_some() && rng.chance(1, 4) { epoch } else { None };
     Registration {
         known: known_epoch,
         ended: cleanly_ended_epoch,
         is_durable: !rng.chance(1, 4),
-        weight: small_number(rng, 3),
+        weight: random_below(rng, 3),
         rack: rng.chance(1, 2).then(|| format!("rack{}", rng.below(3))),
         ..Registration::new(
             node,
@@ -62,36 +62,36 @@ fn registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> Registra
     }
 }
 
-fn topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
+fn random_topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
     let topic_count = metadata.topics().count();
     let position = below(rng, topic_count.max(1));
-    let Some((topic, record)) = metadata.topics().nth(position) else {
+    let Some((topic, topic_record)) = metadata.topics().nth(position) else {
         return Command::DeleteTopic { topic: TopicId::new(rng.below(3)) };
     };
-    let partition_count = u32::try_from(record.partitions.len()).expect("a few");
+    let partition_count = u32::try_from(topic_record.partitions.len()).expect("a few");
     match rng.below(16) {
         0 => Command::DeleteTopic { topic },
-        1 => Command::AddPartitions { topic, from: partition_count, assignments: assignments(rng) },
+        1 => Command::AddPartitions { topic, from: partition_count, assignments: random_assignments(rng) },
         2 => Command::ConfigureTopic {
             topic,
             // One version in eight is too new.
-            version: if rng.below(8) == 7 { record.version + 1 } else { record.version },
-            min_in_sync: rng.chance(1, 2).then(|| small_number(rng, 4)),
-            recovery: rng.chance(1, 2).then(|| recovery(rng)),
+            version: if rng.below(8) == 7 { topic_record.version + 1 } else { topic_record.version },
+            min_in_sync: rng.chance(1, 2).then(|| random_below(rng, 4)),
+            recovery: rng.chance(1, 2).then(|| random_recovery(rng)),
             retention: None,
         },
         _ => {
-            let number = small_number(rng, u64::from(partition_count));
-            partition_command(rng, metadata, PartitionId { topic, number })
+            let number = random_below(rng, u64::from(partition_count));
+            random_partition_command(rng, metadata, PartitionId { topic, number })
         }
     }
 }
 
-fn partition_command(rng: &mut Stream, metadata: &Metadata, partition: PartitionId) -> Command {
-    let Some(record) = metadata.partition(partition) else {
+fn random_partition_command(rng: &mut Stream, metadata: &Metadata, partition: PartitionId) -> Command {
+    let Some(partition_record) = metadata.partition(partition) else {
         return Command::DeleteTopic { topic: partition.topic };
     };
-    let epoch = record.epoch;
+    let epoch = partition_record.epoch;
     match rng.below(8) {
         0 => Command::ElectLeader { partition, epoch, election: Election::Preferred },
         1 => Command::ElectLeader { partition, epoch, election: Election::Designated(random_node(rng)) },
@@ -99,31 +99,32 @@ fn partition_command(rng: &mut Stream, metadata: &Metadata, partition: Partition
         3 => Command::StartReassignment { partition, epoch, target: random_nodes(rng) },
         4 => Command::CancelReassignment { partition, epoch },
         5 => {
-            let alterations =
-                (0..rng.below(3)).map(|_| alteration(rng, metadata, partition, record)).collect();
+            let alterations = (0..rng.below(3))
+                .map(|_| random_alteration(rng, metadata, partition, partition_record))
+                .collect();
             Command::AlterPartitions(alterations)
         }
-        _ => Command::AlterPartition(alteration(rng, metadata, partition, record)),
+        _ => Command::AlterPartition(random_alteration(rng, metadata, partition, partition_record)),
     }
 }
 
-fn alteration(
+fn random_alteration(
     rng: &mut Stream,
     metadata: &Metadata,
     partition: PartitionId,
-    record: &Partition,
+    partition_record: &Partition,
 ) -> Alteration {
     let node_epoch_of = |node: NodeId| metadata.node(node).map(|node| node.epoch).unwrap_or_default();
-    let leader = match record.leader {
+    let leader = match partition_record.leader {
         Some(leader) if !rng.chance(1, 8) => leader,
         _ => random_node(rng),
     };
-    let mut in_sync: Vec<NodeId> = record.in_sync.clone();
+    let mut in_sync: Vec<NodeId> = partition_record.in_sync.clone();
     let shrinks_isr = rng.chance(1, 2);
     if shrinks_isr {
         in_sync.retain(|node| *node == leader || rng.chance(1, 2));
     } else {
-        for node in &record.replicas {
+        for node in &partition_record.replicas {
             if rng.chance(1, 2) {
                 in_sync.push(*node);
             }
@@ -135,15 +136,15 @@ fn alteration(
         partition,
         leader,
         node_epoch: node_epoch_of(leader),
-        leader_epoch: record.leader_epoch,
-        epoch: record.epoch,
+        leader_epoch: partition_record.leader_epoch,
+        epoch: partition_record.epoch,
         in_sync: in_sync.into_iter().map(|node| (node, node_epoch_of(node))).collect(),
         is_recovered: rng.chance(1, 4),
         voids_earlier: rng.chance(1, 8),
     }
 }
 
-fn plan_command(rng: &mut Stream, metadata: &Metadata) -> Command {
+fn random_plan_command(rng: &mut Stream, metadata: &Metadata) -> Command {
     let last_plan = metadata.last_plan();
     if metadata.plan().is_some()
         && let Some(plan) = last_plan
@@ -152,13 +153,13 @@ fn plan_command(rng: &mut Stream, metadata: &Metadata) -> Command {
         return match rng.below(3) {
             0 => Command::CancelPlan { plan },
             1 => Command::FinishPlan { plan },
-            _ => Command::SetFeatureLevel { from: metadata.feature_level(), to: small_number(rng, 3) },
+            _ => Command::SetFeatureLevel { from: metadata.feature_level(), to: random_below(rng, 3) },
         };
     }
     let mut moved_partitions = Vec::new();
-    for (partition, record) in metadata.all_partitions() {
+    for (partition, partition_record) in metadata.all_partitions() {
         if rng.chance(1, 2) {
-            moved_partitions.push((partition, record.replicas.clone()));
+            moved_partitions.push((partition, partition_record.replicas.clone()));
         }
     }
     let changes = moved_partitions
@@ -168,17 +169,17 @@ fn plan_command(rng: &mut Stream, metadata: &Metadata) -> Command {
     Command::SubmitPlan { part: PlanPart::First { last: last_plan }, changes, is_last: rng.chance(3, 4) }
 }
 
-fn random_spec(rng: &mut Stream) -> TopicSpec {
+fn random_topic_spec(rng: &mut Stream) -> TopicSpec {
     TopicSpec {
         name: format!("topic{}", rng.below(4)),
-        replicas: small_number(rng, 4),
-        min_in_sync: small_number(rng, 4),
-        recovery: recovery(rng),
+        replicas: random_below(rng, 4),
+        min_in_sync: random_below(rng, 4),
+        recovery: random_recovery(rng),
         retention: Retention::default(),
     }
 }
 
-pub(super) fn recovery(rng: &mut Stream) -> Recovery {
+pub(super) fn random_recovery(rng: &mut Stream) -> Recovery {
     match rng.below(3) {
         0 => Recovery::Manual,
         1 => Recovery::Balanced,
@@ -186,7 +187,7 @@ pub(super) fn recovery(rng: &mut Stream) -> Recovery {
     }
 }
 
-fn assignments(rng: &mut Stream) -> Vec<Vec<NodeId>> {
+fn random_assignments(rng: &mut Stream) -> Vec<Vec<NodeId>> {
     (0..rng.below(4)).map(|_| random_nodes(rng)).collect()
 }
 
@@ -203,10 +204,10 @@ pub(super) fn random_node(rng: &mut Stream) -> NodeId {
     NodeId::new(1 + rng.below(NODE_COUNT)).expect("not zero")
 }
 
-/// Changes one field of a command to a value that [`command`] does not draw.
+/// Changes one field of a command to a value that [`random_command`] does not draw.
 pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Command) {
     match command {
-        Command::RegisterNode(registration) => registration.features = small_number(rng, 4),
+        Command::RegisterNode(registration) => registration.features = random_below(rng, 4),
         Command::FenceNode { reason, .. } => *reason = FenceReason::Disk,
         // The node has applied its own registration, whose index is its epoch, or is one entry short of it.
         Command::UnfenceNode { epoch, applied, .. } => {
@@ -228,8 +229,8 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
             2 => alteration.partition.number += 1,
             _ => {
                 let node = random_node(rng);
-                let node_epoch = metadata.node(node).map_or(0, |record| record.epoch.value());
-                alteration.in_sync.push((node, NodeEpoch::new(maybe_stale(rng, node_epoch))));
+                let node_epoch = metadata.node(node).map_or(0, |node_record| node_record.epoch.value());
+                alteration.in_sync.push((node, NodeEpoch::new(maybe_off_by_one(rng, node_epoch))));
             }
         },
         Command::SubmitPlan { part, changes, is_last } => {
@@ -244,7 +245,7 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
             }
         }
         Command::DeregisterNode { .. } | Command::SetFeatureLevel { .. } => {
-            *command = Command::SetFeatureLevel { from: small_number(rng, 3), to: small_number(rng, 4) };
+            *command = Command::SetFeatureLevel { from: random_below(rng, 3), to: random_below(rng, 4) };
         }
         // Delays and duplicates make the fields of these commands stale.
         Command::BeginShutdown { .. }
@@ -262,7 +263,7 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
 }
 
 /// Returns the number, or sometimes one that is outdated or too new.
-fn maybe_stale(rng: &mut Stream, current: u64) -> u64 {
+fn maybe_off_by_one(rng: &mut Stream, current: u64) -> u64 {
     match rng.below(16) {
         0 => current.saturating_sub(1),
         1 => current.saturating_add(1),
@@ -271,6 +272,6 @@ fn maybe_stale(rng: &mut Stream, current: u64) -> u64 {
 }
 
 /// Draws from `0..bound`, as any integer type.
-pub(super) fn small_number<N: TryFrom<u64, Error: core::fmt::Debug>>(rng: &mut Stream, bound: u64) -> N {
+pub(super) fn random_below<N: TryFrom<u64, Error: core::fmt::Debug>>(rng: &mut Stream, bound: u64) -> N {
     N::try_from(rng.below(bound)).expect("a small number")
 }

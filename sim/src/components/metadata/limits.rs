@@ -10,18 +10,24 @@ use rivven_cluster::partition::planner::steps::Limits;
 use rivven_cluster::partition::planning::{self, AssignError};
 use rivven_cluster::rng::Stream;
 
-use super::commands::small_number;
+use super::commands::random_below;
 use super::log::Log;
 
 /// Draws settings, which must pass the validation exactly if they are valid.
 pub(super) fn check_settings(rng: &mut Stream) {
-    let limits = Limits { per_node: small_number(rng, 3), total: small_number(rng, 3) };
-    let beat_interval = random_duration(rng, 3);
+    let limits = Limits { per_node: random_below(rng, 3), total: random_below(rng, 3) };
+    let heartbeat_interval = random_duration(rng, 3);
     let fence_delay = random_duration(rng, 6);
     let silence_max = random_duration(rng, 9);
-    let settings = Settings { beat_interval, fence_delay, silence_max, limits, ..Settings::default() };
-    let has_valid_times = !beat_interval.is_zero()
-        && 2 * beat_interval.as_nanos() <= fence_delay.as_nanos()
+    let settings = Settings {
+        beat_interval: heartbeat_interval,
+        fence_delay,
+        silence_max,
+        limits,
+        ..Settings::default()
+    };
+    let has_valid_times = !heartbeat_interval.is_zero()
+        && 2 * heartbeat_interval.as_nanos() <= fence_delay.as_nanos()
         && fence_delay <= silence_max;
     let is_valid = has_valid_times && limits.per_node > 0 && limits.total > 0;
     assert_eq!(settings.validate().is_ok(), is_valid, "{settings:?}");
@@ -37,31 +43,27 @@ pub(super) fn check_sizes(rng: &mut Stream, log: &Log) {
     let Some((topic, topic_record)) = log.metadata.topics().next() else { return };
     let mut metadata = log.metadata.clone();
     // A new command may reach the first limit. A command from the log is replayed up to the second.
-    let limit = if rng.chance(1, 4) { PARTITIONS_ACCEPTED } else { PARTITIONS_MAX };
-    let total_partitions = limit + small_number::<usize>(rng, 2);
-    let added_partitions = total_partitions - metadata.partitions();
+    let partition_limit = if rng.chance(1, 4) { PARTITIONS_ACCEPTED } else { PARTITIONS_MAX };
+    let total_count = partition_limit + random_below::<usize>(rng, 2);
+    let added_count = total_count - metadata.partitions();
     let existing_partitions = u32::try_from(topic_record.partitions.len()).expect("a few");
     let command = Command::AddPartitions {
         topic,
         from: existing_partitions,
-        assignments: vec![Vec::new(); added_partitions],
+        assignments: vec![Vec::new(); added_count],
     };
-    assert_eq!(metadata.judge(&command).is_err(), total_partitions > PARTITIONS_ACCEPTED);
+    assert_eq!(metadata.judge(&command).is_err(), total_count > PARTITIONS_ACCEPTED);
     let (result, _) = metadata.replay(log.last_index.next(), &command);
-    assert_eq!(matches!(result, Err(Refusal::TooManyPartitions(_))), total_partitions > PARTITIONS_MAX);
+    assert_eq!(matches!(result, Err(Refusal::TooManyPartitions(_))), total_count > PARTITIONS_MAX);
 
-    let result = planning::assign(
-        &metadata,
-        "large",
-        (0, added_partitions.try_into().expect("near the limit")),
-        u16::MAX,
-    );
-    assert_eq!(matches!(result, Err(AssignError::TooMany(_))), total_partitions > PARTITIONS_MAX);
+    let result =
+        planning::assign(&metadata, "large", (0, added_count.try_into().expect("near the limit")), u16::MAX);
+    assert_eq!(matches!(result, Err(AssignError::TooMany(_))), total_count > PARTITIONS_MAX);
 
     let change = Change { partition: PartitionId { topic, number: 0 }, from: Vec::new(), to: Vec::new() };
     let part = PlanPart::First { last: metadata.last_plan() };
-    let command = Command::SubmitPlan { part, changes: vec![change; total_partitions], is_last: true };
+    let command = Command::SubmitPlan { part, changes: vec![change; total_count], is_last: true };
     let (result, _) = metadata.replay(log.last_index.next(), &command);
-    assert_eq!(result == Err(Refusal::PlanTooLarge), total_partitions > PARTITIONS_MAX);
+    assert_eq!(result == Err(Refusal::PlanTooLarge), total_count > PARTITIONS_MAX);
     assert_eq!(metadata, log.metadata, "a rejected command changed the metadata");
 }

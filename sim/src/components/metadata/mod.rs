@@ -49,7 +49,7 @@ pub fn play_tape(tape: &[u8]) -> usize {
         if rng.tape_left() == 0 {
             break;
         }
-        let (result, _) = log.apply(&commands::command(&mut rng, &log.metadata, log.last_index));
+        let (result, _) = log.apply(&commands::random_command(&mut rng, &log.metadata, log.last_index));
         if result.is_ok() {
             accepted_count += 1;
         }

@@ -11,7 +11,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
-use super::commands::{random_node, random_nodes, small_number};
+use super::commands::{random_below, random_node, random_nodes};
 use super::validity::{is_replica_set, is_valid_spec};
 
 /// The encoding of [`Metadata`], without its checks.
@@ -41,7 +41,7 @@ pub(super) fn check_damaged(rng: &mut Stream, metadata: &Metadata) -> bool {
 impl Snapshot {
     fn damage(&mut self, rng: &mut Stream) {
         let mut partitions = self.topics.values_mut().flat_map(|topic| &mut topic.partitions);
-        let Some(record) = partitions.nth(small_number(rng, 4)) else {
+        let Some(record) = partitions.nth(random_below(rng, 4)) else {
             self.names.insert(format!("topic{}", rng.below(4)), TopicId::new(0));
             return;
         };

@@ -17,7 +17,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::commands::{self, NODE_COUNT, random_node, random_nodes, small_number};
+use super::commands::{self, NODE_COUNT, random_below, random_node, random_nodes};
 use super::log::Log;
 use super::marks::Mark;
 use super::validity::{is_active, is_valid};
@@ -152,7 +152,7 @@ impl World {
         registration.boot = BootId::new(registration.boot.value().saturating_sub(1));
         if self.rng.chance(1, 2) {
             registration.token = Token::new(registration.token.value() + 1);
-            registration.features = small_number(&mut self.rng, 3);
+            registration.features = random_below(&mut self.rng, 3);
         }
         self.send_heartbeat(registration);
     }
@@ -175,9 +175,9 @@ impl World {
     fn create_topic(&mut self) {
         let rng = &mut self.rng;
         let name = format!("topic{}", rng.below(3));
-        let replication_factor = 1 + small_number::<u16>(rng, 4);
-        let min_in_sync = 1 + small_number::<u16>(rng, replication_factor.into());
-        let partition_count = small_number(rng, 6);
+        let replication_factor = 1 + random_below::<u16>(rng, 4);
+        let min_in_sync = 1 + random_below::<u16>(rng, replication_factor.into());
+        let partition_count = random_below(rng, 6);
         let first_partition = 0;
         let Ok(assignments) = planning::assign(
             &self.log.metadata,
@@ -187,7 +187,7 @@ impl World {
         ) else {
             return;
         };
-        let recovery = commands::recovery(rng);
+        let recovery = commands::random_recovery(rng);
         let spec = TopicSpec {
             name,
             replicas: replication_factor,
@@ -214,7 +214,7 @@ impl World {
     }
 
     fn send_operator_command(&mut self) {
-        let mut command = commands::command(&mut self.rng, &self.log.metadata, self.log.last_index);
+        let mut command = commands::random_command(&mut self.rng, &self.log.metadata, self.log.last_index);
         if self.rng.chance(1, 3) {
             commands::distort(&mut self.rng, &self.log.metadata, &mut command);
         }
