@@ -40,7 +40,7 @@ pub(crate) fn with_batches<F: Folder>(
     if let Some((part, _)) = comparisons.into_iter().find(|(_, is_equal)| !is_equal) {
         panic!("a start from the checkpoint and a full read differ in the {part}");
     }
-    Ok(with_batches_of(resumed, &full_read.logs))
+    Ok(with_batches_from_logs(resumed, &full_read.logs))
 }
 
 /// Checks that a start has found logs with the offsets and epochs of these batches.
@@ -59,7 +59,7 @@ fn watermarks<T>(logs: &Logs<T>) -> impl Iterator<Item = Offset> {
 /// # Panics
 ///
 /// If the summaries do not match the batches.
-pub(crate) fn with_batches_of(mut resumed: Durable, full_logs: &Logs<()>) -> Durable {
+pub(crate) fn with_batches_from_logs(mut resumed: Durable, full_logs: &Logs<()>) -> Durable {
     let extents = |logs: Vec<Stored>| {
         Vec::from_iter(
             logs.into_iter().map(|log| (log.partition, log.start..log.end, log.high_watermark, log.epochs)),
@@ -102,9 +102,12 @@ pub(crate) fn check_producers(durable: &Durable, may_lack_producers: impl Fn(Par
         }
         for (stamp, batch) in last_by_producer.into_values() {
             let verdict_on_retry = summary.producers.judge(stamp, batch.count);
-            let is_known =
+            let is_detected_as_retry =
                 matches!(verdict_on_retry, Sequel::Repeats(original) if original.first == batch.first);
-            assert!(is_known, "a start forgets the last batch of a producer in {partition}: {batch:?}");
+            assert!(
+                is_detected_as_retry,
+                "a start forgets the last batch of a producer in {partition}: {batch:?}"
+            );
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 use crate::cluster::storage::offline::{OfflineBackup, SurvivorState, power_loss_rng};
 
 /// Returns whether the last release of an application keeps its state on disk.
-pub(super) fn is_on_disk(app: &impl Application) -> bool {
+pub(super) fn has_state_on_disk(app: &impl Application) -> bool {
     let latest_release = app.releases();
     app.machine_on(latest_release, Device::default()).is_ok_and(|machine| machine.stored().is_some())
 }
@@ -29,7 +29,7 @@ impl DatabaseDisk {
         if let Some(capacity) = self.enlarged_capacity {
             self.device.set_capacity(capacity);
         }
-        self.newest_release = self.newest_release.max(release);
+        self.highest_release_opened = self.highest_release_opened.max(release);
         if machine.as_ref().is_ok_and(|machine| machine.stored().is_some()) {
             self.has_database = true;
         }
@@ -89,7 +89,7 @@ pub(super) struct Binary<'a, A> {
 /// The operations of an operator on a stopped node, with the binary of a release.
 impl NodeDisk {
     /// Runs a command of the operator on the state machine of a binary, and then cuts the power.
-    fn run_command<A: Application, T>(
+    fn run_offline_command<A: Application, T>(
         &mut self,
         Binary { app, release }: Binary<'_, A>,
         command: impl Fn(&mut NodeDisk, &mut A::Machine) -> Result<T, BackupError>,
@@ -101,43 +101,46 @@ impl NodeDisk {
         match result {
             // A binary that was rolled back refuses the data of a later release. The operator then tries the next release.
             Err(BackupError::NeedsDatabase | BackupError::Unloadable(_))
-                if release < self.database.newest_release =>
+                if release < self.database.highest_release_opened =>
             {
-                self.run_command(Binary { app, release: release + 1 }, command)
+                self.run_offline_command(Binary { app, release: release + 1 }, command)
             }
             result => result,
         }
     }
 
     /// Backs the node up. Returns `None` if it has no state yet.
-    pub(super) fn back_up_with(
+    pub(super) fn back_up_with_binary(
         &mut self,
         binary: Binary<'_, impl Application>,
         owner: &Owner,
     ) -> Option<Result<OfflineBackup, BackupError>> {
-        let backup = self.run_command(binary, |disk, machine| disk.back_up(owner, machine));
-        if self.may_lack_state(&backup) { None } else { Some(backup) }
+        let backup = self.run_offline_command(binary, |disk, machine| disk.back_up(owner, machine));
+        if self.is_excused_by_missing_state(&backup) { None } else { Some(backup) }
     }
 
     /// Replaces the log by a backup, and restores that into the database, which may hold a later state.
-    pub(super) fn restore_with(
+    pub(super) fn restore_with_binary(
         &mut self,
         binary: Binary<'_, impl Application>,
         owner: &Owner,
         backup: &OfflineBackup,
         wall_clock: WallSeconds,
     ) -> Result<SurvivorState, BackupError> {
-        self.run_command(binary, |disk, machine| disk.restore(owner, backup, wall_clock, machine.stored()))
+        self.run_offline_command(binary, |disk, machine| {
+            disk.restore(owner, backup, wall_clock, machine.stored())
+        })
     }
 
     /// Returns `false` if the database has no state yet, so that the node cannot be expected to continue alone.
-    pub(super) fn has_state(&mut self, binary: Binary<'_, impl Application>, owner: &Owner) -> bool {
+    pub(super) fn can_continue_alone(&mut self, binary: Binary<'_, impl Application>, owner: &Owner) -> bool {
         if !self.database.has_database {
             return true;
         }
-        let verified =
-            self.run_command(binary, |disk, machine| verify_database(&disk.read_all(owner)?, machine));
-        !self.may_lack_state(&verified)
+        let verified = self.run_offline_command(binary, |disk, machine| {
+            verify_database(&disk.read_durable(owner)?, machine)
+        });
+        !self.is_excused_by_missing_state(&verified)
     }
 
     /// Returns the contents of a survivor's database, if they do not follow from the log that it had.
@@ -154,7 +157,7 @@ impl NodeDisk {
             Some(entry) => entry.at,
             None => snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default(),
         };
-        self.run_command(binary, |_, machine| {
+        self.run_offline_command(binary, |_, machine| {
             verify_database(&survivor.durable, machine)?;
             let differs_from_log =
                 machine.stored().is_some_and(|stored| !stored.follows_log(last_position.index));
@@ -163,7 +166,7 @@ impl NodeDisk {
     }
 
     /// Checks whether a command has failed only because the node has not received its first state yet.
-    fn may_lack_state<T>(&self, result: &Result<T, BackupError>) -> bool {
+    fn is_excused_by_missing_state<T>(&self, result: &Result<T, BackupError>) -> bool {
         !self.database.must_have_state && matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))))
     }
 }

@@ -46,12 +46,13 @@ impl Decay {
         let folder_copy = folder.duplicate();
         let offset = payload_offset - CORRUPTED_BYTES;
         let mut lost_batches = Vec::new();
-        let mut store = resume(&folder_copy, owner).ok()?;
+        let mut store = open_from_checkpoint(&folder_copy, owner).ok()?;
         folder_copy.settle();
         folder_copy.corrupt(&segment, offset);
         while let Ok(UpkeepResult::Scrubbed(scrub)) = store.upkeep(&Upkeep::Scrub) {
-            lost_batches
-                .extend(scrub.damaged.iter().flat_map(|(id, offsets)| inventory.batches_in(*id, offsets)));
+            lost_batches.extend(
+                scrub.damaged.iter().flat_map(|(id, offsets)| inventory.batches_overlapping(*id, offsets)),
+            );
             if scrub.ends_pass {
                 return Some(Decay { segment, offset, hits_header, lost_batches });
             }
@@ -74,7 +75,7 @@ impl Decay {
 /// several nodes.
 pub(super) fn undo_fatal_damage(folder: &SimFolder, inventory: &mut Inventory, owner: &Owner) {
     inventory.snapshots.undo(folder);
-    if !inventory.damaged_headers.is_empty() && resume(&folder.duplicate(), owner).is_err() {
+    if !inventory.damaged_headers.is_empty() && open_from_checkpoint(&folder.duplicate(), owner).is_err() {
         for (segment, offset) in inventory.damaged_headers.drain(..) {
             // Inverting the same bytes again restores them.
             folder.corrupt(&segment, offset);
@@ -83,6 +84,9 @@ pub(super) fn undo_fatal_damage(folder: &SimFolder, inventory: &mut Inventory, o
 }
 
 /// Opens a segment log from its checkpoint, as a node does when it starts.
-fn resume(folder: &SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
+fn open_from_checkpoint(
+    folder: &SimFolder,
+    owner: &Owner,
+) -> Result<SegmentStorage<SimFolder>, StorageError> {
     SegmentStorage::resume_sized(folder.attach(), owner, 0, SEGMENT_BYTES, |_| {})
 }

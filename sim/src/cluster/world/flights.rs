@@ -15,24 +15,24 @@ const RING_BYTES: usize = 16 * 1024;
 const USER_DATA: [&str; 3] = ["own 1", "shared 0", "------------"];
 
 /// The settings of the flight recorders in a run.
-pub(super) struct Flights {
+pub(super) struct RecorderSettings {
     payloads: Payloads,
     key: Key,
 }
 
-impl Flights {
-    pub(super) fn of(seed: Seed) -> Flights {
+impl RecorderSettings {
+    pub(super) fn from_seed(seed: Seed) -> RecorderSettings {
         let rng = &mut seed.stream("flights", 0);
         let payloads = if rng.chance(1, 4) { Payloads::Whole } else { Payloads::Hashed };
-        Flights { payloads, key: Key::draw(rng) }
+        RecorderSettings { payloads, key: Key::draw(rng) }
     }
 
-    pub(super) fn ring(&self) -> Ring {
+    pub(super) fn new_ring(&self) -> Ring {
         Ring::new(RING_BYTES, self.payloads, self.key)
     }
 
     /// Checks that a recording replays, and that it shows no user data if its payloads are hashed.
-    pub(super) fn check(&self, tape: Tape, checkers: &mut Checkers, marks: &mut Coverage) {
+    pub(super) fn check(&self, tape: Tape, checkers: &mut Checkers, coverage: &mut Coverage) {
         let file: Vec<u8> = tape.into_chunks().flatten().collect();
         let is_in_file =
             |user_data: &&str| file.windows(user_data.len()).any(|window| window == user_data.as_bytes());
@@ -43,7 +43,7 @@ impl Flights {
         }
         let replay_result = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
         if replay_result.as_ref().is_ok_and(|replay_result| replay_result.is_same()) {
-            reachable!(marks, FlightReplayed);
+            reachable!(coverage, FlightReplayed);
             checkers.count_check(Rule::Replay);
         } else {
             checkers.record_violation(Rule::Replay, format!("a flight does not replay: {replay_result:?}"));

@@ -12,7 +12,7 @@ use rivven_cluster::quic::{Authority, Credentials, Identity};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::sorted_map::SortedMap;
 
-pub(super) fn cluster() -> ClusterName {
+pub(super) fn cluster_name() -> ClusterName {
     "simulated".parse().expect("a valid name")
 }
 
@@ -22,7 +22,7 @@ pub(crate) fn node_id(node: u64) -> NodeId {
 
 /// Returns the owner of the store of a node.
 pub(super) fn owner(node: u64) -> Owner {
-    Owner { cluster: cluster(), node: node_id(node) }
+    Owner { cluster: cluster_name(), node: node_id(node) }
 }
 
 /// Returns the cluster's first authority (0), or the one that replaces it (1).
@@ -56,11 +56,11 @@ pub(crate) fn credentials(holder: impl Into<Holder>, issuer: usize) -> Credentia
     let Holder { principal, certificate } = holder;
     let issue = || {
         if principal.name().is_none() && certificate == 0 {
-            return authority(issuer).issue(Identity { caller: principal.role(), cluster: cluster() });
+            return authority(issuer).issue(Identity { caller: principal.role(), cluster: cluster_name() });
         }
         // The certificates of one principal differ in their expiry.
         let expiry = UNIX_EPOCH + LIFETIME + Duration::from_secs(certificate);
-        authority(issuer).issue_named(principal, cluster(), expiry)
+        authority(issuer).issue_named(principal, cluster_name(), expiry)
     };
     lock(&ISSUED).entry((holder, issuer)).or_insert_with(|| issue().expect("a valid identity")).clone()
 }

@@ -13,13 +13,13 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::snapshot_damage::SnapshotDamage;
-use crate::cluster::storage::resumed::{check_producers, has_extents, with_batches_of};
+use crate::cluster::storage::resumed::{check_producers, has_extents, with_batches_from_logs};
 
 /// The batches of one store, and the damage that the simulator has done to them.
 #[derive(Default)]
 pub(super) struct Inventory {
     /// The logs before the last write.
-    logs: Logs<()>,
+    earlier_logs: Logs<()>,
     /// The changes of the last write, which a crash may undo.
     last_write_changes: Vec<Change>,
     /// Batches that have decayed, and are not repaired.
@@ -34,27 +34,29 @@ pub(super) struct Inventory {
     /// Logs that were ever truncated.
     truncated_partitions: BTreeSet<PartitionId>,
     /// Whether the store was written elsewhere, so that its truncations are unknown.
-    is_foreign: bool,
+    is_from_image: bool,
 }
 
 impl Inventory {
-    pub(super) fn new(is_foreign: bool) -> Inventory {
-        Inventory { is_foreign, ..Inventory::default() }
+    pub(super) fn new(is_from_image: bool) -> Inventory {
+        Inventory { is_from_image, ..Inventory::default() }
     }
 
     /// Checks the durable state that a new process has read, and resets the inventory to it.
     pub(super) fn on_opened(&mut self, durable: &Durable) {
-        let lacks_headers =
+        let has_decayed_batch =
             |partition| self.decayed_batches.iter().any(|(partition_id, _)| *partition_id == partition);
         let may_lack_producers = |partition| {
-            self.is_foreign || self.truncated_partitions.contains(&partition) || lacks_headers(partition)
+            self.is_from_image
+                || self.truncated_partitions.contains(&partition)
+                || has_decayed_batch(partition)
         };
         check_producers(durable, may_lack_producers);
         if starts_after_quarantine(durable) {
             self.clear_damage();
         }
         // This copies the offsets of the batches, which have no payloads here.
-        self.logs = durable.logs.map(|()| ());
+        self.earlier_logs = durable.logs.map(|()| ());
         self.last_write_changes = Vec::new();
         self.snapshots.current_position =
             durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default();
@@ -63,7 +65,7 @@ impl Inventory {
     /// Records that the store begins to write a batch.
     pub(super) fn begin_write(&mut self, batch: &WriteBatch) {
         for change in self.last_write_changes.drain(..) {
-            self.logs.note(&change);
+            self.earlier_logs.note(&change);
         }
         self.last_write_changes.clone_from(&batch.logs);
         if let Some(snapshot) = batch.compact.as_ref().or(batch.snapshot.as_ref()) {
@@ -74,7 +76,7 @@ impl Inventory {
     }
 
     /// Returns the batches that have some of these offsets.
-    pub(super) fn batches_in(
+    pub(super) fn batches_overlapping(
         &self,
         partition: PartitionId,
         offsets: &Range<Offset>,
@@ -88,7 +90,7 @@ impl Inventory {
 
     /// Returns the logs with the changes of the last write.
     fn latest_logs(&self) -> Logs<()> {
-        let mut logs = self.logs.clone();
+        let mut logs = self.earlier_logs.clone();
         for change in &self.last_write_changes {
             logs.note(change);
         }
@@ -128,14 +130,14 @@ impl Inventory {
     /// Returns the batches that have decayed, and are still in their logs.
     pub(super) fn lost_batches(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
         let is_in_log = |(partition_id, first): &(PartitionId, Offset)| {
-            self.logs.get(*partition_id).is_some_and(|log| log.find(*first).is_some())
+            self.earlier_logs.get(*partition_id).is_some_and(|log| log.find(*first).is_some())
         };
         self.decayed_batches.iter().copied().filter(is_in_log)
     }
 
     /// Returns the committed batches that have not decayed.
     pub(super) fn intact_batches(&self) -> BTreeSet<(PartitionId, Offset)> {
-        let committed_batches = self.logs.iter().flat_map(|(partition, log)| {
+        let committed_batches = self.earlier_logs.iter().flat_map(|(partition, log)| {
             let batches = log
                 .batches()
                 .filter(|batch| batch.first >= log.start() && batch.end() <= log.high_watermark());
@@ -147,10 +149,10 @@ impl Inventory {
     /// Adds the listed batches to the durable state of a new process. The offsets in that state show whether the last
     /// write survived.
     pub(super) fn add_batches(&self, resumed: Durable) -> Durable {
-        if has_extents(&resumed, &self.logs) {
-            return with_batches_of(resumed, &self.logs);
+        if has_extents(&resumed, &self.earlier_logs) {
+            return with_batches_from_logs(resumed, &self.earlier_logs);
         }
-        with_batches_of(resumed, &self.latest_logs())
+        with_batches_from_logs(resumed, &self.latest_logs())
     }
 }
 

@@ -18,15 +18,15 @@ use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::actor::{Phase, WorldHandle};
 
 /// Interval between the checks whether a phase can end, in milliseconds.
-pub(super) const CHECK_INTERVAL: u64 = 100;
+pub(super) const CHECK_INTERVAL_MILLIS: u64 = 100;
 /// Time for which no call may fail before a quiet phase ends, in milliseconds.
-const SERVING_TIME: u64 = 2000;
+const SERVING_MILLIS_MIN: u64 = 2000;
 
 /// The progress of a run through its phases. Times are in milliseconds.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Phases {
     /// Whether an operator is still carrying out a procedure, although the faults have ended.
-    awaits_operator: bool,
+    is_awaiting_operator: bool,
     /// Whether the consumer groups have processed their backlog.
     is_drained: bool,
     /// Whether the cluster has converged, is repaired and healthy, and has its preferred leader.
@@ -42,7 +42,7 @@ pub(super) struct Phases {
 }
 
 impl Phases {
-    pub(super) fn at(self, shape: &Shape, now: u64) -> Phase {
+    pub(super) fn phase_at(self, shape: &Shape, now: u64) -> Phase {
         if self.is_settled {
             Phase::Settled
         } else if self.is_drained {
@@ -95,14 +95,14 @@ impl Phases {
         checkers: &mut Checkers,
     ) {
         if let Some(goal) = workload.operator_goal() {
-            self.awaits_operator = true;
+            self.is_awaiting_operator = true;
             if now >= shape.quorum_until {
                 checkers.record_violation(Rule::Procedures, format!("an operator still waits until {goal}"));
             }
             return;
         }
-        if self.awaits_operator {
-            self.awaits_operator = false;
+        if self.is_awaiting_operator {
+            self.is_awaiting_operator = false;
             checkers.on_operator_done();
             shape.faults_until = now;
             shape.quorum_until = now;
@@ -121,7 +121,7 @@ impl Phases {
         let is_in_liveness_mode = has_faulty_minority && shape.trial == Some(Trial::Lasting);
         if !is_in_liveness_mode
             && Liveness::serving_since_ms(shape, history, phase_start)
-                .is_some_and(|serving_since| now >= serving_since + SERVING_TIME)
+                .is_some_and(|serving_since| now >= serving_since + SERVING_MILLIS_MIN)
         {
             if has_faulty_minority {
                 shape.quorum_until = now;
@@ -132,7 +132,7 @@ impl Phases {
     }
 
     /// Describes what keeps a cluster whose work is over from having settled, with the rule that demands it.
-    fn settling_obstacle(
+    fn try_settle(
         &mut self,
         shape: &Shape,
         present_nodes: &BTreeSet<u64>,
@@ -168,25 +168,25 @@ impl Phases {
         None
     }
 
-    /// Checks whether a run whose work is over can end. `is_idle` means that all clients have their answers.
-    pub(super) fn can_end(
+    /// Checks whether a run whose work is over can end. `are_clients_idle` means that all clients have their answers.
+    pub(super) fn try_end(
         &mut self,
         shape: &Shape,
         now: u64,
         present_nodes: &BTreeSet<u64>,
-        is_idle: bool,
+        are_clients_idle: bool,
         checkers: &mut Checkers,
     ) -> bool {
         let backup_note = match checkers.backup_bytes {
             0 => String::new(),
             bytes => format!("; the latest backup has {bytes} bytes"),
         };
-        let settling_obstacle = self.settling_obstacle(shape, present_nodes, checkers);
+        let settling_obstacle = self.try_settle(shape, present_nodes, checkers);
         let has_partitions = shape.beat_interval > 0;
-        let may_produce = settling_obstacle.is_none() && !is_idle && has_partitions;
+        let may_produce = settling_obstacle.is_none() && !are_clients_idle && has_partitions;
         let (rule, description) = if let Some(obstacle) = settling_obstacle {
             obstacle
-        } else if !is_idle {
+        } else if !are_clients_idle {
             (Rule::Liveness, format!("a client or a node still works{backup_note}"))
         } else if let Some(description) = checkers.unanswered_request(present_nodes) {
             (Rule::Conservation, description)

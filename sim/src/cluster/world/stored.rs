@@ -67,7 +67,7 @@ pub(super) enum InterruptedWrite {
 }
 
 /// A production store with its medium.
-pub(super) struct StoredDisk {
+pub(super) struct ProductionDisk {
     pub(super) medium: Box<dyn Medium>,
     /// `None` while no process runs.
     store: Option<Box<dyn Storage>>,
@@ -78,9 +78,9 @@ pub(super) struct StoredDisk {
     pub(super) inventory: Inventory,
 }
 
-impl StoredDisk {
-    pub(super) fn new_on(medium: impl Medium + 'static) -> StoredDisk {
-        StoredDisk {
+impl ProductionDisk {
+    pub(super) fn new_on(medium: impl Medium + 'static) -> ProductionDisk {
+        ProductionDisk {
             medium: Box::new(medium),
             store: None,
             is_writing: false,
@@ -102,7 +102,7 @@ impl StoredDisk {
     }
 
     /// Reads the durable state while no process runs.
-    pub(super) fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+    pub(super) fn read_durable(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         let durable = self.medium.open_offline(owner)?.recover();
         self.medium.settle();
         durable
@@ -139,7 +139,7 @@ impl StoredDisk {
         Ok(())
     }
 
-    /// Writes a batch, which a crash can tear until the disk [settles](StoredDisk::settle).
+    /// Writes a batch, which a crash can tear until the disk [settles](ProductionDisk::settle).
     pub(super) fn begin_write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
         self.inventory.begin_write(batch);
         self.is_writing = true;
@@ -153,7 +153,7 @@ impl StoredDisk {
 
     /// Records the result of a scrub or repair task, if the store has decayed. After a whole pass of the scrub, checks
     /// whether the store is intact again, unless it `has_failed`.
-    pub(super) fn end_upkeep(
+    pub(super) fn record_upkeep(
         &mut self,
         owner: &Owner,
         task: &Upkeep,
@@ -223,8 +223,8 @@ impl StoredDisk {
             self.is_quarantined = false;
         }
         // The new inventory has not seen the writes that are in the image.
-        let is_foreign = !image.is_empty();
-        self.inventory = Inventory::new(is_foreign);
+        let is_from_image = !image.is_empty();
+        self.inventory = Inventory::new(is_from_image);
         self.medium.replace(image);
     }
 }
@@ -283,7 +283,7 @@ impl Medium for Device {
     fn replace(&self, image: Image) {
         match image {
             Image::Blocks(blocks) => Device::replace(self, blocks),
-            Image::Durable(_) | Image::Files(_) => unreachable!("an image goes back where it was taken"),
+            Image::Model(_) | Image::Files(_) => unreachable!("an image goes back where it was taken"),
         }
     }
 
@@ -367,7 +367,7 @@ impl Medium for SimFolder {
     fn replace(&self, image: Image) {
         match image {
             Image::Files(files) => SimFolder::replace(self, files),
-            Image::Durable(_) | Image::Blocks(_) => unreachable!("an image goes back where it was taken"),
+            Image::Model(_) | Image::Blocks(_) => unreachable!("an image goes back where it was taken"),
         }
     }
 
@@ -388,7 +388,7 @@ impl Medium for SimFolder {
 #[derive(PartialEq)]
 pub(super) enum Image {
     /// Of the model of a store.
-    Durable(Box<BatchImage>),
+    Model(Box<ModelImage>),
     /// Of a block device with redb.
     Blocks(Content),
     /// Of a folder with a segment log.
@@ -397,7 +397,7 @@ pub(super) enum Image {
 
 /// The content of a disk that is a list of atomic batches.
 #[derive(Default, PartialEq)]
-pub(super) struct BatchImage {
+pub(super) struct ModelImage {
     pub(super) durable: Durable,
     pub(super) records: Logs<Bytes>,
 }
@@ -405,7 +405,7 @@ pub(super) struct BatchImage {
 impl Image {
     pub(super) fn is_empty(&self) -> bool {
         match self {
-            Image::Durable(image) => image.durable == Durable::default(),
+            Image::Model(image) => image.durable == Durable::default(),
             Image::Blocks(blocks) => blocks.is_empty(),
             Image::Files(files) => files.is_empty(),
         }
@@ -414,7 +414,7 @@ impl Image {
     /// Returns the image of an empty disk of the same kind.
     pub(super) fn emptied(&self) -> Image {
         match self {
-            Image::Durable(_) => Image::Durable(Box::default()),
+            Image::Model(_) => Image::Model(Box::default()),
             Image::Blocks(_) => Image::Blocks(Content::default()),
             Image::Files(_) => Image::Files(folder::Image::default()),
         }

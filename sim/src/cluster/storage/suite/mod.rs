@@ -31,7 +31,7 @@ use rivven_cluster::time::WallSeconds;
 
 #[cfg(feature = "cluster")]
 pub use self::redb_rig::RedbRig;
-use self::rig::node;
+use self::rig::node_id;
 pub use self::rig::{Rig, owner};
 pub(crate) use self::segment_rig::SEGMENT_BYTES;
 pub use self::segment_rig::SegmentRig;
@@ -68,8 +68,8 @@ const PRODUCER_COUNT: u64 = 3;
 const STEPS_PER_EPOCH: u64 = 20;
 
 // Exclusive upper bounds of the random lengths, in bytes.
-const INITIAL_STATE_BYTES_MAX: u64 = 900;
-const STATE_BYTES_MAX: u64 = 5000;
+const INITIAL_SNAPSHOT_BYTES_MAX: u64 = 900;
+const SNAPSHOT_BYTES_MAX: u64 = 5000;
 const COMMAND_BYTES_MAX: u64 = 600;
 const RECORD_BYTES_MAX: u64 = 900;
 
@@ -77,7 +77,7 @@ const RECORD_BYTES_MAX: u64 = 900;
 const STEPS_PER_REOPEN: u64 = 7;
 /// Number of steps with which a store must continue after a crash.
 const STEPS_AFTER_CRASH: u64 = 25;
-/// Number of steps after which [`check_continues`] reads a copy of the disk.
+/// Number of steps after which [`check_continues_after_crash`] reads a copy of the disk.
 const STEPS_PER_COPY: u64 = 8;
 /// Number of processes that open the store in [`survives_its_ends`], one after the other.
 const PROCESS_COUNT: u64 = 6;
@@ -113,8 +113,8 @@ impl Life {
             return Step::Write(batch);
         }
         if self.durable.snapshot.is_none() {
-            let voters = VoterSet::new([node(1), node(2)].into()).expect("two voters are a valid set");
-            let state = self.random_bytes(INITIAL_STATE_BYTES_MAX);
+            let voters = VoterSet::new([node_id(1), node_id(2)].into()).expect("two voters are a valid set");
+            let state = self.random_bytes(INITIAL_SNAPSHOT_BYTES_MAX);
             batch.snapshot = Some(Snapshot {
                 at: BIRTH,
                 membership: Membership::of_voters(voters.voters().iter().copied()),
@@ -156,15 +156,15 @@ impl Life {
             let partition = PartitionId { topic: TOPIC, number: partition_number };
             let (start, end) =
                 logs.get(partition).map_or((0, 0), |log| (log.start().value(), log.end().value()));
-            let any_offset = Offset::new(self.rng.between(start, end + 1));
+            let random_offset = Offset::new(self.rng.between(start, end + 1));
             // Two thirds of the changes are appends, so that the logs grow.
             let operation = match self.rng.below(24) {
                 0 => What::Remove,
                 1 => What::Restart(Offset::new(self.rng.between(start, end + 10))),
-                2 | 3 => What::Truncate(any_offset),
-                4 | 5 => What::Trim(any_offset),
-                6 | 7 => What::Committed(any_offset),
-                _ => What::Append(self.random_batch(Offset::new(end))),
+                2 | 3 => What::Truncate(random_offset),
+                4 | 5 => What::Trim(random_offset),
+                6 | 7 => What::Committed(random_offset),
+                _ => What::Append(self.random_record_batch(Offset::new(end))),
             };
             let change = Change { partition, what: operation };
             logs.apply(&change);
@@ -173,15 +173,15 @@ impl Life {
         changes
     }
 
-    fn random_batch(&mut self, first: Offset) -> Batch {
+    fn random_record_batch(&mut self, first_offset: Offset) -> Batch {
         let value = self.random_bytes(RECORD_BYTES_MAX);
         let count = u32::try_from(self.rng.between(1, 4)).expect("a small number");
         let records_of_batch = vec![Record { key: None, value }; to_usize(count)];
         let producer = ProducerId::new(self.rng.below(PRODUCER_COUNT));
-        let stamp = self.rng.chance(1, 2).then_some(Stamp { producer, sequence: first.value() });
+        let stamp = self.rng.chance(1, 2).then_some(Stamp { producer, sequence: first_offset.value() });
         let epoch = LeaderEpoch::new(self.step_count / STEPS_PER_EPOCH);
         let time = WallSeconds(u32::try_from(self.rng.below(1 << 32)).expect("32 bits"));
-        Batch { first, epoch, count, stamp, time, records: records::encode(&records_of_batch) }
+        Batch { first: first_offset, epoch, count, stamp, time, records: records::encode(&records_of_batch) }
     }
 
     /// Checks that a store returns the records that were written to it.
@@ -237,7 +237,7 @@ impl Life {
 
     fn add_vote(&mut self, batch: &mut WriteBatch) {
         let HardState { term, commit, .. } = self.durable.hard_state;
-        batch.hard_state = Some(HardState { term: term.next(), vote: Some(node(2)), commit });
+        batch.hard_state = Some(HardState { term: term.next(), vote: Some(node_id(2)), commit });
     }
 
     /// Adds entries at the end of the log, or in place of its last entries.
@@ -263,9 +263,12 @@ impl Life {
         // A snapshot from a leader is up to three entries beyond the end of the log.
         let index = LogIndex::new(self.rng.between(snapshot_index + 1, last_index + 4));
         let term = self.durable.hard_state.term.max(Term::new(1));
-        let membership = Membership::of_voters([node(1), node(2)]);
-        let snapshot =
-            Snapshot { at: Position { index, term }, membership, state: self.random_bytes(STATE_BYTES_MAX) };
+        let membership = Membership::of_voters([node_id(1), node_id(2)]);
+        let snapshot = Snapshot {
+            at: Position { index, term },
+            membership,
+            state: self.random_bytes(SNAPSHOT_BYTES_MAX),
+        };
         self.saved_snapshot = Some(snapshot.clone());
         Step::Save(snapshot)
     }
@@ -296,45 +299,45 @@ pub fn carry_out(store: &mut impl Storage, step: &Step) -> Result<(), StorageErr
 }
 
 /// Performs the next operation on a disk without faults, and records it as durable. Returns the operation.
-fn advance<R: Rig>(rig: &R, store: &mut R::Store, generator: &mut Life) -> Step {
-    let step = generator.step();
+fn perform_next_step<R: Rig>(rig: &R, store: &mut R::Store, model: &mut Life) -> Step {
+    let step = model.step();
     carry_out(store, &step).expect("a sound disk");
     rig.settle();
-    generator.done(&step);
+    model.done(&step);
     step
 }
 
 /// Checks that a store returns what was written to it, including after it is reopened.
 pub fn reads_back<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
-    let mut generator = Life::new(seed);
+    let mut model = Life::new(seed);
     let mut store = rig.open().expect("an empty disk");
     assert_eq!(store.recover(), Ok(Durable::default()));
     for step_number in 0..step_count {
-        let step = advance(&rig, &mut store, &mut generator);
+        let step = perform_next_step(&rig, &mut store, &mut model);
         if step_number % STEPS_PER_REOPEN == 0 {
             drop(store);
             rig.settle();
             store = rig.open().expect("a sound disk");
-            assert_eq!(store.recover().expect("a sound disk"), generator.durable, "after {step:?}");
+            assert_eq!(store.recover().expect("a sound disk"), model.durable, "after {step:?}");
         }
-        generator.check_records(&mut store);
+        model.check_records(&mut store);
     }
 }
 
 /// Checks that each operation is atomic under a power loss at any write, and that the store works afterward.
-pub fn survives_every_cut<R: Rig>(seed: u64, step_count: u64) {
+pub fn check_steps_are_atomic<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
-    let mut generator = Life::new(seed);
+    let mut model = Life::new(seed);
     let mut rng = Seed::new(seed).stream("fate", 0);
     for _ in 0..step_count {
-        let step = generator.step();
-        let state_before = generator.durable.clone();
+        let step = model.step();
+        let state_before = model.durable.clone();
         let mut state_after = state_before.clone();
         if let Step::Write(batch) = &step {
             state_after.apply(batch);
         }
-        at_each_cut(&rig, &step, |disk_copy, store, crash_point| {
+        at_each_crash_point(&rig, &step, |disk_copy, store, crash_point| {
             disk_copy.cut(crash_point, &mut rng);
             drop(store);
             let mut store =
@@ -346,21 +349,21 @@ pub fn survives_every_cut<R: Rig>(seed: u64, step_count: u64) {
             );
             disk_copy.settle();
             let was_durable = recovered == state_after;
-            check_continues(disk_copy, store, &step, was_durable, generator.clone());
+            check_continues_after_crash(disk_copy, store, &step, was_durable, model.clone());
         });
-        generator.done(&step);
+        model.done(&step);
     }
 }
 
 /// Repeats the operation that was interrupted, then continues with others.
 ///
 /// The records of partitions are not repeated if the operation `was_durable`: they would be appended a second time.
-fn check_continues<R: Rig>(
+fn check_continues_after_crash<R: Rig>(
     rig: &R,
     mut store: R::Store,
     step: &Step,
     was_durable: bool,
-    mut generator: Life,
+    mut model: Life,
 ) {
     let repeated_step = match step {
         Step::Write(batch) if was_durable => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
@@ -368,7 +371,7 @@ fn check_continues<R: Rig>(
     };
     carry_out(&mut store, &repeated_step).expect("a sound disk");
     rig.settle();
-    generator.done(step);
+    model.done(step);
     for step_number in 0..STEPS_AFTER_CRASH {
         if step_number % STEPS_PER_COPY == 0 {
             let disk_copy = rig.copy();
@@ -377,33 +380,33 @@ fn check_continues<R: Rig>(
                 .unwrap_or_else(|error| panic!("{step_number} steps after {step:?}: {error}"));
             assert_eq!(
                 reopened_store.recover().expect("it was opened"),
-                generator.durable,
+                model.durable,
                 "{step_number} steps after {step:?}"
             );
-            generator.check_records(&mut reopened_store);
+            model.check_records(&mut reopened_store);
         }
-        advance(rig, &mut store, &mut generator);
+        perform_next_step(rig, &mut store, &mut model);
     }
 }
 
 /// Checks that the state recovered after a killed process survives an immediate power loss.
-pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, step_count: u64) {
+pub fn check_recovered_state_is_durable<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
-    let mut generator = Life::new(seed);
+    let mut model = Life::new(seed);
     let mut rng = Seed::new(seed).stream("fate", 0);
     for _ in 0..step_count {
-        let step = generator.step();
-        at_each_cut(&rig, &step, |disk_copy, store, crash_point| {
+        let step = model.step();
+        at_each_crash_point(&rig, &step, |disk_copy, store, crash_point| {
             disk_copy.kill(crash_point, &mut rng);
             drop(store);
             check_survives_power_loss(disk_copy, &mut rng, &format!("killed at {crash_point} of {step:?}"));
         });
-        generator.done(&step);
+        model.done(&step);
     }
 }
 
 /// Calls `interrupt` for each point at which the step can be cut, on a copy of the disk. Then completes it on `rig`.
-fn at_each_cut<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&R, R::Store, usize)) {
+fn at_each_crash_point<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&R, R::Store, usize)) {
     for crash_point in 0.. {
         let disk_copy = rig.copy();
         let mut store = disk_copy.open().expect("a sound disk");
@@ -423,7 +426,7 @@ fn at_each_cut<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&R, R::St
 /// Checks that acknowledged writes survive a series of processes, each of which ends at a random point.
 pub fn survives_its_ends<R: Rig>(seed: u64) {
     let rig = R::empty();
-    let mut generator = Life::new(seed);
+    let mut model = Life::new(seed);
     let mut rng = Seed::new(seed).stream("fate", 0);
     let mut interrupted_step = None;
     for process_number in 0..PROCESS_COUNT {
@@ -436,18 +439,18 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
         let recovered = store.recover().expect("it was opened");
         // The interrupted step may have become durable. If the store differs from the model, it must have.
         if let Some(step) = interrupted_step.take()
-            && recovered != generator.durable
+            && recovered != model.durable
         {
-            generator.done(&step);
+            model.done(&step);
         }
-        assert!(recovered == generator.durable, "process {process_number} finds another state");
+        assert!(recovered == model.durable, "process {process_number} finds another state");
         // No batch of this process refers to a snapshot that the previous process has saved.
-        generator.take_saved();
-        generator.check_records(&mut store);
+        model.take_saved();
+        model.check_records(&mut store);
         for _ in 0..rng.between(1, 12) {
-            advance(&rig, &mut store, &mut generator);
+            perform_next_step(&rig, &mut store, &mut model);
         }
-        let step = generator.step();
+        let step = model.step();
         if rng.chance(1, 3) {
             rig.fail_next_sync();
             let _ = carry_out(&mut store, &step);
@@ -467,12 +470,14 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
 
 /// Reads the contents, cuts the power, and checks that the next process reads the same. Returns the contents.
 fn check_survives_power_loss<R: Rig>(rig: &R, rng: &mut Stream, context: &str) -> Durable {
-    let read = || rig.open().and_then(|mut store| store.recover().map(|recovered| (store, recovered)));
-    let (store, recovered) = read().unwrap_or_else(|error| panic!("{context}: {error}"));
+    let open_and_recover =
+        || rig.open().and_then(|mut store| store.recover().map(|recovered| (store, recovered)));
+    let (store, recovered) = open_and_recover().unwrap_or_else(|error| panic!("{context}: {error}"));
     rig.settle();
     rig.cut(FIRST_CRASH_POINT, rng);
     drop(store);
-    let (_, recovered_again) = read().unwrap_or_else(|error| panic!("{context}, then a power loss: {error}"));
+    let (_, recovered_again) =
+        open_and_recover().unwrap_or_else(|error| panic!("{context}, then a power loss: {error}"));
     assert_eq!(recovered_again, recovered, "{context}, then a power loss");
     recovered
 }
@@ -480,17 +485,17 @@ fn check_survives_power_loss<R: Rig>(rig: &R, rng: &mut Stream, context: &str) -
 /// Checks that a store reports a failed sync, and that the next process recovers all of the batch or none of it.
 ///
 /// The recovered state must also survive a power loss, even though every later sync succeeds.
-pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
+pub fn check_failed_sync_is_reported<R: Rig>(seed: u64, drops_pages: bool) {
     let rig = R::empty();
-    let mut generator = Life::new(seed);
+    let mut model = Life::new(seed);
     let mut rng = Seed::new(seed).stream("fate", 0);
     let mut store = rig.open().expect("an empty disk");
     for _ in 0..STEPS_BEFORE_FAILED_SYNC {
-        advance(&rig, &mut store, &mut generator);
+        perform_next_step(&rig, &mut store, &mut model);
     }
     // The sync of a batch is to fail, so carry out the saves that come before the next one.
     let step = loop {
-        let step = generator.step();
+        let step = model.step();
         if matches!(step, Step::Write(_)) {
             break step;
         }
@@ -506,47 +511,47 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     rig.kill(FIRST_CRASH_POINT, &mut rng);
     drop(store);
     let recovered = check_survives_power_loss(&rig, &mut rng, "a failed sync");
-    let state_before = generator.durable.clone();
-    generator.done(&step);
-    assert!(recovered == state_before || recovered == generator.durable, "{recovered:?}");
+    let state_before = model.durable.clone();
+    model.done(&step);
+    assert!(recovered == state_before || recovered == model.durable, "{recovered:?}");
 }
 
 /// Checks that a store either rejects a corrupt disk or recovers its state.
 ///
 /// Only the last batch may be missing, because damage to it looks like a torn write.
-pub fn makes_nothing_up<R: Rig>(seed: u64, step_count: u64, try_count: u64) {
+pub fn makes_nothing_up<R: Rig>(seed: u64, step_count: u64, corruption_count: u64) {
     let rig = R::empty();
-    let mut generator = Life::new(seed);
+    let mut model = Life::new(seed);
     let mut store = rig.open().expect("an empty disk");
     let mut state_before_last_batch = Durable::default();
     for _ in 0..step_count {
-        let state_before = generator.durable.clone();
-        if matches!(advance(&rig, &mut store, &mut generator), Step::Write(_)) {
+        let state_before = model.durable.clone();
+        if matches!(perform_next_step(&rig, &mut store, &mut model), Step::Write(_)) {
             state_before_last_batch = state_before;
         }
     }
     drop(store);
     rig.settle();
     let mut refusal_count = 0;
-    for try_number in 0..try_count {
+    for try_number in 0..corruption_count {
         let disk_copy = rig.copy();
         disk_copy.rot(&mut Seed::new(seed).stream("rot", try_number));
         match disk_copy.open().and_then(|mut store| store.recover()) {
             Ok(recovered) => assert!(
-                recovered == generator.durable || recovered == state_before_last_batch,
+                recovered == model.durable || recovered == state_before_last_batch,
                 "corruption must be an error, but damaged disk {try_number} was read as {recovered:?}"
             ),
             Err(_) => refusal_count += 1,
         }
     }
-    assert!(refusal_count > 0, "{try_count} damaged disks, and none was refused");
+    assert!(refusal_count > 0, "{corruption_count} damaged disks, and none was refused");
 }
 
 /// Checks that a store cannot be opened by a node other than its owner.
 pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
     open_as(&owner()).expect("an empty disk");
     open_as(&owner()).expect("its own disk");
-    let other_owner = Owner { node: node(2), ..owner() };
+    let other_owner = Owner { node: node_id(2), ..owner() };
     assert!(open_as(&other_owner).is_err(), "another node's disk");
 }
 
@@ -554,17 +559,17 @@ pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
 pub fn agree<A: Rig, B: Rig>(seed: u64, step_count: u64) {
     let rig_a = A::empty();
     let rig_b = B::empty();
-    let mut generator = Life::new(seed);
+    let mut model = Life::new(seed);
     let mut store_a = rig_a.open().expect("empty");
     let mut store_b = rig_b.open().expect("empty");
     for _ in 0..step_count {
-        let step = generator.step();
+        let step = model.step();
         for result in [carry_out(&mut store_a, &step), carry_out(&mut store_b, &step)] {
             result.expect("a sound disk");
         }
         rig_a.settle();
         rig_b.settle();
-        generator.done(&step);
+        model.done(&step);
         let copy_a = rig_a.copy();
         let copy_b = rig_b.copy();
         let recovered_a = copy_a.open().and_then(|mut store| store.recover()).expect("a sound disk");
@@ -593,7 +598,7 @@ macro_rules! storage_suite {
             fn batch_is_atomic_at_every_power_loss_point() {
                 for seed in 1..=3 {
                     let step_count = 40;
-                    suite::survives_every_cut::<$rig>(seed, step_count);
+                    suite::check_steps_are_atomic::<$rig>(seed, step_count);
                 }
             }
 
@@ -601,7 +606,7 @@ macro_rules! storage_suite {
             fn data_recovered_after_a_kill_survives_a_power_loss() {
                 for seed in 1..=3 {
                     let step_count = 40;
-                    suite::keeps_what_a_process_finds::<$rig>(seed, step_count);
+                    suite::check_recovered_state_is_durable::<$rig>(seed, step_count);
                 }
             }
 
@@ -616,7 +621,7 @@ macro_rules! storage_suite {
             fn failed_sync_is_reported_and_data_recovered_afterwards_is_durable() {
                 for drops_pages in [false, true] {
                     for seed in 1..=5 {
-                        suite::reports_a_failed_sync::<$rig>(seed, drops_pages);
+                        suite::check_failed_sync_is_reported::<$rig>(seed, drops_pages);
                     }
                 }
             }
@@ -625,8 +630,8 @@ macro_rules! storage_suite {
             fn corrupt_disk_is_rejected_or_yields_an_earlier_valid_state() {
                 for seed in 1..=3 {
                     let step_count = 40;
-                    let try_count = 60;
-                    suite::makes_nothing_up::<$rig>(seed, step_count, try_count);
+                    let corruption_count = 60;
+                    suite::makes_nothing_up::<$rig>(seed, step_count, corruption_count);
                 }
             }
         }

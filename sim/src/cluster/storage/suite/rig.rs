@@ -50,9 +50,9 @@ pub trait Rig: Sized {
 
 /// Returns the owner of the store in all tests.
 pub fn owner() -> Owner {
-    Owner { cluster: "suite".parse().expect("a sound name"), node: node(1) }
+    Owner { cluster: "suite".parse().expect("a sound name"), node: node_id(1) }
 }
 
-pub(super) fn node(id: u64) -> NodeId {
+pub(super) fn node_id(id: u64) -> NodeId {
     NodeId::new(id).expect("not 0")
 }

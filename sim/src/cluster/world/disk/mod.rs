@@ -17,7 +17,7 @@ use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
 use super::inventory::Inventory;
-use super::stored::{BatchImage, Image, InterruptedWrite, StoredDisk};
+use super::stored::{Image, InterruptedWrite, ModelImage, ProductionDisk};
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 use crate::cluster::storage::content::Content;
@@ -52,14 +52,14 @@ enum PendingWrite {
 
 enum LogDisk {
     /// Models the contract of a store: each batch is stored whole or not at all.
-    Batches(Box<BatchDisk>),
+    Model(Box<ModelDisk>),
     /// A production store, on a medium that tears, corrupts and misdirects writes.
-    Stored(Box<StoredDisk>),
+    Production(Box<ProductionDisk>),
 }
 
 /// A model of a store, in memory.
 #[derive(Default)]
-struct BatchDisk {
+struct ModelDisk {
     durable: Durable,
     /// Records of the partitions.
     records: Logs<Bytes>,
@@ -75,7 +75,7 @@ pub(super) struct DatabaseDisk {
     /// Whether a state machine has ever kept a database on it.
     pub(super) has_database: bool,
     /// Latest release of the application that the node has ever run.
-    pub(super) newest_release: u16,
+    pub(super) highest_release_opened: u16,
     /// Whether a fault explains an error of the database since it was opened.
     pub(super) may_fail: bool,
     /// Whether it may still hold the database of another cluster.
@@ -103,12 +103,12 @@ impl DatabaseImage {
 impl NodeDisk {
     pub(super) fn new(store: Store) -> NodeDisk {
         let log = match store {
-            Store::Batches => LogDisk::Batches(Box::default()),
+            Store::Batches => LogDisk::Model(Box::default()),
             #[cfg(not(feature = "cluster"))]
             Store::Redb => unreachable!("an application runs on the segment log"),
             #[cfg(feature = "cluster")]
-            Store::Redb => LogDisk::Stored(Box::new(StoredDisk::new_on(Device::default()))),
-            Store::Segments => LogDisk::Stored(Box::new(StoredDisk::new_on(SimFolder::default()))),
+            Store::Redb => LogDisk::Production(Box::new(ProductionDisk::new_on(Device::default()))),
+            Store::Segments => LogDisk::Production(Box::new(ProductionDisk::new_on(SimFolder::default()))),
         };
         NodeDisk {
             log,
@@ -125,19 +125,19 @@ impl NodeDisk {
     /// quarantined.
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         self.has_failed = false;
-        let durable = self.open_once(owner)?;
+        let durable = self.open_log(owner)?;
         let consistency = durable.check(owner.node);
         if !matches!(consistency, Err(StartError::Recovery(_) | StartError::SnapshotMissing)) {
             return Ok(durable);
         }
         self.quarantine()?;
-        self.open_once(owner)
+        self.open_log(owner)
     }
 
-    fn open_once(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+    fn open_log(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         match &mut self.log {
-            LogDisk::Batches(disk) => Ok(disk.durable.clone()),
-            LogDisk::Stored(disk) => disk.open(owner),
+            LogDisk::Model(disk) => Ok(disk.durable.clone()),
+            LogDisk::Production(disk) => disk.open(owner),
         }
     }
 
@@ -148,8 +148,8 @@ impl NodeDisk {
         wall_clock: WallSeconds,
     ) -> Result<SurvivorState, BackupError> {
         match &mut self.log {
-            LogDisk::Batches(disk) => offline::recover(disk.as_mut(), owner, wall_clock),
-            LogDisk::Stored(disk) => {
+            LogDisk::Model(disk) => offline::recover(disk.as_mut(), owner, wall_clock),
+            LogDisk::Production(disk) => {
                 let survivor = offline::recover(disk.medium.open_offline(owner)?.as_mut(), owner, wall_clock);
                 disk.cut_power_after_command(survivor)
             }
@@ -162,10 +162,10 @@ impl NodeDisk {
         owner: &Owner,
         machine: &mut dyn StateMachine,
     ) -> Result<OfflineBackup, BackupError> {
-        let durable = self.read_all(owner)?;
+        let durable = self.read_durable(owner)?;
         match &mut self.log {
-            LogDisk::Batches(disk) => offline::back_up(disk.as_mut(), machine, owner, durable),
-            LogDisk::Stored(disk) => {
+            LogDisk::Model(disk) => offline::back_up(disk.as_mut(), machine, owner, durable),
+            LogDisk::Production(disk) => {
                 let backup =
                     offline::back_up(disk.medium.open_offline(owner)?.as_mut(), machine, owner, durable);
                 disk.cut_power_after_command(backup)
@@ -183,12 +183,10 @@ impl NodeDisk {
     ) -> Result<SurvivorState, BackupError> {
         self.wipe_log();
         match &mut self.log {
-            LogDisk::Batches(disk) => {
-                offline::restore(owner, offline_backup, database, wall_clock, |backup| {
-                    backup.restore(disk.as_mut())
-                })
-            }
-            LogDisk::Stored(disk) => {
+            LogDisk::Model(disk) => offline::restore(owner, offline_backup, database, wall_clock, |backup| {
+                backup.restore(disk.as_mut())
+            }),
+            LogDisk::Production(disk) => {
                 let survivor = offline::restore(owner, offline_backup, database, wall_clock, |backup| {
                     disk.medium.restore(owner, backup)
                 });
@@ -198,22 +196,22 @@ impl NodeDisk {
     }
 
     /// Reads the durable state. The process must have ended.
-    pub(super) fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+    pub(super) fn read_durable(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         match &mut self.log {
-            LogDisk::Batches(disk) => Ok(disk.durable.clone()),
-            LogDisk::Stored(disk) => disk.read_all(owner),
+            LogDisk::Model(disk) => Ok(disk.durable.clone()),
+            LogDisk::Production(disk) => disk.read_durable(owner),
         }
     }
 
     /// Quarantines the store, as if it were damaged. A process that starts on the disk finds nothing.
     pub(super) fn quarantine(&mut self) -> Result<(), StorageError> {
         match &mut self.log {
-            LogDisk::Batches(disk) => {
+            LogDisk::Model(disk) => {
                 disk.durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
                 disk.records = Logs::default();
                 Ok(())
             }
-            LogDisk::Stored(disk) => {
+            LogDisk::Production(disk) => {
                 // The simulator does this, not the node, so the faults of the disk must not hit it. They stay active
                 // for the next start.
                 let faults = disk.medium.disk_faults();
@@ -227,14 +225,14 @@ impl NodeDisk {
 
     /// Records a snapshot that the store has saved, which is durable only after [`complete_save`](Self::complete_save).
     pub(super) fn begin_save(&mut self, snapshot: &Snapshot) {
-        if let Some(disk) = self.stored_disk() {
+        if let Some(disk) = self.production_disk() {
             disk.inventory.snapshots.begin_save(snapshot.at);
         }
     }
 
     /// Completes the save of a snapshot.
     pub(super) fn complete_save(&mut self) {
-        if let LogDisk::Stored(disk) = &mut self.log {
+        if let LogDisk::Production(disk) = &mut self.log {
             disk.medium.settle();
             disk.inventory.snapshots.complete_save();
         }
@@ -256,19 +254,19 @@ impl NodeDisk {
         self.run_deferred_write();
         self.pending_write = None;
         match &mut self.log {
-            LogDisk::Batches(disk) => disk.cut(rng),
-            LogDisk::Stored(disk) => disk.cut(cut, rng),
+            LogDisk::Model(disk) => disk.cut(rng),
+            LogDisk::Production(disk) => disk.cut(cut, rng),
         }
     }
 
     /// Returns a copy of the durable content.
     pub(super) fn image(&self) -> Image {
         match &self.log {
-            LogDisk::Batches(disk) => Image::Durable(Box::new(BatchImage {
+            LogDisk::Model(disk) => Image::Model(Box::new(ModelImage {
                 durable: disk.durable.clone(),
                 records: disk.records.clone(),
             })),
-            LogDisk::Stored(disk) => disk.medium.image(),
+            LogDisk::Production(disk) => disk.medium.image(),
         }
     }
 
@@ -277,12 +275,12 @@ impl NodeDisk {
     pub(super) fn replace(&mut self, image: Image) -> bool {
         let has_changed = self.image() != image;
         match (&mut self.log, image) {
-            (LogDisk::Batches(disk), Image::Durable(image)) => {
+            (LogDisk::Model(disk), Image::Model(image)) => {
                 disk.durable = image.durable;
                 disk.records = image.records;
             }
-            (LogDisk::Stored(disk), image) => disk.replace(image),
-            (LogDisk::Batches(_), Image::Blocks(_) | Image::Files(_)) => {
+            (LogDisk::Production(disk), image) => disk.replace(image),
+            (LogDisk::Model(_), Image::Blocks(_) | Image::Files(_)) => {
                 unreachable!("an image goes back to the disk that it was taken of")
             }
         }
@@ -304,7 +302,7 @@ impl NodeDisk {
     }
 
     /// Reads the durable state from a copy of a segment log.
-    pub(super) fn read_copy(&self, owner: &Owner) -> Result<Durable, StorageError> {
+    pub(super) fn read_durable_from_copy(&self, owner: &Owner) -> Result<Durable, StorageError> {
         let mut copy = NodeDisk::new(Store::Segments);
         copy.replace_files(self.files());
         copy.open(owner)
@@ -325,28 +323,28 @@ impl NodeDisk {
 
     /// Flips bits of the stored data and returns their number, which is 0 for a list of batches.
     pub(super) fn rot(&mut self, rng: &mut Stream) -> u64 {
-        self.stored_disk().map_or(0, |disk| disk.medium.rot(rng))
+        self.production_disk().map_or(0, |disk| disk.medium.rot(rng))
     }
 
     /// Returns the folder of a segment log.
     fn folder(&self) -> Option<&SimFolder> {
         match &self.log {
-            LogDisk::Batches(_) => None,
-            LogDisk::Stored(disk) => disk.medium.folder(),
+            LogDisk::Model(_) => None,
+            LogDisk::Production(disk) => disk.medium.folder(),
         }
     }
 
     /// Returns the production store, unless the disk is a list of batches.
-    pub(super) fn stored_disk(&mut self) -> Option<&mut StoredDisk> {
+    pub(super) fn production_disk(&mut self) -> Option<&mut ProductionDisk> {
         match &mut self.log {
-            LogDisk::Batches(_) => None,
-            LogDisk::Stored(disk) => Some(disk.as_mut()),
+            LogDisk::Model(_) => None,
+            LogDisk::Production(disk) => Some(disk.as_mut()),
         }
     }
 
     /// Runs the compaction of an idle store to its end, and makes the result visible in its [files](Self::files).
     pub(super) fn finish_compaction(&mut self) {
-        if let Some(disk) = self.stored_disk() {
+        if let Some(disk) = self.production_disk() {
             // Each call does one step, and returns whether more remain.
             while disk.store().tidy() == Ok(true) {}
             disk.medium.settle();
@@ -360,15 +358,15 @@ impl NodeDisk {
         if self.has_failed || self.has_faults() {
             return UpkeepResult::Declined;
         }
-        let Some(disk) = self.stored_disk() else { return UpkeepResult::Declined };
+        let Some(disk) = self.production_disk() else { return UpkeepResult::Declined };
         disk.store().upkeep(task).unwrap_or(UpkeepResult::Declined)
     }
 
     /// Records the result of a task of the scrub or the repair.
-    pub(super) fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
+    pub(super) fn record_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
         let has_failed = self.has_failed;
-        if let Some(disk) = self.stored_disk() {
-            disk.end_upkeep(owner, task, result, has_failed);
+        if let Some(disk) = self.production_disk() {
+            disk.record_upkeep(owner, task, result, has_failed);
         }
     }
 
@@ -387,20 +385,20 @@ impl NodeDisk {
     /// Returns the simulator's list of the record batches in a production store, or `None` for the model of a store.
     pub(super) fn inventory(&self) -> Option<&Inventory> {
         match &self.log {
-            LogDisk::Batches(_) => None,
-            LogDisk::Stored(disk) => Some(&disk.inventory),
+            LogDisk::Model(_) => None,
+            LogDisk::Production(disk) => Some(&disk.inventory),
         }
     }
 
     /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has done any damage.
     pub(super) fn damage_snapshot(&mut self, random_offset: usize) -> bool {
-        let Some(StoredDisk { medium, inventory, .. }) = self.stored_disk() else { return false };
+        let Some(ProductionDisk { medium, inventory, .. }) = self.production_disk() else { return false };
         medium.folder().is_some_and(|folder| inventory.snapshots.damage(folder, random_offset))
     }
 
     /// Records that the node has reported the repair of its snapshot at `index`.
     pub(super) fn on_snapshot_repaired(&mut self, index: LogIndex) {
-        if let Some(disk) = self.stored_disk() {
+        if let Some(disk) = self.production_disk() {
             disk.inventory.snapshots.on_repaired(index);
         }
     }
@@ -420,7 +418,7 @@ impl NodeDisk {
     }
 
     /// Deletes the checkpoint of a segment log. The process must have ended.
-    pub(super) fn lose_checkpoint(&mut self) {
+    pub(super) fn delete_checkpoint(&mut self) {
         if let Some(folder) = self.folder() {
             let _ = folder.attach().remove("checkpoint");
             folder.settle();
@@ -430,8 +428,8 @@ impl NodeDisk {
     /// Returns the active disk faults.
     pub(super) fn disk_faults(&self) -> DiskFaults {
         match &self.log {
-            LogDisk::Batches(disk) => disk.disk_faults,
-            LogDisk::Stored(disk) => disk.medium.disk_faults(),
+            LogDisk::Model(disk) => disk.disk_faults,
+            LogDisk::Production(disk) => disk.medium.disk_faults(),
         }
     }
 
@@ -441,14 +439,14 @@ impl NodeDisk {
         change(&mut disk_faults);
         self.database.set_faults(disk_faults);
         match &mut self.log {
-            LogDisk::Batches(disk) => disk.disk_faults = disk_faults,
-            LogDisk::Stored(disk) => disk.medium.set_disk_faults(disk_faults),
+            LogDisk::Model(disk) => disk.disk_faults = disk_faults,
+            LogDisk::Production(disk) => disk.medium.set_disk_faults(disk_faults),
         }
     }
 }
 
 /// Used by the commands of an operator, which write synchronously.
-impl Storage for BatchDisk {
+impl Storage for ModelDisk {
     fn recover(&mut self) -> Result<Durable, StorageError> {
         Ok(self.durable.clone())
     }
@@ -467,7 +465,7 @@ impl Storage for BatchDisk {
     }
 }
 
-impl BatchDisk {
+impl ModelDisk {
     fn begin_write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
         let failure = |reason: &str| StorageError::Failed {
             place: "the simulated disk".to_owned(),

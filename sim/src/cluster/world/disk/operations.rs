@@ -12,7 +12,7 @@ use crate::cluster::storage::block_device::DiskFaults;
 impl NodeDisk {
     /// Starts the task of a write. If it `is_deferred`, it runs when its result is due or before the next task, so a
     /// snapshot that a job saves meanwhile comes first.
-    pub(in crate::cluster::world) fn submit(&mut self, task: StoreTask, is_deferred: bool) {
+    pub(in crate::cluster::world) fn submit_write(&mut self, task: StoreTask, is_deferred: bool) {
         self.pending_write = Some(PendingWrite::Deferred(task));
         if !is_deferred {
             self.run_deferred_write();
@@ -35,7 +35,7 @@ impl NodeDisk {
     }
 
     /// Completes the task of a write, and returns its result.
-    pub(in crate::cluster::world) fn complete(&mut self) -> Option<NodeInput> {
+    pub(in crate::cluster::world) fn complete_write(&mut self) -> Option<NodeInput> {
         self.run_deferred_write();
         self.settle();
         let PendingWrite::Executed(result) = self.pending_write.take()? else { return None };
@@ -45,17 +45,17 @@ impl NodeDisk {
     /// Makes the last write durable.
     pub(in crate::cluster::world) fn settle(&mut self) {
         match &mut self.log {
-            LogDisk::Batches(disk) => {
+            LogDisk::Model(disk) => {
                 if let Some(batch) = disk.in_flight.take() {
                     disk.apply(&batch);
                 }
             }
-            LogDisk::Stored(disk) => disk.settle(),
+            LogDisk::Production(disk) => disk.settle(),
         }
     }
 
     /// Checks whether the task of a write is in progress.
-    pub(in crate::cluster::world) fn is_busy(&self) -> bool {
+    pub(in crate::cluster::world) fn is_writing(&self) -> bool {
         self.pending_write.is_some()
     }
 
@@ -76,7 +76,7 @@ impl NodeDisk {
     }
 
     /// Changes the store, and records whether that follows a failed change.
-    fn change<T>(
+    fn change_store<T>(
         &mut self,
         change: impl FnOnce(&mut NodeDisk) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -95,32 +95,32 @@ impl Storage for NodeDisk {
     }
 
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        self.change(|node_disk| match &mut node_disk.log {
-            LogDisk::Batches(disk) => disk.begin_write(batch),
-            LogDisk::Stored(disk) => disk.begin_write(batch),
+        self.change_store(|node_disk| match &mut node_disk.log {
+            LogDisk::Model(disk) => disk.begin_write(batch),
+            LogDisk::Production(disk) => disk.begin_write(batch),
         })
     }
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         match &mut self.log {
-            LogDisk::Batches(disk) => disk.read(read),
-            LogDisk::Stored(disk) => disk.store().read(read),
+            LogDisk::Model(disk) => disk.read(read),
+            LogDisk::Production(disk) => disk.store().read(read),
         }
     }
 
     /// A list of batches does nothing, since the batch that refers to the snapshot contains it.
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.stored_disk().map_or(Ok(()), |disk| disk.store().save(snapshot))
+        self.production_disk().map_or(Ok(()), |disk| disk.store().save(snapshot))
     }
 
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
-        self.stored_disk()?.store().detach_saver()
+        self.production_disk()?.store().detach_saver()
     }
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
-        let result = self.change(|node_disk| {
+        let result = self.change_store(|node_disk| {
             let has_faults = node_disk.has_faults();
-            match node_disk.stored_disk() {
+            match node_disk.production_disk() {
                 Some(disk) if !has_faults => disk.store().upkeep(task),
                 _ => Ok(UpkeepResult::Declined),
             }
@@ -133,16 +133,20 @@ impl Storage for NodeDisk {
         if !self.is_compaction_enabled || self.disk_faults() != DiskFaults::default() {
             return Ok(false);
         }
-        self.change(|node_disk| node_disk.stored_disk().map_or(Ok(false), |disk| disk.store().tidy()))
+        self.change_store(|node_disk| {
+            node_disk.production_disk().map_or(Ok(false), |disk| disk.store().tidy())
+        })
     }
 
     fn regains_room(&mut self) -> bool {
-        !self.has_faults() && self.stored_disk().is_some_and(|disk| disk.store().regains_room())
+        !self.has_faults() && self.production_disk().is_some_and(|disk| disk.store().regains_room())
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
         self.settle();
-        self.change(|node_disk| node_disk.stored_disk().map_or(Ok(()), |disk| disk.store().finish()))?;
+        self.change_store(|node_disk| {
+            node_disk.production_disk().map_or(Ok(()), |disk| disk.store().finish())
+        })?;
         self.settle();
         Ok(())
     }

@@ -11,35 +11,35 @@ use rivven_cluster::quic::Parts;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::state_machine::Frozen;
 
-pub(crate) struct BoxedDisk(Box<dyn AnyDisk>);
+pub(crate) struct BoxedDisk(Box<dyn DynDisk>);
 
 pub(crate) fn with_boxed_disk<C>(parts: Parts<impl Disk + Send + 'static, C>) -> Parts<BoxedDisk, C> {
     let Parts { seams, gossip, storage, durable, clock } = parts;
     Parts { seams, gossip, storage: BoxedDisk(Box::new(storage)), durable, clock }
 }
 
-type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Defines `AnyDisk`, a dyn-compatible copy of [`Disk`], and forwards the listed methods in both directions.
+/// Defines `DynDisk`, a dyn-compatible copy of [`Disk`], and forwards the listed methods in both directions.
 macro_rules! forward {
     (
         $(fn $method:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*
-        $(async fn $waiting:ident() -> $output:ty;)*
+        $(async fn $async_method:ident() -> $output:ty;)*
     ) => {
-        trait AnyDisk: Send {
+        trait DynDisk: Send {
             $(fn $method(&mut self $(, $name: $type)*) $(-> $result)?;)*
-            $(fn $waiting(&mut self) -> Pending<'_, $output>;)*
+            $(fn $async_method(&mut self) -> BoxFuture<'_, $output>;)*
         }
 
-        impl<D: Disk + Send> AnyDisk for D {
+        impl<D: Disk + Send> DynDisk for D {
             $(fn $method(&mut self $(, $name: $type)*) $(-> $result)? { Disk::$method(self $(, $name)*) })*
-            $(fn $waiting(&mut self) -> Pending<'_, $output> { Box::pin(Disk::$waiting(self)) })*
+            $(fn $async_method(&mut self) -> BoxFuture<'_, $output> { Box::pin(Disk::$async_method(self)) })*
         }
 
         #[deny(clippy::missing_trait_methods)]
         impl Disk for BoxedDisk {
             $(fn $method(&mut self $(, $name: $type)*) $(-> $result)? { self.0.$method($($name),*) })*
-            $(fn $waiting(&mut self) -> impl Future<Output = $output> + Send { self.0.$waiting() })*
+            $(fn $async_method(&mut self) -> impl Future<Output = $output> + Send { self.0.$async_method() })*
         }
     };
 }

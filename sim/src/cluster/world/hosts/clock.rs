@@ -20,12 +20,12 @@ impl SkewedClock {
         SkewedClock(Arc::new(Mutex::new(Skew::start(0))))
     }
 
-    pub(crate) fn jump(&self, now: u64, ahead: u64) {
-        lock(&self.0).jump(now, ahead);
+    pub(crate) fn jump(&self, now_nanos: u64, ahead_nanos: u64) {
+        lock(&self.0).jump(now_nanos, ahead_nanos);
     }
 
-    pub(crate) fn drift(&self, now: u64, ppm: i64) {
-        lock(&self.0).drift(now, ppm);
+    pub(crate) fn drift(&self, now_nanos: u64, ppm: i64) {
+        lock(&self.0).drift(now_nanos, ppm);
     }
 }
 
@@ -35,8 +35,8 @@ impl Clock for SkewedClock {
     }
 
     fn wake_at(&self, instant: Instant) -> tokio::time::Instant {
-        let at = lock(&self.0).world(instant);
-        tokio::time::Instant::now() + Duration::from_nanos(at.saturating_sub(sim_nanos()))
+        let wake_nanos = lock(&self.0).world(instant);
+        tokio::time::Instant::now() + Duration::from_nanos(wake_nanos.saturating_sub(sim_nanos()))
     }
 
     fn wall(&self) -> WallSeconds {
@@ -50,6 +50,6 @@ pub(crate) fn sim_millis() -> u64 {
 }
 
 /// Returns what a correct wall clock shows at a time in nanoseconds.
-pub(crate) fn wall_at(now: u64) -> WallSeconds {
-    WallSeconds(saturating_u32(WALL_START_SECONDS + now / SECOND))
+pub(crate) fn wall_at(now_nanos: u64) -> WallSeconds {
+    WallSeconds(saturating_u32(WALL_START_SECONDS + now_nanos / SECOND))
 }

@@ -78,7 +78,7 @@ impl SimDisk {
         result
     }
 
-    fn finish_later(&mut self, completion: Completion) {
+    fn complete_later(&mut self, completion: Completion) {
         let due = Instant::now() + self.random_latency();
         self.pending.push(PendingOperation { due, completion });
     }
@@ -87,7 +87,7 @@ impl SimDisk {
 impl Disk for SimDisk {
     fn submit(&mut self, batch: WriteBatch) {
         let result = self.with_disk(|disk| disk.write(&batch));
-        self.finish_later(Completion::Written(batch.id, result));
+        self.complete_later(Completion::Written(batch.id, result));
     }
 
     /// Pauses the process during the write, however slow the disk is. The real disk stops doing that after a few slow
@@ -100,23 +100,23 @@ impl Disk for SimDisk {
         tokio::spawn(async move {
             // The tasks that are ready run first.
             tokio::task::yield_now().await;
-            let _blocked = pause_gate.block();
+            let _block_guard = pause_gate.block();
             sleep_until(until).await;
         });
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
         let result = self.with_disk(|disk| disk.read(&read));
-        self.finish_later(Completion::Read(id, result));
+        self.complete_later(Completion::Read(id, result));
     }
 
     fn save(&mut self, snapshot: Snapshot) {
         let result = self.with_disk(|disk| disk.save(&snapshot).inspect(|()| disk.begin_save(&snapshot)));
-        self.finish_later(Completion::Saved(result));
+        self.complete_later(Completion::Saved(result));
     }
 
     fn build(&mut self, job: Frozen) {
-        self.finish_later(Completion::Built(job.write()));
+        self.complete_later(Completion::Built(job.write()));
         lock(&self.disk).database.settle();
     }
 

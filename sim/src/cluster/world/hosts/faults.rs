@@ -26,8 +26,8 @@ impl NodeFaults {
         if begins && window.fault.kind().is_operation() {
             self.operation_fault_ids.insert(window.fault.kind(), window.id);
         }
-        let Some(node) = window.fault.target() else { return };
-        let key = (node, window.fault.kind());
+        let Some(host) = window.fault.target() else { return };
+        let key = (host, window.fault.kind());
         if begins {
             self.latest_windows.insert(key, window.clone());
             self.active_windows.insert(key, window.clone());
@@ -37,33 +37,33 @@ impl NodeFaults {
     }
 
     /// Counts an effect of the latest fault of this kind at a node. Returns `false` if there was no such fault.
-    pub(crate) fn count_effect(&mut self, node: u64, kind: FaultKind) -> bool {
-        let Some(window) = self.latest_windows.get(&(node, kind)) else { return false };
+    pub(crate) fn count_effect(&mut self, host: u64, kind: FaultKind) -> bool {
+        let Some(window) = self.latest_windows.get(&(host, kind)) else { return false };
         lock(&self.effects).count(window.id, kind);
         true
     }
 
     /// Counts an effect of the operation of this kind, if it has begun.
     pub(crate) fn count_operation(&mut self, kind: FaultKind) {
-        if let Some(id) = self.operation_fault_ids.get(&kind) {
-            lock(&self.effects).count(*id, kind);
+        if let Some(fault_id) = self.operation_fault_ids.get(&kind) {
+            lock(&self.effects).count(*fault_id, kind);
         }
     }
 
     /// Checks whether the fault with this ID had an effect.
-    pub(crate) fn had_effect(&self, id: u64) -> bool {
-        lock(&self.effects).had(id)
+    pub(crate) fn had_effect(&self, fault_id: u64) -> bool {
+        lock(&self.effects).had(fault_id)
     }
 
     /// Checks whether a fault of this kind is active at a node.
-    pub(crate) fn is_on(&self, node: u64, kind: FaultKind) -> bool {
-        self.active_windows.contains_key(&(node, kind))
+    pub(crate) fn is_on(&self, host: u64, kind: FaultKind) -> bool {
+        self.active_windows.contains_key(&(host, kind))
     }
 
     /// Returns the longest extra time of a sync in milliseconds, if syncs of the node are slow. Counts that as an
     /// effect.
-    pub(crate) fn extra_sync_time_max(&mut self, node: u64) -> Option<u64> {
-        let window = self.active_windows.get(&(node, FaultKind::SlowSync))?;
+    pub(crate) fn extra_sync_time_max(&mut self, host: u64) -> Option<u64> {
+        let window = self.active_windows.get(&(host, FaultKind::SlowSync))?;
         let Fault::SlowSync { most: extra_millis_max, .. } = window.fault else { return None };
         lock(&self.effects).count(window.id, FaultKind::SlowSync);
         Some(extra_millis_max)
@@ -71,15 +71,15 @@ impl NodeFaults {
 
     /// Counts the fault that made a write fail: an active disk fault, or else a recent one. Returns `false` if there
     /// is none.
-    pub(crate) fn record_write_failure(&mut self, node: u64) -> bool {
+    pub(crate) fn record_write_failure(&mut self, host: u64) -> bool {
         let lasting_kinds = [FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
         let all_kinds =
             [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
-        let active_kind = lasting_kinds.into_iter().find(|kind| self.is_on(node, *kind));
+        let active_kind = lasting_kinds.into_iter().find(|kind| self.is_on(host, *kind));
         let earlier_kind =
-            all_kinds.into_iter().find(|kind| self.latest_windows.contains_key(&(node, *kind)));
+            all_kinds.into_iter().find(|kind| self.latest_windows.contains_key(&(host, *kind)));
         match active_kind.or(earlier_kind) {
-            Some(kind) => self.count_effect(node, kind),
+            Some(kind) => self.count_effect(host, kind),
             None => false,
         }
     }

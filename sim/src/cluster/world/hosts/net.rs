@@ -33,7 +33,7 @@ pub(crate) struct NetworkState {
     /// Host names that are valid at this time.
     pub(crate) names: Arc<Mutex<Names>>,
     /// Time until which the name of a node leads only to its earlier address, in milliseconds.
-    old_address_until: Arc<Mutex<SortedMap<u64, u64>>>,
+    old_address_until_millis: Arc<Mutex<SortedMap<u64, u64>>>,
     /// Returns the IP address of a host.
     ip_of_host: fn(u64) -> IpAddr,
 }
@@ -51,16 +51,16 @@ impl NetworkState {
             datagrams,
             node_faults,
             names: Arc::default(),
-            old_address_until: Arc::default(),
+            old_address_until_millis: Arc::default(),
             ip_of_host,
         }
     }
 
     /// Makes the name service keep the earlier address of a node until this time in milliseconds, if names are stale in
     /// this run.
-    pub(crate) fn keep_old_address_until(&self, node: u64, until: u64) {
+    pub(crate) fn keep_old_address_until(&self, node: u64, until_millis: u64) {
         if lock(&self.names).are_stale {
-            lock(&self.old_address_until).insert(node, until);
+            lock(&self.old_address_until_millis).insert(node, until_millis);
         }
     }
 
@@ -117,13 +117,14 @@ impl Resolver for SimResolver {
         let mut addresses = vec![SocketAddr::new((self.0.ip_of_host)(peer.node), name.port())];
         if names.are_stale {
             // The earlier address comes first. While the name is outdated, it is the only one.
-            let is_outdated =
-                lock(&self.0.old_address_until).get(&peer.node).is_some_and(|until| sim_millis() < *until);
-            let earlier_ip = Ipv4Addr::new(10, 0, 0, u8::try_from(peer.node).unwrap_or(u8::MAX));
-            if is_outdated {
+            let lacks_current_address = lock(&self.0.old_address_until_millis)
+                .get(&peer.node)
+                .is_some_and(|until_millis| sim_millis() < *until_millis);
+            let old_ip = Ipv4Addr::new(10, 0, 0, u8::try_from(peer.node).unwrap_or(u8::MAX));
+            if lacks_current_address {
                 addresses.clear();
             }
-            addresses.insert(0, SocketAddr::new(earlier_ip.into(), name.port()));
+            addresses.insert(0, SocketAddr::new(old_ip.into(), name.port()));
         }
         Box::pin(async move {
             if names.are_slow {

@@ -16,10 +16,10 @@ use rivven_cluster::primitives::lock;
 
 /// A switch that pauses and resumes the tasks of one host.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PauseGate(Arc<Mutex<State>>);
+pub(crate) struct PauseGate(Arc<Mutex<GateState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct GateState {
     /// Whether a fault pauses the process.
     is_closed: bool,
     /// Whether the thread of the process waits for its disk.
@@ -42,13 +42,13 @@ impl PauseGate {
     }
 
     /// Pauses the tasks until the result is dropped, whether or not the gate is open.
-    pub(crate) fn block(self) -> Blocked {
+    pub(crate) fn block(self) -> BlockGuard {
         lock(&self.0).is_blocked = true;
-        Blocked(self)
+        BlockGuard(self)
     }
 
     /// Wraps a task so that it only runs while the gate is open.
-    pub(crate) fn guard<T>(
+    pub(crate) fn wrap<T>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = T> + Send>> {
@@ -67,11 +67,11 @@ impl PauseGate {
 }
 
 /// A blocking system call in progress.
-pub(crate) struct Blocked(PauseGate);
+pub(crate) struct BlockGuard(PauseGate);
 
-impl Drop for Blocked {
+impl Drop for BlockGuard {
     fn drop(&mut self) {
-        let Blocked(pause_gate) = self;
+        let BlockGuard(pause_gate) = self;
         let mut state = lock(&pause_gate.0);
         state.is_blocked = false;
         for waker in state.wakers.drain(..) {
@@ -80,7 +80,7 @@ impl Drop for Blocked {
     }
 }
 
-/// The runtime of quinn, with every task wrapped by [`PauseGate::guard`].
+/// The runtime of quinn, with every task wrapped by [`PauseGate::wrap`].
 #[derive(Debug)]
 pub(crate) struct PausableRuntime(pub(crate) PauseGate);
 
@@ -90,7 +90,7 @@ impl Runtime for PausableRuntime {
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        TokioRuntime.spawn(self.0.guard(task));
+        TokioRuntime.spawn(self.0.wrap(task));
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -54,14 +54,14 @@ impl<A> Probe<A> {
         Probe { host, node, site, app, output_count: 0, first_step_outputs: Some(Vec::new()) }
     }
 
-    fn trace(&self, record: &Record<'_>) {
+    fn record_in_trace(&self, record: &Record<'_>) {
         lock(&self.site.trace).record(sim_nanos(), record);
     }
 }
 
 impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     fn input(&mut self, now: Instant, input: &Input) {
-        self.trace(&Record::Input { node: self.host, now: now.as_nanos(), input });
+        self.record_in_trace(&Record::Input { node: self.host, now: now.as_nanos(), input });
         let mut checkers = lock(&self.site.checkers);
         checkers.set_time_without_ages(sim_nanos());
         checkers.on_input(self.node, input);
@@ -76,7 +76,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     }
 
     fn timeout(&mut self, now: Instant) {
-        self.trace(&Record::Timeout { node: self.host, now: now.as_nanos() });
+        self.record_in_trace(&Record::Timeout { node: self.host, now: now.as_nanos() });
         let mut node_faults = lock(&self.site.node_faults);
         if node_faults.is_on(self.host, FaultKind::ClockDrift) {
             node_faults.count_effect(self.host, FaultKind::ClockDrift);
@@ -84,9 +84,9 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     }
 
     fn output(&mut self, _now: Instant, output: &Output) {
-        self.trace(&Record::Output { node: self.host, output });
+        self.record_in_trace(&Record::Output { node: self.host, output });
         self.output_count += 1;
-        lock(&self.site.marks).observe(self.host, output);
+        lock(&self.site.coverage).observe(self.host, output);
         match &mut self.first_step_outputs {
             Some(first_step_outputs) => first_step_outputs.push(output.clone()),
             None => lock(&self.site.checkers).on_output(self.node, output),
@@ -109,8 +109,8 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         let output_count = core::mem::take(&mut self.output_count);
         let mut checkers = lock(&self.site.checkers);
         checkers.set_time_without_ages(sim_nanos());
-        let executed = node.state_machine().take_executed();
-        checkers.on_execute(&self.app, self.node, &executed);
+        let executed_commands = node.state_machine().take_executed();
+        checkers.on_execute(&self.app, self.node, &executed_commands);
         checkers.record_database_calls(self.node, node);
         checkers.on_restore(self.node, node);
         if let Some(first_step_outputs) = self.first_step_outputs.take() {
@@ -118,7 +118,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
                 checkers.on_output(self.node, &output);
             }
         }
-        if !executed.is_empty() {
+        if !executed_commands.is_empty() {
             self.app.check_applied_state(&mut checkers, self.node, node.state_machine().machine());
         }
         checkers.on_step(self.node, node.standing(), node.indexes());
@@ -134,7 +134,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         checkers.check_replicas(self.node, node.replicas(), node.metadata());
         let is_metadata_new = checkers.check_metadata(self.node, node.metadata());
         if is_metadata_new {
-            lock(&self.site.marks).observe_metadata(node.metadata());
+            lock(&self.site.coverage).observe_metadata(node.metadata());
         }
         checkers.check_readiness(self.node, node);
     }

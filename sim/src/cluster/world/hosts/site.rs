@@ -38,7 +38,7 @@ pub(crate) struct Site {
     pub(crate) network_faults: Arc<Mutex<NetworkFaults>>,
     pub(crate) node_faults: Arc<Mutex<NodeFaults>>,
     pub(crate) checkers: Arc<Mutex<Checkers>>,
-    pub(crate) marks: Arc<Mutex<Coverage>>,
+    pub(crate) coverage: Arc<Mutex<Coverage>>,
     pub(crate) trace: Arc<Mutex<Trace>>,
     pub(crate) counts: Arc<Mutex<RunCounts>>,
 }
@@ -73,15 +73,15 @@ impl Site {
         lock(&network.names).are_slow = shape.slow_names;
         lock(&network.names).are_stale = shape.stale_names;
         let checkers = Arc::new(Mutex::new(checkers));
-        let marks = Arc::default();
+        let coverage = Arc::default();
         let counts = Arc::default();
-        Site { seed, shape, network, network_faults, node_faults, checkers, marks, trace, counts }
+        Site { seed, shape, network, network_faults, node_faults, checkers, coverage, trace, counts }
     }
 
-    /// Records that a fault begins or ends at `now`, in milliseconds. The network and slow disks act on it by themselves.
-    pub(crate) fn switch(&self, now: u64, window: &Window, begins: bool) {
+    /// Records that a fault begins or ends at `now_millis`, in milliseconds. The network and slow disks act on it by themselves.
+    pub(crate) fn switch(&self, now_millis: u64, window: &Window, begins: bool) {
         let record = Record::Fault { id: window.id, fault: &window.fault, begins };
-        lock(&self.trace).record(now * MILLISECOND, &record);
+        lock(&self.trace).record(now_millis * MILLISECOND, &record);
         lock(&self.network_faults).set(window, begins);
         lock(&self.node_faults).set(window, begins);
     }
@@ -103,7 +103,7 @@ impl Site {
         let durable = opened?;
         if starts_after_quarantine(&durable) {
             lock(&self.checkers).on_start_after_quarantine(node);
-            reachable!(lock(&self.marks), StoreSetAside);
+            reachable!(lock(&self.coverage), StoreSetAside);
         } else {
             lock(&self.checkers).on_start(node, &durable);
         }
@@ -135,14 +135,14 @@ impl Site {
         })
     }
 
-    /// Returns the disk of a node. `seed` is that of the node.
-    pub(crate) fn disk(&self, host: u64, hardware: &Hardware, config: &Config, seed: Seed) -> SimDisk {
+    /// Returns the disk of a node. `node_seed` is that of the node.
+    pub(crate) fn disk(&self, host: u64, hardware: &Hardware, config: &Config, node_seed: Seed) -> SimDisk {
         SimDisk {
             host,
             node: config.id.value(),
             disk: Arc::clone(&hardware.disk),
             dedicated_runtime_gate: None,
-            rng: seed.stream("disk latency", 0),
+            rng: node_seed.stream("disk latency", 0),
             shape: self.shape.clone(),
             node_faults: Arc::clone(&self.node_faults),
             checkers: Arc::clone(&self.checkers),

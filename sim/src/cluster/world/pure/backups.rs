@@ -23,7 +23,7 @@ impl<A: Application> World<A> {
     /// Restores an online backup, and passes the result to the checkers.
     pub(super) fn check_backup(&mut self, file: &[u8], report: &Report) {
         self.coverage.hit(Mark::BackedUpOnline);
-        match self.restore_elsewhere(file, report) {
+        match self.restore_on_new_host(file, report) {
             Ok(restored) => self.checkers.check_backup(&restored),
             Err(error) => self
                 .checkers
@@ -31,37 +31,37 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn restore_elsewhere(&self, file: &[u8], report: &Report) -> Result<Restored, Box<dyn Error>> {
+    fn restore_on_new_host(&self, file: &[u8], report: &Report) -> Result<Restored, Box<dyn Error>> {
         let owner = &report.contents.owner;
         let folder = SimFolder::default();
-        let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
-        let mut disk = DatabaseDisk::default();
+        let open_store = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
+        let mut database_disk = DatabaseDisk::default();
         let latest_release = self.app.releases();
-        let records_calls = false;
-        let mut machine = Recorded::new(disk.open(&self.app, latest_release)?, records_calls);
+        let is_recording = false;
+        let mut machine = Recorded::new(database_disk.open(&self.app, latest_release)?, is_recording);
         let backup = Backup::open(file, owner)?.at(wall_at(self.now)).for_machine(&mut machine)?;
-        let last_position = backup.restore_to(&folder.attach(), open)?.last;
+        let last_index = backup.restore_to(&folder.attach(), open_store)?.last;
         drop(machine);
-        let machine = Recorded::new(disk.open(&self.app, latest_release)?, records_calls);
+        let machine = Recorded::new(database_disk.open(&self.app, latest_release)?, is_recording);
         // A node starts without verifying its records. They must be intact unless the backup has reported a gap.
-        let mut storage = if report.gaps.is_empty() {
-            open(folder.attach())?
+        let mut store = if report.gaps.is_empty() {
+            open_store(folder.attach())?
         } else {
             SegmentStorage::resume_sized(folder.attach(), owner, 0, SEGMENT_BYTES, |_| {})?
         };
-        let durable = storage.recover()?;
+        let durable = store.recover()?;
         let mut logs = Logs::default();
         for (partition, log) in durable.logs.iter() {
             logs.change(partition, &What::Restart(log.start()));
         }
-        storage.read_all(&durable.logs, &mut |partition, batch| {
+        store.read_all(&durable.logs, &mut |partition, batch| {
             logs.apply(&Change { partition, what: What::Append(batch) });
             true
         })?;
         let mut config = Config::new(owner.node, "elsewhere:9093".parse()?, BTreeSet::new());
         config.partitioning = Some(Partitioning::default());
         let metadata = Node::start(config, self.seed, durable, machine, Instant::ORIGIN)?.metadata().clone();
-        let gaps = report.gaps.iter().map(|gap| gap.partition).collect();
-        Ok(Restored { node: owner.node, last: last_position, metadata, logs, gaps })
+        let incomplete_partitions = report.gaps.iter().map(|gap| gap.partition).collect();
+        Ok(Restored { node: owner.node, last: last_index, metadata, logs, gaps: incomplete_partitions })
     }
 }

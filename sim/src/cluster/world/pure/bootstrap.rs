@@ -12,7 +12,7 @@ use crate::kit::faults::Window;
 use crate::kit::runtime::MILLISECOND;
 
 /// Interval at which the world checks whether the cluster can tolerate the loss, in nanoseconds.
-const CHECK_INTERVAL: u64 = 150 * MILLISECOND;
+const WIPE_RETRY_INTERVAL: u64 = 150 * MILLISECOND;
 
 /// The node that gets the founding record.
 const FIRST_NODE: u64 = 1;
@@ -36,9 +36,9 @@ impl<A: Application> World<A> {
             self.checkers
                 .record_violation(Rule::Invariant, format!("the founding record cannot be written: {error}"));
         }
-        let id = batch.id;
+        let write_id = batch.id;
         self.checkers.on_output(FIRST_NODE, &Output::Write(batch));
-        self.checkers.on_input(FIRST_NODE, &Input::Written(id));
+        self.checkers.on_input(FIRST_NODE, &Input::Written(write_id));
     }
 
     /// Empties the data directory of each initial member that keeps the cluster from forming.
@@ -57,12 +57,12 @@ impl<A: Application> World<A> {
         if self.scenario.shape.has_founding_record || self.can_spare(node) {
             self.replace_disk(node, window);
         } else {
-            self.queue.push(self.now + CHECK_INTERVAL, Event::OperationStep { fault_index });
+            self.queue.push(self.now + WIPE_RETRY_INTERVAL, Event::OperationStep { fault_index });
         }
     }
 
     /// Checks that no second cluster has formed. Ends the run if the first one has lost its quorum with that disk.
-    pub(super) fn check_initial_member(&mut self, node: u64, window: &Window) {
+    pub(super) fn check_after_initial_member_wipe(&mut self, node: u64, window: &Window) {
         if !self.scenario.shape.has_founding_record || !self.effects.had(window.id) {
             return;
         }

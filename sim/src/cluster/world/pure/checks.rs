@@ -28,34 +28,34 @@ pub(super) fn concerns_partitions(output: &Output) -> bool {
 
 impl<A: Application> World<A> {
     /// Adds the present state of a node to the HTML timeline.
-    pub(super) fn record_timeline_state(&mut self, node: u64) {
-        if let Some(running_node) = self.hosts[index_of(node)].node() {
-            self.trace.draw(|picture| picture.settled(self.now, node, NodeView::of(running_node)));
+    pub(super) fn record_timeline_state(&mut self, host_number: u64) {
+        if let Some(running_node) = self.hosts[index_of(host_number)].node() {
+            self.trace.draw(|picture| picture.settled(self.now, host_number, NodeView::of(running_node)));
         }
     }
 
     /// Checks the state of a node after a step.
     ///
     /// Peers and clients see only outputs. So the state after a step without one is checked together with the next steps.
-    pub(super) fn check_step(&mut self, node: u64, output_count: u64) {
-        let id = self.roster.id(node);
-        let host = &self.hosts[index_of(node)];
+    pub(super) fn check_step(&mut self, host_number: u64, output_count: u64) {
+        let node_id = self.roster.id(host_number);
+        let host = &self.hosts[index_of(host_number)];
         let Some(process) = &host.process else { return };
-        self.checkers.on_step(id, process.standing(), process.indexes());
+        self.checkers.on_step(node_id, process.standing(), process.indexes());
         if let Some(running_node) = process.node() {
             if let Some(description) = running_node.state_machine().end_step() {
-                self.checkers.record_violation(Rule::Divergence, format!("node {id} {description}"));
+                self.checkers.record_violation(Rule::Divergence, format!("node {node_id} {description}"));
             }
             if let Some(location) = running_node.state_machine().blocking_call_location() {
                 self.checkers.record_violation(
                     Rule::Resources,
-                    format!("node {id} calls its state machine on its own task, at {location}"),
+                    format!("node {node_id} calls its state machine on its own task, at {location}"),
                 );
             }
-            self.checkers.on_step_end(id, running_node, host.clock.local(self.now));
+            self.checkers.on_step_end(node_id, running_node, host.clock.local(self.now));
         }
         if output_count > 0 || self.now >= host.checked_at + CHECK_INTERVAL {
-            self.check_node(node, output_count);
+            self.check_node(host_number, output_count);
         }
     }
 
@@ -63,10 +63,10 @@ impl<A: Application> World<A> {
     ///
     /// The checks of all partitions are expensive. They run once in each interval and, unless there are many
     /// partitions, after each step with an output that concerns a partition.
-    pub(super) fn check_node(&mut self, node: u64, output_count: u64) {
-        let id = self.roster.id(node);
+    pub(super) fn check_node(&mut self, host_number: u64, output_count: u64) {
+        let node_id = self.roster.id(host_number);
         let has_many_partitions = self.scenario.shape.has_many_partitions();
-        let host = &mut self.hosts[index_of(node)];
+        let host = &mut self.hosts[index_of(host_number)];
         let interval = if has_many_partitions { SECOND } else { CHECK_INTERVAL };
         let is_new_second = self.now / SECOND != host.checked_at / SECOND;
         let is_new_interval = self.now / interval != host.checked_at / interval;
@@ -80,11 +80,11 @@ impl<A: Application> World<A> {
         }
         let Some(process) = &mut host.process else { return };
         let executed_commands = process.take_executed();
-        self.checkers.on_execute(&self.app, id, &executed_commands);
+        self.checkers.on_execute(&self.app, node_id, &executed_commands);
         if let Some(running_node) = process.node() {
-            self.checkers.on_restore(id, running_node);
+            self.checkers.on_restore(node_id, running_node);
             if !executed_commands.is_empty() {
-                self.checkers.check_application(&self.app, id, running_node.state_machine().machine());
+                self.checkers.check_application(&self.app, node_id, running_node.state_machine().machine());
             }
         }
         self.trace.draw(|picture| {
@@ -94,21 +94,26 @@ impl<A: Application> World<A> {
                 let Some(text) = self.app.describe_command(command) else { continue };
                 let answer_text = self.app.describe_answer(command, answer);
                 let suffix = answer_text.map(|answer_text| format!(": {answer_text}")).unwrap_or_default();
-                picture.event(self.now, Lane::Node(node), Kind::Output, format!("executes {text}{suffix}"));
+                picture.event(
+                    self.now,
+                    Lane::Node(host_number),
+                    Kind::Output,
+                    format!("executes {text}{suffix}"),
+                );
             }
         });
         if self.app.releases() > 1 && executed_commands.iter().any(|executed| executed.version > 1) {
             reachable!(self.coverage, VersionRaised);
         }
-        self.checkers.on_sessions_ended(id, &process.take_ended_sessions());
-        self.checkers.on_drained(id, output_count, process.standing(), process.indexes());
+        self.checkers.on_sessions_ended(node_id, &process.take_ended_sessions());
+        self.checkers.on_drained(node_id, output_count, process.standing(), process.indexes());
         if let Some(soft_state) = process.standing()
             && process.has_committed_in_its_term()
         {
-            self.checkers.check_token(id, soft_state.term);
+            self.checkers.check_token(node_id, soft_state.term);
         }
         let Some(running_node) = process.node() else {
-            return self.checkers.check_old_replicas(id, &process.released_replicas());
+            return self.checkers.check_old_replicas(node_id, &process.released_replicas());
         };
         if checks_all_partitions {
             running_node.assert_invariants();
@@ -116,21 +121,21 @@ impl<A: Application> World<A> {
         if running_node.commands_waiting() > 0 {
             reachable!(self.coverage, CommandsWaited);
         }
-        self.checkers.check_gossip(id, running_node.gossip());
+        self.checkers.check_gossip(node_id, running_node.gossip());
         if checks_all_partitions {
-            self.checkers.check_replicas(id, running_node.replicas(), running_node.metadata());
-            let is_metadata_new = self.checkers.check_metadata(id, running_node.metadata());
+            self.checkers.check_replicas(node_id, running_node.replicas(), running_node.metadata());
+            let is_metadata_new = self.checkers.check_metadata(node_id, running_node.metadata());
             if is_metadata_new {
                 self.coverage.observe_metadata(running_node.metadata());
             }
         } else {
-            self.checkers.record_deletions(id, running_node.replicas());
+            self.checkers.record_deletions(node_id, running_node.replicas());
         }
-        if is_new_second && self.is_on_disk {
-            self.checkers.check_journal_size(id, running_node);
+        if is_new_second && self.has_state_on_disk {
+            self.checkers.check_journal_size(node_id, running_node);
         }
         if is_new_interval || running_node.halted().is_some() {
-            self.checkers.check_readiness(id, running_node);
+            self.checkers.check_readiness(node_id, running_node);
         }
     }
 }

@@ -44,33 +44,33 @@ impl Claims {
     /// Records the questions of a request. `leader_epoch` returns the epoch in which this process leads a partition.
     pub(super) fn record_request(
         &mut self,
-        id: RequestId,
+        request_id: RequestId,
         request: &Request,
         leader_epoch: impl Fn(PartitionId) -> Option<LeaderEpoch>,
     ) {
         if !request.is_of_records() {
             return;
         }
-        let session = request.exchange().map_or(id.value(), |exchange| exchange.session);
-        self.sessions.insert(id, session);
+        let session = request.exchange().map_or(request_id.value(), |exchange| exchange.session);
+        self.sessions.insert(request_id, session);
         for (tag, partition, question) in questions(request) {
             let request_epoch =
                 if matches!(request, Request::Ask { .. }) { None } else { leader_epoch(partition) };
-            if let Some(claim) = Claim::of(&question, request_epoch) {
+            if let Some(claim) = Claim::for_question(&question, request_epoch) {
                 self.pending.insert(QuestionId { session, tag }, (partition, claim));
             }
         }
     }
 
     /// Removes the claims that a reply answers, and returns what the client learns from it.
-    pub(super) fn take_responses(&mut self, id: RequestId, reply: &Reply) -> Vec<ClientResponse> {
-        let Some(session) = self.sessions.remove(&id) else { return Vec::new() };
+    pub(super) fn take_responses(&mut self, request_id: RequestId, reply: &Reply) -> Vec<ClientResponse> {
+        let Some(session) = self.sessions.remove(&request_id) else { return Vec::new() };
         let mut responses = Vec::new();
         for (tag, answer) in answers(reply) {
             if let Some((partition, claim)) = self.pending.remove(&QuestionId { session, tag })
                 && let Some(answer) = answer
             {
-                responses.extend(claim.response(partition, answer));
+                responses.extend(claim.into_response(partition, answer));
             }
         }
         responses
@@ -79,7 +79,7 @@ impl Claims {
 
 impl Claim {
     /// Returns what the answer to a question will claim, if anything.
-    fn of(question: &Question, request_epoch: Option<LeaderEpoch>) -> Option<Claim> {
+    fn for_question(question: &Question, request_epoch: Option<LeaderEpoch>) -> Option<Claim> {
         if matches!(question, Question::Epoch(_) | Question::Admits(..) | Question::Search(_)) {
             return None;
         }
@@ -95,7 +95,7 @@ impl Claim {
     }
 
     /// Returns what a client learns about a partition from `answer`, if anything.
-    fn response(self, partition: PartitionId, answer: Answer) -> Option<ClientResponse> {
+    fn into_response(self, partition: PartitionId, answer: Answer) -> Option<ClientResponse> {
         match (self, answer) {
             (Claim::Committed(stamp), Answer::Produced { first }) => {
                 Some(ClientResponse::Acknowledged { partition, first: first?, stamp })

@@ -46,7 +46,7 @@ pub(super) struct Client<M> {
     pub(super) number: u64,
     pub(super) machine: ClientMachine,
     pub(super) worker: Worker<M>,
-    pub(super) attempts: Attempts,
+    pub(super) attempt_checker: Attempts,
     /// The last attempt, if it was a command in a session.
     pub(super) last_command: Option<(Attempt, Request)>,
     /// Time until which it is paused.

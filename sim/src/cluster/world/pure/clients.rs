@@ -21,40 +21,44 @@ use crate::kit::runtime::choice::Draw;
 use crate::reachable;
 
 /// A number that no request of a client has, so that the client ignores the reply.
-const ABANDONED_REQUEST: u64 = 0;
+const ABANDONED_REQUEST_NUMBER: u64 = 0;
 
 impl<A: Application> World<A> {
-    pub(super) fn add_client(&mut self, number: u64) {
+    pub(super) fn add_client(&mut self, client_number: u64) {
         let node_count = self.scenario.shape.nodes;
         // Each client begins with another node.
-        let host_order = (0..node_count).map(|step| (number + step) % node_count + 1);
+        let host_order = (0..node_count).map(|step| (client_number + step) % node_count + 1);
         let mut nodes = Nodes::new(host_order.map(|node| Names::default().own(node).name()).collect());
         // Every third client runs in the process of a node.
-        let local_node = number.is_multiple_of(3).then_some(number % node_count + 1);
+        let local_node = client_number.is_multiple_of(3).then_some(client_number % node_count + 1);
         if let Some(local_node) = local_node {
             nodes.set_own(Names::default().own(local_node).name());
         }
-        let machine = ClientMachine::new(nodes, self.seed.child("client", number));
-        let worker =
-            Worker::new(number, self.seed.stream("workload", number), self.scenario.shape.session_lifetime());
+        let machine = ClientMachine::new(nodes, self.seed.child("client", client_number));
+        let worker = Worker::new(
+            client_number,
+            self.seed.stream("workload", client_number),
+            self.scenario.shape.session_lifetime(),
+        );
         // The clients start a millisecond apart.
-        let wakes_at = number * MILLISECOND;
-        let attempts = Attempts::new(local_node.map(|local_node| Names::default().own(local_node).name()));
+        let wakes_at = client_number * MILLISECOND;
+        let attempt_checker =
+            Attempts::new(local_node.map(|local_node| Names::default().own(local_node).name()));
         self.clients.push(Client {
-            number,
+            number: client_number,
             machine,
             worker,
-            attempts,
+            attempt_checker,
             last_command: None,
             paused_until: 0,
             wakes_at,
             local_node,
         });
-        self.queue.push(wakes_at, Event::ClientTimer { client: number });
+        self.queue.push(wakes_at, Event::ClientTimer { client: client_number });
     }
 
     /// Replaces the random streams of the clients.
-    pub(super) fn redraw_clients(&mut self) {
+    pub(super) fn reseed_clients(&mut self) {
         for client in &mut self.clients {
             client.worker.rng = self.seed.stream("workload", client.number);
         }
@@ -68,75 +72,80 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the present time on the clock of the clients, which is the world's time.
-    pub(super) fn instant(&self) -> Instant {
+    pub(super) fn client_time(&self) -> Instant {
         Instant::from_nanos(self.now)
     }
 
     /// Handles the timers of a client.
-    pub(super) fn on_client_timer(&mut self, number: u64) {
-        let now = self.instant();
-        let client = &mut self.clients[index_of(number)];
+    pub(super) fn on_client_timer(&mut self, client_number: u64) {
+        let now = self.client_time();
+        let client = &mut self.clients[index_of(client_number)];
         if client.paused_until > self.now {
-            return self.queue.push(client.paused_until, Event::ClientTimer { client: number });
+            return self.queue.push(client.paused_until, Event::ClientTimer { client: client_number });
         }
         if client.wakes_at <= self.now {
             client.wakes_at = NEVER;
         }
         client.machine.handle_timeout(now);
-        self.drive_client(index_of(number));
+        self.drive_client(index_of(client_number));
     }
 
     /// Handles the outcome of an attempt.
     pub(super) fn on_client_outcome(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
-        let now = self.instant();
-        let Attempt { client, request_number: id, number: attempt_number, .. } = attempt;
+        let now = self.client_time();
+        let Attempt { client: client_number, request_number, number: attempt_number, .. } = attempt;
         // The clients of programs are not in `clients`, and never pause.
-        if let Some(receiver) = self.clients.get(index_of(client))
-            && receiver.paused_until > self.now
+        if let Some(client) = self.clients.get(index_of(client_number))
+            && client.paused_until > self.now
         {
-            return self.queue.push(receiver.paused_until, Event::ClientOutcome { attempt, outcome });
+            return self.queue.push(client.paused_until, Event::ClientOutcome { attempt, outcome });
         }
         self.trace.draw(|picture| {
             picture.client_hears(self.now, attempt.timeline_lane(), attempt.timeline_id(), &outcome)
         });
-        if client >= FIRST_PROGRAM_CLIENT {
+        if client_number >= FIRST_PROGRAM_CLIENT {
             return self.on_program_outcome(attempt, outcome);
         }
         if attempt_number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
             reachable!(self.coverage, Retried);
         }
-        self.clients[index_of(client)].attempts.on_response(now, (id, attempt_number), &outcome);
-        self.clients[index_of(client)]
+        self.clients[index_of(client_number)].attempt_checker.on_response(
+            now,
+            (request_number, attempt_number),
+            &outcome,
+        );
+        self.clients[index_of(client_number)]
             .machine
-            .handle(now, ClientInput::Answered { id, attempt: attempt_number, outcome });
-        self.drive_client(index_of(client));
+            .handle(now, ClientInput::Answered { id: request_number, attempt: attempt_number, outcome });
+        self.drive_client(index_of(client_number));
     }
 
     /// Lets a worker take its next steps, and carries out what its client wants.
     fn drive_client(&mut self, client_index: usize) {
-        let mut wakes_at = self.step_worker(client_index);
+        let mut wakes_at = self.maybe_pause_and_run_worker(client_index);
         while let Some(output) = self.clients[client_index].machine.poll() {
             match output {
-                ClientOutput::Send { id, attempt: attempt_number, to, request } => {
+                ClientOutput::Send { id: request_number, attempt: attempt_number, to, request } => {
                     let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
                     if attempt_number > 1 && is_in_session {
                         reachable!(self.coverage, SentAgain);
                     }
-                    let now = self.instant();
+                    let now = self.client_time();
                     let node = Address::of(&to).node;
                     let client = &mut self.clients[client_index];
-                    let verdict = client.attempts.on_send(now, (id, attempt_number), &to, &request);
+                    let verdict =
+                        client.attempt_checker.on_send(now, (request_number, attempt_number), &to, &request);
                     self.checkers.record_verdict(verdict);
-                    let attempt = Attempt::new(client.number, id, attempt_number, node);
+                    let attempt = Attempt::new(client.number, request_number, attempt_number, node);
                     client.last_command = is_in_session.then(|| (attempt, request.clone()));
                     // If its own node stays paused, the client counts as remote. Otherwise it would be paused, too.
                     let is_local = client.local_node == Some(node) && !self.stays_paused(node);
                     self.send_request(Attempt { is_local, ..attempt }, request, self.now + IDLE_TIMEOUT);
                 }
-                ClientOutput::Done { id, result } => {
-                    let now = self.instant();
+                ClientOutput::Done { id: request_number, result } => {
+                    let now = self.client_time();
                     let client = &mut self.clients[client_index];
-                    self.checkers.record_verdict(client.attempts.on_request_done(
+                    self.checkers.record_verdict(client.attempt_checker.on_request_done(
                         now,
                         &result,
                         &client.machine,
@@ -146,8 +155,8 @@ impl<A: Application> World<A> {
                     {
                         self.maybe_duplicate_later(attempt, request);
                     }
-                    self.on_call_done(client_index, id, result);
-                    wakes_at = self.step_worker(client_index);
+                    self.on_call_done(client_index, request_number, result);
+                    wakes_at = self.maybe_pause_and_run_worker(client_index);
                 }
             }
         }
@@ -164,28 +173,28 @@ impl<A: Application> World<A> {
     /// Sometimes lets a copy of a command that was executed arrive much later, as an abandoned attempt may.
     fn maybe_duplicate_later(&mut self, attempt: Attempt, request: Request) {
         let shape = &self.scenario.shape;
-        let stream = self.choices.stream(Draw::Pause, client_key(attempt.client));
-        if self.now < shape.faults_until * MILLISECOND && stream.chance(1, 6) {
-            let node = if stream.chance(1, 2) { attempt.node } else { stream.between(1, shape.nodes + 1) };
-            let attempt = Attempt { request_number: ABANDONED_REQUEST, node, ..attempt };
+        let rng = self.choices.stream(Draw::Pause, client_key(attempt.client));
+        if self.now < shape.faults_until * MILLISECOND && rng.chance(1, 6) {
+            let node = if rng.chance(1, 2) { attempt.node } else { rng.between(1, shape.nodes + 1) };
+            let attempt = Attempt { request_number: ABANDONED_REQUEST_NUMBER, node, ..attempt };
             self.queue.push(
-                self.now + stream.between(1, 2000) * MILLISECOND,
+                self.now + rng.between(1, 2000) * MILLISECOND,
                 Event::Request { node, attempt, request },
             );
         }
     }
 
     /// Runs a worker, and sometimes pauses its client during the faults. Returns the time of its next timer.
-    fn step_worker(&mut self, client_index: usize) -> u64 {
+    fn maybe_pause_and_run_worker(&mut self, client_index: usize) -> u64 {
         let now = self.now;
         let shape = &self.scenario.shape;
-        let has_faults = now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful);
+        let is_fault_phase = now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful);
         let is_work_over = now >= shape.work_until * MILLISECOND;
         let client = &mut self.clients[client_index];
-        if has_faults && self.choices.stream(Draw::Pause, client_key(client.number)).chance(1, 300) {
+        if is_fault_phase && self.choices.stream(Draw::Pause, client_key(client.number)).chance(1, 300) {
             let pause_millis = self.choices.stream(Draw::Pause, client_key(client.number)).between(100, 2000);
             client.paused_until = now + pause_millis * MILLISECOND;
         }
-        self.run_worker(client_index, has_faults, is_work_over)
+        self.run_worker(client_index, is_fault_phase, is_work_over)
     }
 }

@@ -70,17 +70,17 @@ impl<A: Application> World<A> {
     }
 
     /// If the quorum awaits a large state, adds the space that it needs and records its progress on a slow link.
-    pub(super) fn watch_awaited_state(&mut self) {
-        let Some(limits) = self.scenario.shape.on_disk else { return };
-        if !limits.fills {
+    pub(super) fn handle_awaited_state_transfer(&mut self) {
+        let Some(disk_settings) = self.scenario.shape.on_disk else { return };
+        if !disk_settings.fills {
             return;
         }
         let mut leader_index = None;
         let mut hosts_out_of_space = Vec::new();
         let mut fetched_bytes = 0;
         for (host_index, host) in self.hosts.iter().enumerate() {
-            let Some(node) = host.node() else { continue };
-            let health = node.health();
+            let Some(running_node) = host.node() else { continue };
+            let health = running_node.health();
             if health.problems.iter().any(|problem| matches!(problem, Problem::QuorumAwaitsState { .. })) {
                 leader_index = Some(host_index);
             }
@@ -97,15 +97,15 @@ impl<A: Application> World<A> {
         let Some(leader_index) = leader_index else { return };
         // No deletion can commit, so only an operator can add space.
         for host_index in hosts_out_of_space {
-            if !limits.copies_file
+            if !disk_settings.copies_file
                 && let Some(new_row_bytes) = self.row_bytes(leader_index)
                 && self
-                    .estimated_capacity(host_index, new_row_bytes)
-                    .is_some_and(|needed| needed > limits.capacity)
+                    .estimate_needed_capacity(host_index, new_row_bytes)
+                    .is_some_and(|needed| needed > disk_settings.capacity)
             {
                 let database = &mut self.hosts[host_index].disk.database;
-                database.enlarged_capacity = Some(2 * limits.capacity);
-                database.device.set_capacity(2 * limits.capacity);
+                database.enlarged_capacity = Some(2 * disk_settings.capacity);
+                database.device.set_capacity(2 * disk_settings.capacity);
                 self.checkers.exempt(Exemption::SpaceAdded);
             }
         }
@@ -122,7 +122,7 @@ impl<A: Application> World<A> {
     /// Returns the capacity that a host needs to replace its rows with `new_row_bytes` bytes, by the manual's estimate.
     ///
     /// It ignores the node's own figures, so that added space does not hide an error in them.
-    fn estimated_capacity(&self, host_index: usize, new_row_bytes: u64) -> Option<u64> {
+    fn estimate_needed_capacity(&self, host_index: usize, new_row_bytes: u64) -> Option<u64> {
         let old_row_bytes = self.row_bytes(host_index)?;
         let device = &self.hosts[host_index].disk.database.device;
         let overhead = device.used_bytes().saturating_sub(old_row_bytes);

@@ -77,7 +77,7 @@ impl<A: Application> World<A> {
             self.end_process(node, Cut::Killed);
             if damage.loses_checkpoint() {
                 // A checkpoint is only a cache. Without it, the start reads the damaged segment.
-                self.host(node).disk.lose_checkpoint();
+                self.host(node).disk.delete_checkpoint();
             }
             self.schedule_start(node, RESTART_DELAY_MILLIS);
         }
@@ -120,7 +120,7 @@ impl<A: Application> World<A> {
             .collect();
         let copies_min = self.copies_to_keep();
         self.host(node).disk.run_deferred_write();
-        let Some(disk) = self.host(node).disk.stored_disk() else { return false };
+        let Some(disk) = self.host(node).disk.production_disk() else { return false };
         let Some(decay) = disk.plan_decay(&owner, *batch, damage.hits_header()) else { return false };
         let has_copies = |batch| {
             intact_by_host.iter().filter(|intact_batches| intact_batches.contains(batch)).count()
@@ -151,7 +151,7 @@ impl<A: Application> World<A> {
     }
 
     /// Records the result of a scrub or repair task, and restores the batches that no host could repair.
-    pub(super) fn end_upkeep(&mut self, node: u64, task: &Upkeep, result: &UpkeepResult) {
+    pub(super) fn record_upkeep(&mut self, node: u64, task: &Upkeep, result: &UpkeepResult) {
         if matches!(result, UpkeepResult::Scrubbed(scrub) if !scrub.damaged.is_empty()) {
             reachable!(self.coverage, ScrubFoundDamage);
         }
@@ -159,11 +159,11 @@ impl<A: Application> World<A> {
             reachable!(self.coverage, SegmentReplaced);
         }
         let owner = owner(self.node_id_of(node));
-        self.host(node).disk.end_upkeep(&owner, task, result);
+        self.host(node).disk.record_upkeep(&owner, task, result);
         for task in self.repairs_of_lost_batches(node) {
             let disk = &mut self.host(node).disk;
             let restore_result = disk.undo_decay(&task);
-            disk.end_upkeep(&owner, &task, &restore_result);
+            disk.record_upkeep(&owner, &task, &restore_result);
         }
     }
 

@@ -141,7 +141,7 @@ impl<A: Application> World<A> {
             host.segments_per_snapshot_max = host.segments_per_snapshot_max.max(segments_used);
         }
         if let Some(task) = task {
-            host.disk.submit(task, is_deferred);
+            host.disk.submit_write(task, is_deferred);
         } else if let Some(released_process) = &mut host.process {
             released_process.is_writing = true;
         }
@@ -161,7 +161,7 @@ impl<A: Application> World<A> {
     /// Returns whether the write in progress has had no result for [`WRITE_RESULT_TIMEOUT`], by the clock of the node.
     pub(super) fn has_overdue_write(&self, node: u64) -> bool {
         let host = &self.hosts[super::index_of(node)];
-        host.disk.is_busy() && host.write_started_at + WRITE_RESULT_TIMEOUT <= host.clock.local(self.now)
+        host.disk.is_writing() && host.write_started_at + WRITE_RESULT_TIMEOUT <= host.clock.local(self.now)
     }
 
     /// Saves a snapshot. This takes as long as a write and runs in parallel with writes.
@@ -196,7 +196,7 @@ impl<A: Application> World<A> {
     fn record_write_faults(&mut self, node: u64) -> DiskFaults {
         let host = self.host(node);
         let faults = host.faults_at_write.or(host.disk.disk_faults());
-        if host.disk.is_busy() {
+        if host.disk.is_writing() {
             host.faults_at_write = faults;
         }
         faults
@@ -271,7 +271,7 @@ impl<A: Application> World<A> {
             process.is_writing = false;
         }
         // A node of an earlier release has submitted no task, and its writes always succeed.
-        let result = host.disk.complete().map_or(Arrival::Input(Input::Written(id)), Arrival::Result);
+        let result = host.disk.complete_write().map_or(Arrival::Input(Input::Written(id)), Arrival::Result);
         self.detect_misdirection(node, faults_before);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
             self.attribute_write_failure(node, faults_before, reason);
@@ -291,11 +291,11 @@ impl<A: Application> World<A> {
         for node in 1..=shape.nodes {
             let id = self.roster.id(node);
             let host = &mut self.hosts[super::index_of(node)];
-            if host.node().is_none() || host.disk.is_busy() {
+            if host.node().is_none() || host.disk.is_writing() {
                 continue;
             }
             host.disk.finish_compaction();
-            let Ok(durable) = host.disk.read_copy(&owner(id)) else { continue };
+            let Ok(durable) = host.disk.read_durable_from_copy(&owner(id)) else { continue };
             // Only the operator deletes quarantined files, so the limit does not cover them.
             let is_quarantined = |name: &str| name.starts_with("damaged.") || name.starts_with("quarantine");
             let files = host.disk.files().into_iter().filter(|(name, _)| !is_quarantined(name));

@@ -3,7 +3,7 @@
 use super::World;
 use super::event::Event;
 use crate::cluster::app::Application;
-use crate::cluster::world::flights::Flights;
+use crate::cluster::world::flights::RecorderSettings;
 
 /// Key of the random stream for the delays between two replays.
 const DELAY_KEY: u64 = 99;
@@ -13,9 +13,9 @@ impl<A: Application> World<A> {
     pub(super) fn replay_flights(&mut self) {
         // A new node is recorded only after the next recording has begun.
         self.round_trip_nodes();
-        let flights = Flights::of(self.seed);
-        for tape in self.take_tapes(|| flights.ring()) {
-            flights.check(tape, &mut self.checkers, &mut self.coverage);
+        let settings = RecorderSettings::from_seed(self.seed);
+        for tape in self.take_tapes(|| settings.new_ring()) {
+            settings.check(tape, &mut self.checkers, &mut self.coverage);
         }
         let delay = self.random_delay(DELAY_KEY, 100..1000);
         self.queue.push(self.now + delay, Event::ReplayFlights);

@@ -142,7 +142,7 @@ impl<A: Application> World<A> {
             StartError::OtherRules(_) if self.host(node).is_impostor => self.keep_impostor_off(node),
             StartError::OtherRules(error) => self.on_unsupported_rules(node, &error),
             error @ (StartError::Database(DatabaseError::Failed(_)) | StartError::StateMachineFailed(_))
-                if self.is_on_disk =>
+                if self.has_state_on_disk =>
             {
                 self.on_database_open_error(node, &error.to_string());
             }

@@ -26,7 +26,7 @@ impl<A: Application> World<A> {
             if node == survivor || self.scenario.shape.is_successor(node) || !self.checkers.is_member(node) {
                 continue;
             }
-            let durable = self.host(node).disk.read_all(&owner(node));
+            let durable = self.host(node).disk.read_durable(&owner(node));
             if has_lineage
                 && self.old_release.is_none()
                 && durable.is_ok_and(|durable| has_lineage_in(&durable, durable.hard_state.commit))

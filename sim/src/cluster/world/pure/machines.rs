@@ -81,7 +81,7 @@ impl<A: Application> World<A> {
                 machine.apply_in(&Context::default(), &import_command.encode());
             }
             let is_recording = true;
-            let machine = Recorded::new(machine, is_recording).recording_changes(self.is_on_disk);
+            let machine = Recorded::new(machine, is_recording).recording_changes(self.has_state_on_disk);
             machine.with_default_methods(self.scenario.shape.has_default_methods)
         };
         machine.update(|condition| condition.is_offloaded = self.scenario.shape.offloads);
@@ -131,7 +131,7 @@ impl<A: Application> World<A> {
     /// Checks that a state machine fails only at the poison command, which the fault makes fail, and that the halt tells the
     /// operator to correct the program.
     pub(super) fn on_machine_failure(&mut self, node: u64, failure: &StateMachineFailure) {
-        if self.is_on_disk && failure.message != INJECTED_FAULT_MESSAGE {
+        if self.has_state_on_disk && failure.message != INJECTED_FAULT_MESSAGE {
             return self.on_database_failure(node, &failure.to_string());
         }
         let is_explained =

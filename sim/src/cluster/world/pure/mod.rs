@@ -90,7 +90,7 @@ use crate::cluster::releases::Release;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::storage::offline::OfflineBackup;
 use crate::cluster::workload::actor::WorldHandle;
-use crate::cluster::world::database::is_on_disk;
+use crate::cluster::world::database::has_state_on_disk;
 use crate::kit::faults::{Effects, NetworkFaults};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::arrivals::Arrivals;
@@ -207,7 +207,7 @@ pub struct World<A: Application> {
     proposed_backlog_count: u64,
     is_over: bool,
     /// Whether the application keeps its state on disk.
-    is_on_disk: bool,
+    has_state_on_disk: bool,
     /// Whether the linearizability search reached its step limit without a result.
     is_linearizability_undecided: bool,
 }
@@ -215,8 +215,8 @@ pub struct World<A: Application> {
 impl<A: Application> World<A> {
     /// Creates a world at the start of a scenario.
     pub fn new(mut scenario: Scenario, app: A, options: Options) -> World<A> {
-        let is_on_disk = is_on_disk(&app);
-        scenario.shape.offloads |= is_on_disk;
+        let has_state_on_disk = has_state_on_disk(&app);
+        scenario.shape.offloads |= has_state_on_disk;
         let seed = scenario.root();
         let shape = &scenario.shape;
         let network_faults = shape.network(seed.child("weather", 0));
@@ -263,7 +263,7 @@ impl<A: Application> World<A> {
             election_count: 0,
             restart_count: 0,
             proposed_backlog_count: 0,
-            is_on_disk,
+            has_state_on_disk,
             is_over: false,
             is_linearizability_undecided: false,
             old_release: options.release,
@@ -318,7 +318,7 @@ impl<A: Application> World<A> {
         self.network_faults.redraw(seed.child("weather", 0));
         self.gossip_faults.redraw(seed.child("gossip weather", 0));
         self.choices = Choices::new(seed.child("choices", 0));
-        self.redraw_clients();
+        self.reseed_clients();
         self.workload.redraw(seed.child("programs", 0));
     }
 
@@ -415,7 +415,7 @@ impl<A: Application> World<A> {
             }
             Event::UpkeepDone { node, completed, .. } => {
                 let CompletedUpkeep { task, result, input } = *completed;
-                self.end_upkeep(node, &task, &result);
+                self.record_upkeep(node, &task, &result);
                 self.deliver(node, input);
             }
             Event::Datagram { from, to, bytes } => self.on_datagram(from, to, bytes),

@@ -79,7 +79,7 @@ impl<A: Application> World<A> {
                 self.end_process(*node, Cut::Killed);
                 let wall_clock = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
-                if !self.hosts[super::index_of(*node)].disk.has_state(binary, &owner(*node)) {
+                if !self.hosts[super::index_of(*node)].disk.can_continue_alone(binary, &owner(*node)) {
                     self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
                     return;
@@ -93,7 +93,7 @@ impl<A: Application> World<A> {
                 self.end_process(*node, Cut::Killed);
                 let wall_clock = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
-                let survivor_state = self.hosts[super::index_of(*node)].disk.restore_with(
+                let survivor_state = self.hosts[super::index_of(*node)].disk.restore_with_binary(
                     binary,
                     &owner(*node),
                     &backup,
@@ -107,7 +107,7 @@ impl<A: Application> World<A> {
             }
             Fault::WrongDatabase { node, by } => self.replace_database(*node, *by, window),
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
-                self.check_initial_member(*node, window)
+                self.check_after_initial_member_wipe(*node, window)
             }
             Fault::WrongFounder { node, .. } => self.correct_initial_member(*node, window),
             // A split brain that has happened ends the run.
@@ -137,7 +137,7 @@ impl<A: Application> World<A> {
                 self.end_process(*node, Cut::Killed);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 // The restore begins with a backup. The end of the fault restores it.
-                match self.hosts[super::index_of(*node)].disk.back_up_with(binary, &owner(*node)) {
+                match self.hosts[super::index_of(*node)].disk.back_up_with_binary(binary, &owner(*node)) {
                     Some(Ok(backup)) => _ = self.backups.insert(fault_index, backup),
                     Some(Err(error)) => self.checkers.on_operation_failure(*node, &error),
                     None => self.checkers.exempt(Exemption::SurvivorLacksState),
@@ -195,7 +195,7 @@ impl<A: Application> World<A> {
         let disk = &mut self.hosts[super::index_of(node)].disk;
         let recovered = survivor_state.and_then(|survivor_state| {
             let rows = disk.rows_not_from_log(binary, &survivor_state)?;
-            let durable = disk.read_all(&owner(node))?;
+            let durable = disk.read_durable(&owner(node))?;
             Ok((rows, survivor_state, durable))
         });
         match recovered {

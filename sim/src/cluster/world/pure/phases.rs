@@ -9,13 +9,13 @@ use super::process::Process;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::observe::coverage::Mark;
-use crate::cluster::world::phases::CHECK_INTERVAL;
+use crate::cluster::world::phases::CHECK_INTERVAL_MILLIS;
 use crate::kit::runtime::MILLISECOND;
 
 impl<A: Application> World<A> {
     /// Ends the present quiet phase if its work is done. Checks again later if not.
     pub(super) fn end_phase(&mut self) {
-        self.watch_awaited_state();
+        self.handle_awaited_state_transfer();
         self.unblock_bootstrap();
         let now_millis = self.now / MILLISECOND;
         let shape = &mut self.scenario.shape;
@@ -32,7 +32,7 @@ impl<A: Application> World<A> {
         if shape.quorum_until < planned_quorum_until {
             self.heal_minority(planned_quorum_until);
         }
-        self.queue.push(self.now + CHECK_INTERVAL * MILLISECOND, Event::CheckPhase);
+        self.queue.push(self.now + CHECK_INTERVAL_MILLIS * MILLISECOND, Event::CheckPhase);
     }
 
     /// Ends the faults that only a minority still has. They were planned to end at `planned_end`.
@@ -49,22 +49,22 @@ impl<A: Application> World<A> {
 
     /// Ends the run when every client has its answer and every node that is not lost has caught up.
     pub(super) fn check_end(&mut self) {
-        self.watch_awaited_state();
+        self.handle_awaited_state_transfer();
         let now_millis = self.now / MILLISECOND;
         let shape = &self.scenario.shape;
         if now_millis < shape.work_until {
             return self.queue.push(shape.work_until * MILLISECOND, Event::CheckEnd);
         }
         let is_idle = self.clients.iter().all(|client| client.worker.is_idle());
-        if self.can_end(is_idle) {
+        if self.try_end(is_idle) {
             self.finish();
         } else {
-            self.queue.push(self.now + CHECK_INTERVAL * MILLISECOND, Event::CheckEnd);
+            self.queue.push(self.now + CHECK_INTERVAL_MILLIS * MILLISECOND, Event::CheckEnd);
         }
     }
 
     /// Checks all nodes once more, and returns whether the run can end.
-    fn can_end(&mut self, are_clients_idle: bool) -> bool {
+    fn try_end(&mut self, are_clients_idle: bool) -> bool {
         for node in 1..=self.roster.spare_host() {
             self.host(node).has_partition_output = true;
             let output_count = 0;
@@ -83,7 +83,7 @@ impl<A: Application> World<A> {
         let is_idle = have_lost_nodes_stopped && has_caught_up;
         self.decay_after_workload();
         self.checkers.set_unrepaired(self.describe_unrepaired_store(&present_nodes));
-        self.phases.can_end(
+        self.phases.try_end(
             &self.scenario.shape,
             self.now / MILLISECOND,
             &present_nodes,

@@ -77,7 +77,11 @@ impl<A: Application> World<A> {
         else {
             return;
         };
-        self.workload.publish(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now_millis));
+        self.workload.publish(
+            self.now,
+            &self.checkers,
+            self.phases.phase_at(&self.scenario.shape, now_millis),
+        );
         let have_ended = programs.take_turn(now_millis);
         for event in self.workload.take_events() {
             if let WorkloadEvent::BackedUp(file, report) = &event {

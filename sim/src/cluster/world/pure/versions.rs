@@ -45,7 +45,7 @@ impl<A: Application> World<A> {
         // It gets only what is durable, as after a reboot. If it refuses to start, the next process must not find more.
         host.disk.replace_files(files.clone());
         // The present release must be able to read whatever the earlier one has written.
-        let durable = match host.disk.read_copy(&owner(node)) {
+        let durable = match host.disk.read_durable_from_copy(&owner(node)) {
             Ok(durable) => durable,
             Err(error) => return self.on_start_refused(node, &error.to_string()),
         };

@@ -71,8 +71,8 @@ impl<M> Worker<M> {
     }
 
     /// Returns the request that sends a command, or opens or renews a session for it.
-    fn command_input(&mut self, may_reuse_session: bool, has_faults: bool) -> ClientInput {
-        let renews_session = has_faults && self.rng.chance(1, 8);
+    fn command_input(&mut self, may_reuse_session: bool, is_fault_phase: bool) -> ClientInput {
+        let renews_session = is_fault_phase && self.rng.chance(1, 8);
         let uses_sessions = self.uses_sessions();
         let Some(PendingCall { call, is_opening_session, deadline, .. }) = &mut self.pending_call else {
             unreachable!("a command is under way")
@@ -90,7 +90,7 @@ impl<M> Worker<M> {
             Some(session) => ClientInput::Execute { id, session, command, until: times_out_at },
             None if uses_sessions => {
                 // Half of the workers with sessions use brief ones during the faults.
-                let is_brief = has_faults && self.ticket.client.is_multiple_of(4);
+                let is_brief = is_fault_phase && self.ticket.client.is_multiple_of(4);
                 let lifetime = if is_brief { BRIEF_LIFETIME } else { self.session_lifetime };
                 ClientInput::Ask {
                     id,
@@ -110,10 +110,15 @@ impl<M> Worker<M> {
 impl<A: Application> World<A> {
     /// Lets a worker send its next call, or cancel the present one. Returns the time of its next timer.
     ///
-    /// `has_faults` says whether the run is in its phase of faults, in which workers also misbehave.
-    pub(super) fn run_worker(&mut self, client_index: usize, has_faults: bool, is_work_over: bool) -> u64 {
+    /// `is_fault_phase` says whether the run is in its phase of faults, in which workers also misbehave.
+    pub(super) fn run_worker(
+        &mut self,
+        client_index: usize,
+        is_fault_phase: bool,
+        is_work_over: bool,
+    ) -> u64 {
         let now = self.now;
-        let instant = self.instant();
+        let instant = self.client_time();
         let client = &mut self.clients[client_index];
         let worker = &mut client.worker;
         if let Some(pending_call) = &worker.pending_call {
@@ -121,7 +126,7 @@ impl<A: Application> World<A> {
                 return pending_call.cancels_at;
             }
             client.machine.handle(instant, ClientInput::Cancel { id: worker.request_id() });
-            client.attempts.abandon(instant);
+            client.attempt_checker.abandon(instant);
             let may_be_executed =
                 matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening_session;
             let outcome = if may_be_executed {
@@ -130,7 +135,7 @@ impl<A: Application> World<A> {
                 Outcome::Failed { reason: "the program did not want to wait".to_owned() }
             };
             self.finish_call(client_index, outcome);
-            return self.run_worker(client_index, has_faults, is_work_over);
+            return self.run_worker(client_index, is_fault_phase, is_work_over);
         }
         if let Some(idle_until_millis) = self.scenario.shape.idle_until(Traffic::Log, now / MILLISECOND) {
             worker.next_call_at = idle_until_millis * MILLISECOND;
@@ -143,8 +148,8 @@ impl<A: Application> World<A> {
         }
         worker.ticket.operation += 1;
         // After the faults, each call must succeed. Before, some calls have a short timeout.
-        let has_short_timeout = has_faults && worker.rng.chance(1, 8);
-        let usual_timeout = if has_faults {
+        let has_short_timeout = is_fault_phase && worker.rng.chance(1, 8);
+        let usual_timeout = if is_fault_phase {
             self.scenario.shape.patience
         } else {
             self.scenario.shape.timeout_after_faults()
@@ -152,7 +157,7 @@ impl<A: Application> World<A> {
         let timeout_millis = if has_short_timeout { worker.rng.between(5, 200) } else { usual_timeout };
         let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.rng);
         self.history.call(worker.ticket, call.clone(), now);
-        let is_cancelled = has_faults && worker.rng.chance(1, 50);
+        let is_cancelled = is_fault_phase && worker.rng.chance(1, 50);
         let cancels_at = if is_cancelled { now + worker.rng.between(1, 300) * MILLISECOND } else { NEVER };
         let times_out_at = instant + Duration::from_millis(timeout_millis);
         worker.pending_call = Some(PendingCall {
@@ -172,8 +177,8 @@ impl<A: Application> World<A> {
                 let session_state = worker.session.and_then(|session| client.machine.session(session));
                 let session_expiry = session_state.and_then(|session_state| session_state.time().until());
                 let outlasts_call = session_expiry.is_some_and(|expiry| instant + CALL_TIMEOUT_MAX < expiry);
-                let may_reuse_session = outlasts_call || has_faults;
-                worker.command_input(may_reuse_session, has_faults)
+                let may_reuse_session = outlasts_call || is_fault_phase;
+                worker.command_input(may_reuse_session, is_fault_phase)
             }
         };
         client.machine.handle(instant, input);
@@ -182,7 +187,7 @@ impl<A: Application> World<A> {
 
     /// Handles the end of a request of a worker.
     pub(super) fn on_call_done(&mut self, client_index: usize, id: u64, result: Result<Reply, ClientError>) {
-        let at = self.instant();
+        let at = self.client_time();
         let client = &mut self.clients[client_index];
         let worker = &mut client.worker;
         if worker.is_idle() || id != worker.request_id() {
@@ -196,8 +201,8 @@ impl<A: Application> World<A> {
                 }
                 // The command follows at once in this session, without a further renewal.
                 let may_reuse_session = true;
-                let has_faults = false;
-                let input = worker.command_input(may_reuse_session, has_faults);
+                let is_fault_phase = false;
+                let input = worker.command_input(may_reuse_session, is_fault_phase);
                 return client.machine.handle(at, input);
             }
             Ok(Reply::Done { at, answer }) => Outcome::Done { index: at.index, answer },

@@ -21,7 +21,7 @@ use crate::cluster::workload::programs::Programs;
 use crate::cluster::world::hosts::net::{ANY_PORT, NetworkState};
 use crate::cluster::world::hosts::pause::PauseGate;
 use crate::cluster::world::hosts::site::Site;
-use crate::cluster::world::identities::{Holder, cluster};
+use crate::cluster::world::identities::{Holder, cluster_name};
 use crate::cluster::world::names::Names;
 use crate::kit::faults::{Fault, Host};
 use crate::kit::quic::tls::key_pair;
@@ -68,7 +68,7 @@ impl WorkloadEnvironment for ClientHost {
         Box::pin(async move {
             let (pair, private_key) = key_pair(seed)?;
             let welcome = config.enroll(&environment?, &pair.serialize_pem()).await?;
-            lock(&enrolled).insert(welcome.node, welcome.credentials(cluster(), private_key.into()));
+            lock(&enrolled).insert(welcome.node, welcome.credentials(cluster_name(), private_key.into()));
             Ok(welcome)
         })
     }

@@ -61,13 +61,13 @@ pub(super) async fn run_node(
     let mut rng = shared.site.seed.stream("supervisor", host);
     while lock(&shared.roster).is_enabled(host) {
         let disk_faults = lock(&hardware.disk).disk_faults();
-        let exit = hardware.pause_gate.guard(run_process(shared.clone(), host, installation.clone())).await;
+        let exit = hardware.pause_gate.wrap(run_process(shared.clone(), host, installation.clone())).await;
         let disk_faults = disk_faults.or(lock(&hardware.disk).disk_faults());
         let has_disk_fault = disk_faults.causes_errors();
         // It makes no difference here whether the process had started.
         let (Ok(exit) | Err(exit)) = exit;
         match exit {
-            Exit::ShutDown => reachable!(lock(&shared.site.marks), LeftGracefully),
+            Exit::ShutDown => reachable!(lock(&shared.site.coverage), LeftGracefully),
             Exit::Removed => lock(&shared.roster).retire(host),
             Exit::Refused(refusal) if !has_disk_fault => {
                 let mut roster = lock(&shared.roster);
@@ -139,7 +139,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let sockets = shared.site.client_sockets(host, &hardware, seed);
     let operator_credentials = shared.renewals.credentials(Caller::Operator);
     let pause_gate = hardware.pause_gate.clone();
-    let spawn = move |driver| tokio::spawn(pause_gate.guard(driver));
+    let spawn = move |driver| tokio::spawn(pause_gate.wrap(driver));
     let node = RaftNode::start_simulated(
         builder,
         with_boxed_disk(parts),
@@ -235,7 +235,7 @@ fn open_machine(
         None => {}
     }
     let is_recording = true;
-    let machine = Recorded::new(machine, is_recording).recording_changes(shared.is_on_disk);
+    let machine = Recorded::new(machine, is_recording).recording_changes(shared.has_state_on_disk);
     let machine = machine.with_default_methods(shared.site.shape.has_default_methods);
     machine.update(|condition| condition.is_offloaded = shared.site.shape.offloads);
     Ok(machine)
@@ -258,7 +258,7 @@ async fn check_stopped(checkers: &Mutex<Checkers>, host: u64, Watched { mut lead
 /// Passes the error that has ended a process, or kept it from starting, to the checkers. Returns the kind of exit.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
 fn report_exit(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
-    let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;
+    let database_may_fail = shared.has_state_on_disk && lock(&hardware.disk).database.may_fail;
     let roster = lock(&shared.roster);
     let mut checkers = lock(&shared.site.checkers);
     let message = error.to_string();

@@ -20,7 +20,7 @@ impl Run {
             let command = event.record(
                 &mut lock(&self.shared.site.checkers),
                 &mut lock(&effects),
-                &mut lock(&self.shared.site.marks),
+                &mut lock(&self.shared.site.coverage),
             );
             if let Some((host, command)) = command {
                 self.run_host_command(sim, host, command);
@@ -32,7 +32,7 @@ impl Run {
             self.stopping_host = None;
             self.shared.workload.record_stop(host);
         }
-        let phase = self.phases.at(&self.scenario.shape, self.now);
+        let phase = self.phases.phase_at(&self.scenario.shape, self.now);
         self.shared.workload.publish(self.now * MILLISECOND, &lock(&self.shared.site.checkers), phase);
     }
 
@@ -90,7 +90,7 @@ impl Run {
             }
             HostCommand::Join(id, peers) => {
                 lock(&roster).join(host, id, peers, &mut lock(&self.shared.site.checkers));
-                reachable!(lock(&self.shared.site.marks), Joined);
+                reachable!(lock(&self.shared.site.coverage), Joined);
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::cluster::checkers::Rule;
 use crate::cluster::workload::actor::{Actor, Phase, WorkloadEvent};
 use crate::cluster::world::hosts::net::{ANY_PORT, NetworkState};
 use crate::cluster::world::hosts::pause::PauseGate;
-use crate::cluster::world::identities::{authority, cluster};
+use crate::cluster::world::identities::{authority, cluster_name};
 use crate::cluster::world::names::Names;
 
 /// The address of the neighbor on the simulated network.
@@ -86,7 +86,7 @@ impl Neighbor {
     /// Returns credentials for another cluster or from another CA. Most also trust the CA of `valid_credentials`, so
     /// that it is the node that rejects the handshake.
     fn invalid_credentials(&self, valid_credentials: &Credentials) -> Credentials {
-        let mut identity = Identity { caller: Caller::Client, cluster: cluster() };
+        let mut identity = Identity { caller: Caller::Client, cluster: cluster_name() };
         let issued = if self.actor.one_in(3) {
             identity.cluster = "other".parse().expect("a valid name");
             let first_authority = 0;

@@ -37,7 +37,8 @@ impl Run {
             }
             Fault::Restore { node } if lock(&self.shared.site.checkers).is_member(*node) => {
                 self.crash(sim, *node, Cut::Killed);
-                let backup = lock(&self.hardware(*node).disk).back_up_with(self.binary(*node), &owner(*node));
+                let backup =
+                    lock(&self.hardware(*node).disk).back_up_with_binary(self.binary(*node), &owner(*node));
                 match backup {
                     Some(Ok(backup)) => self.operation.backup = Some(backup),
                     Some(Err(error)) => lock(&self.shared.site.checkers).on_operation_failure(*node, &error),
@@ -64,7 +65,7 @@ impl Run {
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_recovery_begun => {
                 self.crash(sim, *node, Cut::Killed);
-                if !lock(&self.hardware(*node).disk).has_state(self.binary(*node), &owner(*node)) {
+                if !lock(&self.hardware(*node).disk).can_continue_alone(self.binary(*node), &owner(*node)) {
                     return lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
                 }
                 let survivor_state =
@@ -75,7 +76,7 @@ impl Run {
                 let Some(backup) = self.operation.backup.take() else { return };
                 self.lose_all_but(sim, *node);
                 self.crash(sim, *node, Cut::Killed);
-                let survivor_state = lock(&self.hardware(*node).disk).restore_with(
+                let survivor_state = lock(&self.hardware(*node).disk).restore_with_binary(
                     self.binary(*node),
                     &owner(*node),
                     &backup,
@@ -156,7 +157,7 @@ impl Run {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
             let rows = disk.rows_not_from_log(binary, &survivor_state)?;
-            let durable = disk.read_all(&owner(node))?;
+            let durable = disk.read_durable(&owner(node))?;
             Ok((rows, survivor_state, durable))
         });
         match recovered {

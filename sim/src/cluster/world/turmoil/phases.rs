@@ -6,14 +6,14 @@ use rivven_cluster::primitives::lock;
 use turmoil::Sim;
 
 use super::run::Run;
-use crate::cluster::world::phases::CHECK_INTERVAL;
+use crate::cluster::world::phases::CHECK_INTERVAL_MILLIS;
 
 impl Run {
     /// Ends the present quiet phase if its work is done.
     pub(super) fn end_phase(&mut self) {
         let shape = &mut self.scenario.shape;
         let is_quiet = (shape.faults_until..shape.work_until).contains(&self.now);
-        if !shape.ends_early || !is_quiet || !self.now.is_multiple_of(CHECK_INTERVAL) {
+        if !shape.ends_early || !is_quiet || !self.now.is_multiple_of(CHECK_INTERVAL_MILLIS) {
             return;
         }
         let planned_quorum_until = shape.quorum_until;
@@ -35,12 +35,12 @@ impl Run {
         if has_failed {
             return true;
         }
-        if self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(CHECK_INTERVAL) {
+        if self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(CHECK_INTERVAL_MILLIS) {
             return false;
         }
         let present_nodes = self.present_nodes();
         let is_idle = !sim.is_host_running("clients");
-        self.phases.can_end(
+        self.phases.try_end(
             &self.scenario.shape,
             self.now,
             &present_nodes,

@@ -11,7 +11,7 @@ use rivven_cluster::time::Instant;
 
 use super::shared::Shared;
 use crate::cluster::workload::actor::Phase;
-use crate::cluster::world::flights::Flights;
+use crate::cluster::world::flights::RecorderSettings;
 
 /// An observer of one process.
 pub(super) struct Recorder {
@@ -22,7 +22,11 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(node: u64, shared: Shared) -> Recorder {
-        let ring = shared.site.shape.records_flights.then(|| Flights::of(shared.site.seed).ring());
+        let ring = shared
+            .site
+            .shape
+            .records_flights
+            .then(|| RecorderSettings::from_seed(shared.site.seed).new_ring());
         Recorder { node, shared, ring }
     }
 

@@ -13,7 +13,7 @@ use crate::cluster::app::names::PROGRAMS_CLIENT_NAME;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::hosts::clock::{WALL_START_SECONDS, sim_millis};
-use crate::cluster::world::identities::{Holder, authority, cluster, credentials};
+use crate::cluster::world::identities::{Holder, authority, cluster_name, credentials};
 
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
 const RENEWAL_DELAY_MAX: u64 = 300;
@@ -76,7 +76,9 @@ impl Renewals {
                 let unix_seconds =
                     WALL_ORIGIN_UNIX + WALL_START_SECONDS + expiry_millis / 1000 + holder.certificate;
                 let expiry = UNIX_EPOCH + Duration::from_secs(unix_seconds);
-                authority(issuer).issue_named(holder.principal, cluster(), expiry).expect("a valid identity")
+                authority(issuer)
+                    .issue_named(holder.principal, cluster_name(), expiry)
+                    .expect("a valid identity")
             }
         };
         let steps_done = self.rotation_times.map_or(0, |times| times.iter().filter(|at| **at <= now).count());

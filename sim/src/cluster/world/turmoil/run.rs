@@ -22,8 +22,8 @@ use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::OfflineBackup;
 use crate::cluster::workload::actor::WorldHandle;
 use crate::cluster::workload::default_app::DefaultApp;
-use crate::cluster::world::database::is_on_disk;
-use crate::cluster::world::flights::Flights;
+use crate::cluster::world::database::has_state_on_disk;
+use crate::cluster::world::flights::RecorderSettings;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::{RunCounts, Site};
 use crate::cluster::world::phases::Phases;
@@ -130,16 +130,16 @@ impl Run {
         let hosts = hosts.collect();
         let roster = Roster::new(scenario, &app);
         let version_changes = roster.version_changes();
-        let is_on_disk = is_on_disk(&app);
+        let has_state_on_disk = has_state_on_disk(&app);
         let workload = WorldHandle::new(&shape, &scenario.faults);
         let trace = Arc::new(Mutex::new(trace));
-        let shape = Shape { offloads: shape.offloads || is_on_disk, ..shape };
+        let shape = Shape { offloads: shape.offloads || has_state_on_disk, ..shape };
         let shared = Shared {
             site: Site::new(seed, shape, checkers, trace, |host| turmoil::lookup(host_name(host))),
             roster: Arc::new(Mutex::new(roster)),
             workload,
             enrolled: Arc::default(),
-            is_on_disk,
+            has_state_on_disk,
             app,
             renewals,
             history: Arc::new(Mutex::new(History::default())),
@@ -207,11 +207,15 @@ impl Run {
         if checkers.has_failed() {
             return;
         }
-        let marks = &self.shared.site.marks;
+        let coverage = &self.shared.site.coverage;
         for tape in lock(&self.shared.tapes).drain(..) {
-            Flights::of(self.shared.site.seed).check(tape, &mut checkers, &mut lock(marks));
+            RecorderSettings::from_seed(self.shared.site.seed).check(
+                tape,
+                &mut checkers,
+                &mut lock(coverage),
+            );
         }
-        let search_result = checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(marks));
+        let search_result = checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(coverage));
         self.is_linearizability_undecided = search_result.is_err();
         lock(&self.shared.final_states).retain(|node, _| present_nodes.contains(node));
         checkers.compare_states(&lock(&self.shared.final_states));
@@ -366,7 +370,7 @@ impl Run {
     /// not written for [`WRITE_WAIT_MAX`].
     fn carry_out_due_crashes(&mut self, sim: &mut Sim<'_>) {
         let is_due = |node: u64, waiting_since: u64| {
-            lock(&self.hardware(node).disk).is_busy() || self.now >= waiting_since + WRITE_WAIT_MAX
+            lock(&self.hardware(node).disk).is_writing() || self.now >= waiting_since + WRITE_WAIT_MAX
         };
         let pending_crashes = self.pending_crashes.iter();
         let due_crashes: Vec<(u64, usize)> = pending_crashes
@@ -391,7 +395,7 @@ impl Run {
         // Cut the disk first: writes that a process makes while it ends must not be saved.
         let interrupted_write = lock(&hardware.disk).cut(cut, &mut rng);
         // The coverage forgets what it has seen of this process.
-        lock(&self.shared.site.marks).started(node);
+        lock(&self.shared.site.coverage).started(node);
         hardware.pause_gate.open();
         sim.crash(host_name(node));
         interrupted_write
@@ -416,7 +420,7 @@ impl Run {
         let RunCounts { elections, restarts } = *lock(&self.shared.site.counts);
         *report = Report {
             effects: lock(&lock(&self.shared.site.node_faults).effects).clone(),
-            marks: lock(&self.shared.site.marks).clone(),
+            marks: lock(&self.shared.site.coverage).clone(),
             tally: checkers.tally().clone(),
             history: lock(&self.shared.history).clone(),
             simulated: Duration::from_millis(self.now),

@@ -24,7 +24,7 @@ pub(super) struct Shared {
     pub(super) site: Site,
     pub(super) app: DefaultApp,
     /// Whether the application keeps its state on disk.
-    pub(super) is_on_disk: bool,
+    pub(super) has_state_on_disk: bool,
     pub(super) roster: Arc<Mutex<Roster>>,
     pub(super) workload: WorldHandle,
     pub(super) renewals: Renewals,
