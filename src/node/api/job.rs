@@ -80,8 +80,8 @@ impl BackgroundJob {
 
     /// Runs the job. If it panics, returns the same input as [`failed`](BackgroundJob::failed).
     pub(crate) fn run_or_fail(self, should_continue: &mut dyn FnMut() -> bool) -> Input {
-        let failure_result = self.work.failure_result();
-        let result = catch_panic(|| self.work.run(should_continue)).unwrap_or(failure_result);
+        let result_if_not_run = self.work.result_if_not_run();
+        let result = catch_panic(|| self.work.run(should_continue)).unwrap_or(result_if_not_run);
         compat::job::encode(result, self.node)
     }
 
@@ -90,6 +90,6 @@ impl BackgroundJob {
     /// The node then does the work itself, or issues the job again later. Drop the job before you pass the input.
     #[must_use]
     pub fn failed(&self) -> Input {
-        compat::job::encode(self.work.failure_result(), self.node)
+        compat::job::encode(self.work.result_if_not_run(), self.node)
     }
 }

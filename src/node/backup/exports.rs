@@ -210,7 +210,7 @@ fn pin_snapshot_and_entries(cx: &mut Context, export_id: u64, session: &ExportSe
 }
 
 fn send_result(cx: &mut Context, request_id: RequestId, export_id: u64, result: ExportResult, data: &[u8]) {
-    let reply = cx.node_reply(&NodeReply::Exported { export_id, result, data });
+    let reply = cx.encode_node_reply(&NodeReply::Exported { export_id, result, data });
     cx.reply(request_id, reply);
 }
 

@@ -50,61 +50,61 @@ impl ResultCapture {
     }
 
     /// Records the answer to a command or a query.
-    pub(in crate::node) fn answer(&self, answer: &Bytes) {
+    pub(in crate::node) fn record_answer(&self, answer: &Bytes) {
         self.push(|| Said::Answer(answer.clone()));
     }
 
     /// Records that a command, a query or the request for the deadline has failed with this message.
-    pub(in crate::node) fn failure(&self, message: &str) {
+    pub(in crate::node) fn record_failure(&self, message: &str) {
         self.push(|| Said::Restored(Err(message.to_owned())));
     }
 
     /// Records that a query runs on a frozen copy.
-    pub(in crate::node) fn frozen_query(&self) {
+    pub(in crate::node) fn record_frozen_query(&self) {
         self.push(|| Said::Restored(Ok(())));
     }
 
     /// Records that a query waits for a change.
-    pub(in crate::node) fn waiting_query(&self) {
+    pub(in crate::node) fn record_waiting_query(&self) {
         self.push(|| Said::State(Bytes::new()));
     }
 
     /// Records the waiting queries that a change has released. A redacted recording could not match their keys.
-    pub(in crate::node) fn released(&self, numbers: &[u64]) {
+    pub(in crate::node) fn record_released_queries(&self, query_numbers: &[u64]) {
         // The first byte of an envelope's content gives its kind. The `Some` keeps the length of a long list out of that byte.
-        self.push(|| Said::Answer(envelope::encode(&Some(numbers))));
+        self.push(|| Said::Answer(envelope::encode(&Some(query_numbers))));
     }
 
     /// Records whether the state machine has authorized a command or a query.
-    pub(in crate::node) fn verdict(&self, verdict: &Result<(), Denial>) {
+    pub(in crate::node) fn record_verdict(&self, verdict: &Result<(), Denial>) {
         self.push(|| Said::Restored(verdict.as_ref().copied().map_err(Denial::to_string)));
     }
 
-    pub(in crate::node) fn deadline(&self, deadline: Option<Duration>) {
+    pub(in crate::node) fn record_deadline(&self, deadline: Option<Duration>) {
         self.push(|| Said::Answer(envelope::encode(&deadline)));
     }
 
     /// Records whether a command makes the state larger.
-    pub(in crate::node) fn grows(&self, grows: bool) {
+    pub(in crate::node) fn record_grows(&self, grows: bool) {
         // The length carries the result (1 for true, 0 for false), because a redacted recording keeps only the length of an answer.
         self.push(|| Said::Answer(if grows { vec![0].into() } else { Bytes::new() }));
     }
 
     /// Records the hashes at a mark, and the error if the state could not be read back.
-    pub(in crate::node) fn hashes(&self, hashes: Hashes, error: Option<&RestoreError>) {
+    pub(in crate::node) fn record_hashes(&self, hashes: Hashes, error: Option<&RestoreError>) {
         self.push(|| Said::Answer(envelope::encode(&hashes)));
-        self.restored(error);
+        self.record_restore(error);
     }
 
-    pub(in crate::node) fn initial_state(&self, state: &Bytes) {
+    pub(in crate::node) fn record_initial_state(&self, state: &Bytes) {
         self.push(|| Said::State(state.clone()));
     }
 
-    pub(in crate::node) fn restored(&self, error: Option<&RestoreError>) {
+    pub(in crate::node) fn record_restore(&self, error: Option<&RestoreError>) {
         self.record_outcome(error.map(|error| error.0.as_str()));
     }
 
-    pub(in crate::node) fn restore_panicked(&self, message: &str) {
+    pub(in crate::node) fn record_restore_panic(&self, message: &str) {
         self.push(|| Said::State(Bytes::copy_from_slice(message.as_bytes())));
     }
 

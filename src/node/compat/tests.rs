@@ -440,10 +440,10 @@ fn only_a_stale_query_carries_a_change_of_access() {
 
 #[test]
 fn playback_repeats_the_panic_of_a_restore() {
-    let tap = ResultCapture::default();
-    tap.start();
-    tap.restore_panicked("broken");
-    let playback = Playback::new(tap.take().into());
+    let capture = ResultCapture::default();
+    capture.start();
+    capture.record_restore_panic("broken");
+    let playback = Playback::new(capture.take().into());
     let panic = catch_panic(|| playback.restored()).unwrap_err();
     assert_eq!((panic.message.as_str(), playback.missed()), ("broken", 0));
 }

@@ -29,13 +29,14 @@ pub(in crate::node) struct DatabaseStatus {
 
 impl DatabaseStatus {
     /// Returns the disk space that a command of this length may take, in bytes.
-    pub(in crate::node) fn cost(&self, command_length: usize) -> u64 {
+    pub(in crate::node) fn command_cost(&self, command_length: usize) -> u64 {
         disk_cost(command_length, self.resources.reserve)
     }
 
     pub(in crate::node) fn count_command(&mut self, command_length: usize) {
-        self.unmeasured_cost = self.unmeasured_cost.saturating_add(self.cost(command_length));
-        self.cost_since_round_start = self.cost_since_round_start.saturating_add(self.cost(command_length));
+        self.unmeasured_cost = self.unmeasured_cost.saturating_add(self.command_cost(command_length));
+        self.cost_since_round_start =
+            self.cost_since_round_start.saturating_add(self.command_cost(command_length));
     }
 
     pub(in crate::node) fn begin_round(&mut self) {
@@ -51,15 +52,17 @@ impl DatabaseStatus {
     }
 
     /// Returns whether half of the window is used up.
-    pub(in crate::node) fn needs_round(&self) -> bool {
-        self.resources.window.is_some_and(|window| self.cost_since_round_start >= window.div_ceil(2))
+    pub(in crate::node) fn is_round_due(&self) -> bool {
+        self.resources
+            .window
+            .is_some_and(|window_bytes| self.cost_since_round_start >= window_bytes.div_ceil(2))
     }
 
     /// Returns whether another command fits into the window, after the commands that are not applied yet.
-    pub(in crate::node) fn admits_after(&self, in_flight_cost: u64) -> bool {
+    pub(in crate::node) fn has_space_after(&self, unapplied_cost: u64) -> bool {
         self.resources
             .window
-            .is_none_or(|window| self.unmeasured_cost.saturating_add(in_flight_cost) < window)
+            .is_none_or(|window_bytes| self.unmeasured_cost.saturating_add(unapplied_cost) < window_bytes)
     }
 
     pub(in crate::node) fn record_failure(&mut self, now: Instant, reader: DatabaseReader) {

@@ -10,35 +10,36 @@ use crate::node::Unfitness;
 use crate::node::protocol::fitness::Fitness;
 
 /// Number of longest election timeouts for which a report counts.
-const REPORT_LIFETIME_FACTOR: u32 = 4;
+const REPORT_LIFETIME_ELECTION_TIMEOUTS: u32 = 4;
 /// Number of longest election timeouts that is assumed as the delay of a member without a report. Such a member takes over
 /// only from a leader that is far slower.
-const UNKNOWN_DELAY_FACTOR: u32 = 2;
+const ASSUMED_DELAY_ELECTION_TIMEOUTS: u32 = 2;
 
 impl Context {
     /// Returns a member's fitness to lead.
     ///
     /// A member that runs an earlier release does not report it. Its fitness is estimated from whether it is behind or fetches its state.
     pub(in crate::node) fn fitness_of(&self, node: NodeId) -> Fitness {
-        let report = self.reports.peers.get(&node).copied().unwrap_or_default();
-        if let Some(FitnessReport { fitness, .. }) = report.fitness {
+        let peer_report = self.reports.peers.get(&node).copied().unwrap_or_default();
+        if let Some(FitnessReport { fitness, .. }) = peer_report.fitness {
             return fitness;
         }
-        let lag = if report.behind_until.is_some() { self.election_timeout() } else { Duration::ZERO };
-        let obstacle = report.fetching_until.is_some().then_some(Unfitness::LacksState);
+        let lag =
+            if peer_report.behind_until.is_some() { self.election_timeout_max() } else { Duration::ZERO };
+        let obstacle = peer_report.fetching_until.is_some().then_some(Unfitness::LacksState);
         Fitness {
             obstacle,
             lag,
-            delay_min: self.election_timeout() * UNKNOWN_DELAY_FACTOR,
+            delay_min: self.election_timeout_max() * ASSUMED_DELAY_ELECTION_TIMEOUTS,
             ..Fitness::default()
         }
     }
 
     /// Returns whether a member has reported its fitness within the interval of the reports.
-    pub(in crate::node) fn has_just_reported(&self, node: NodeId) -> bool {
+    pub(in crate::node) fn has_fresh_fitness_report(&self, node: NodeId) -> bool {
         let report_interval = self.config.timing.election_timeout.start;
-        let Some(report) = self.reports.peers.get(&node) else { return false };
-        let Some(fitness_report) = report.fitness else { return false };
+        let Some(peer_report) = self.reports.peers.get(&node) else { return false };
+        let Some(fitness_report) = peer_report.fitness else { return false };
         // This is `arrived_at + report_interval >= now`, with the lifetime of a report added to both sides.
         fitness_report.expires_at + report_interval >= self.report_expiry()
     }
@@ -65,8 +66,8 @@ impl Context {
 
     /// Records the limit that follows a report of the fitness. Without such a report, it is ignored.
     pub(in crate::node) fn record_command_limit(&mut self, node: NodeId, limit: Option<u64>) {
-        if let Some(report) = self.reports.peers.get_mut(&node)
-            && let Some(fitness_report) = &mut report.fitness
+        if let Some(peer_report) = self.reports.peers.get_mut(&node)
+            && let Some(fitness_report) = &mut peer_report.fitness
         {
             fitness_report.command_limit = limit;
         }
@@ -83,15 +84,15 @@ impl Context {
             return;
         }
         let expires_at = self.report_expiry();
-        let report = self.reports.peers.entry(node).or_default();
-        let command_limit = report.fitness.and_then(|previous_report| previous_report.command_limit);
-        report.fitness = Some(FitnessReport { fitness, expires_at, command_limit });
+        let peer_report = self.reports.peers.entry(node).or_default();
+        let command_limit = peer_report.fitness.and_then(|previous_report| previous_report.command_limit);
+        peer_report.fitness = Some(FitnessReport { fitness, expires_at, command_limit });
     }
 
     /// Records that the state machine of a follower is behind. The follower repeats its report while that lasts.
     pub(in crate::node) fn record_behind(&mut self, node: NodeId) {
         if self.is_voter(node) {
-            let expires_at = self.now + self.election_timeout() / 2;
+            let expires_at = self.now + self.election_timeout_max() / 2;
             self.reports.start_throttling(node, expires_at);
         }
         if self.is_member(node) {
@@ -102,6 +103,6 @@ impl Context {
 
     /// Returns the time at which a report expires that arrives now.
     fn report_expiry(&self) -> Instant {
-        self.now + self.election_timeout() * REPORT_LIFETIME_FACTOR
+        self.now + self.election_timeout_max() * REPORT_LIFETIME_ELECTION_TIMEOUTS
     }
 }

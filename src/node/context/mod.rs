@@ -40,16 +40,16 @@ use crate::swim::Swim;
 
 /// Shared state of a node.
 ///
-/// The type parameters differ only in an [`Image`](super::Image), the serializable copy of a node: `R` is then the serializable form of Raft, and there are no jobs.
+/// The type parameters differ only in an [`Image`](super::Image), the serializable copy of a node: `RaftForm` is then the serializable form of Raft, and there are no jobs.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Context<R = Raft, J = Jobs> {
+pub(super) struct Context<RaftForm = Raft, JobsForm = Jobs> {
     pub(super) config: Config,
     pub(super) seed: Seed,
     pub(super) boot: BootId,
     pub(super) now: Instant,
     pub(super) formation: Formation,
     /// Raft, once the node is a member.
-    pub(super) raft: Option<R>,
+    pub(super) raft: Option<RaftForm>,
     /// SWIM, once the node gossips.
     pub(super) swim: Option<LibraryBox<Swim>>,
     /// Replicated state of the cluster itself, beside the state machine.
@@ -93,7 +93,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     /// Read-only requests that wait for their turn to be answered.
     pub(super) replies: Replies,
     /// Work for other threads, and the data that only this work uses.
-    pub(super) jobs: J,
+    pub(super) jobs: JobsForm,
     /// Whether a large discarded value waits for a job that frees its memory.
     pub(super) has_garbage: bool,
     pub(super) stats: Stats,
@@ -107,12 +107,15 @@ pub(super) struct LeadershipStart {
     pub(super) cluster_time: ClusterTime,
 }
 
-impl<R, J> Context<R, J> {
+impl<RaftForm, JobsForm> Context<RaftForm, JobsForm> {
     /// Returns a copy without jobs, and with another form of Raft.
-    pub(super) fn copy_with_raft<T, K: Default>(&self, raft: Option<T>) -> Context<T, K> {
+    pub(super) fn copy_with_raft<NewRaftForm, NewJobsForm: Default>(
+        &self,
+        raft: Option<NewRaftForm>,
+    ) -> Context<NewRaftForm, NewJobsForm> {
         Context {
             raft,
-            jobs: K::default(),
+            jobs: NewJobsForm::default(),
             config: self.config.clone(),
             seed: self.seed,
             boot: self.boot,
@@ -148,7 +151,7 @@ impl<R, J> Context<R, J> {
 }
 
 impl Context {
-    pub(super) fn start(
+    pub(super) fn new(
         config: Config,
         seed: Seed,
         boot: BootId,
@@ -181,7 +184,7 @@ impl Context {
             database: DatabaseStatus::default(),
             state_bytes_sent: 0,
             state_machine_deadline: None,
-            gate: Gate::start(boot),
+            gate: Gate::new(boot),
             links,
             reports: Reports::default(),
             replies: Replies::default(),
@@ -275,7 +278,7 @@ impl Context {
     }
 
     /// Returns the longest election timeout.
-    pub(super) fn election_timeout(&self) -> Duration {
+    pub(super) fn election_timeout_max(&self) -> Duration {
         self.config.timing.election_timeout.end
     }
 
@@ -294,7 +297,7 @@ impl Context {
     }
 
     /// Checks that the directory holds all decisions of operators about which members vote.
-    pub(super) fn has_applied_decisions(&self) -> bool {
+    pub(super) fn has_applied_voting_decisions(&self) -> bool {
         self.applied >= self.last_decision_index
     }
 

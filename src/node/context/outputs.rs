@@ -13,9 +13,9 @@ use crate::partition::metadata::Refusal;
 use crate::raft::{self, Position};
 
 /// A write counts as stalled if it is not confirmed within this many longest election timeouts.
-const STALL_FACTOR: u32 = 4;
+const DISK_STALL_ELECTION_TIMEOUTS: u32 = 4;
 /// Maximum length of a state that the node assembles, decodes or frees without a job, in multiples of `snapshot_part_bytes`.
-const CHUNKS_PER_STEP: u64 = 4;
+const SNAPSHOT_PARTS_PER_STEP: u64 = 4;
 
 impl Context {
     /// Sends a message that depends on no write.
@@ -23,16 +23,16 @@ impl Context {
         self.send_when_durable(Peer::Node(node), message, None);
     }
 
-    /// Sends a message as soon as the `Ready` with the number `after` is durable.
+    /// Sends a message as soon as the `Ready` with the number `depends_on` is durable.
     pub(in crate::node) fn send_when_durable(
         &mut self,
         to: Peer,
         message: PeerMessage,
-        after: Option<raft::ReadyNumber>,
+        depends_on: Option<raft::ReadyNumber>,
     ) {
         let held_count_before = self.gate.held_count();
-        if let Some(outbound) = self.gate.send_when_durable(self.encode(to, message), after) {
-            self.send(outbound);
+        if let Some(outbound) = self.gate.pass_or_hold(self.encode(to, message), depends_on) {
+            self.emit_message(outbound);
         } else if self.gate.held_count() > held_count_before {
             self.stats.held += 1;
         }
@@ -42,14 +42,14 @@ impl Context {
         OutboundMessage { to, message: compat::message::encode(message, self.config.id, self.boot) }
     }
 
-    pub(in crate::node) fn send(&mut self, outbound: OutboundMessage) {
+    pub(in crate::node) fn emit_message(&mut self, outbound: OutboundMessage) {
         self.stats.sent += 1;
         let to = self.resolve_ambiguous_peer(outbound.to);
         self.outputs.push_back(Output::Send { to, message: outbound.message });
     }
 
     /// Responds to the announcement of the node and disk that `to` and `token` identify.
-    pub(in crate::node) fn notify(&mut self, to: NodeId, token: Token, notice: Notice) {
+    pub(in crate::node) fn send_notice(&mut self, to: NodeId, token: Token, notice: Notice) {
         self.send_to(to, PeerMessage::Notice { to, token: Some(token), notice });
     }
 
@@ -66,8 +66,8 @@ impl Context {
     /// would need its vote to elect a leader, and never have one again.
     pub(in crate::node) fn notify_removed(&mut self, node: NodeId) {
         let outbound = self.encode(Peer::Node(node), PeerMessage::Dismissed { node });
-        if let Some(outbound) = self.gate.send_when_commit_is_durable(outbound) {
-            self.send(outbound);
+        if let Some(outbound) = self.gate.pass_or_hold_for_commit(outbound) {
+            self.emit_message(outbound);
         }
     }
 
@@ -76,11 +76,12 @@ impl Context {
     /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
     /// cluster that it cannot serve, nor queue promises that it cannot make durable. Losing messages is always safe.
     pub(in crate::node) fn is_disk_stalled(&self) -> bool {
-        self.write_time().is_some_and(|duration| duration > self.election_timeout() * STALL_FACTOR)
+        self.in_flight_write_time()
+            .is_some_and(|duration| duration > self.election_timeout_max() * DISK_STALL_ELECTION_TIMEOUTS)
     }
 
     /// Returns the time for which the write in flight has been on its way.
-    pub(in crate::node) fn write_time(&self) -> Option<Duration> {
+    pub(in crate::node) fn in_flight_write_time(&self) -> Option<Duration> {
         self.gate.write_started_at.map(|started_at| self.now.saturating_since(started_at))
     }
 
@@ -103,17 +104,17 @@ impl Context {
     }
 
     /// Encodes a reply that [`Reply`] has no variant for.
-    pub(in crate::node) fn node_reply(&self, reply: &NodeReply<'_>) -> Reply {
+    pub(in crate::node) fn encode_node_reply(&self, reply: &NodeReply<'_>) -> Reply {
         compat::reply::encode(reply, self.applied)
     }
 
     pub(in crate::node) fn reject_request(&mut self, id: RequestId, rejection: Rejection) {
-        let reply = self.reject(rejection);
+        let reply = self.rejection_reply(rejection);
         self.reply(id, reply);
     }
 
     /// Counts a rejection and returns its reply, without sending it.
-    pub(in crate::node) fn reject(&mut self, rejection: Rejection) -> Reply {
+    pub(in crate::node) fn rejection_reply(&mut self, rejection: Rejection) -> Reply {
         self.stats.rejected += 1;
         Reply::Rejected(compat::rejection::encode(rejection, self.metadata().feature_level()))
     }
@@ -122,13 +123,13 @@ impl Context {
     ///
     /// The caller may know entries that a new leader, or one with a slow disk, has yet to apply. It then has to retry.
     /// `is_ahead_of_metadata` says whether the change names a later version than the metadata has.
-    pub(in crate::node) fn reject_metadata_change(
+    pub(in crate::node) fn metadata_refusal_reply(
         &mut self,
         refusal: Refusal,
         is_ahead_of_metadata: bool,
     ) -> Reply {
         if is_ahead_of_metadata && self.applied < self.last_index() {
-            return self.reject(Rejection::Busy);
+            return self.rejection_reply(Rejection::Busy);
         }
         let term = self.soft_state().map(|soft_state| soft_state.term).unwrap_or_default();
         let position = Position { index: self.applied, term };
@@ -143,20 +144,20 @@ impl Context {
     }
 
     /// Counts a command whose outcome is unknown and returns its reply, without sending it.
-    pub(in crate::node) fn unknown_outcome(&mut self) -> Reply {
+    pub(in crate::node) fn unknown_outcome_reply(&mut self) -> Reply {
         self.stats.unknown += 1;
         Reply::Unknown
     }
 
     /// Returns whether a state of this length is too large to be joined, decoded or freed in a step.
-    pub(in crate::node) fn is_large(&self, length: impl TryInto<u64>) -> bool {
-        let step_bytes_max = self.config.limits.snapshot_part_bytes.saturating_mul(CHUNKS_PER_STEP);
-        length.try_into().unwrap_or(u64::MAX) > step_bytes_max
+    pub(in crate::node) fn is_too_large_for_step(&self, length_bytes: impl TryInto<u64>) -> bool {
+        let step_bytes_max = self.config.limits.snapshot_part_bytes.saturating_mul(SNAPSHOT_PARTS_PER_STEP);
+        length_bytes.try_into().unwrap_or(u64::MAX) > step_bytes_max
     }
 
-    /// Drops a value of about `length` bytes: at once, or in a job if it is large.
-    pub(in crate::node) fn discard(&mut self, length: impl TryInto<u64>, value: impl Send + 'static) {
-        if self.is_large(length) {
+    /// Drops a value of about `length_bytes` bytes: at once, or in a job if it is large.
+    pub(in crate::node) fn discard(&mut self, length_bytes: impl TryInto<u64>, value: impl Send + 'static) {
+        if self.is_too_large_for_step(length_bytes) {
             self.has_garbage = true;
             self.jobs.discard(value);
         }

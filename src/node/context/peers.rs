@@ -12,12 +12,12 @@ use crate::node::{Peer, PeerStatus, Rejection};
 
 impl Context {
     /// Returns the entry of a node in the directory.
-    pub(in crate::node) fn member_record(&self, node: NodeId) -> Option<&Listing> {
+    pub(in crate::node) fn listing_of(&self, node: NodeId) -> Option<&Listing> {
         self.cluster_state.directory().find(node)
     }
 
     /// Returns the entry that this node should have in the directory.
-    pub(in crate::node) fn own_member_record(&self) -> Listing {
+    pub(in crate::node) fn own_listing(&self) -> Listing {
         // Only a node that joins identifies its disk with a token. All others have the default.
         let token = match self.formation.standing() {
             FormationState::Joining { token, .. } | FormationState::Joined { token, .. } => *token,
@@ -28,17 +28,17 @@ impl Context {
             | FormationState::Removed => Token::default(),
         };
         // After a member is listed, operators decide whether it votes, and its configuration has no effect.
-        let current_record = self.member_record(self.config.id);
-        let votes = current_record.map_or(self.config.votes, |record| record.votes);
+        let current_listing = self.listing_of(self.config.id);
+        let votes = current_listing.map_or(self.config.votes, |listing| listing.votes);
         Listing { address: self.config.address.clone(), token, votes }
     }
 
     /// Returns the rejection that redirects a caller to the leader.
     ///
     /// It names no leader whose connection has broken: that node has probably stopped, and callers would wait for it in vain.
-    pub(in crate::node) fn not_leader(&self) -> Rejection {
+    pub(in crate::node) fn not_leader_rejection(&self) -> Rejection {
         let leader = match self.leader() {
-            Some(leader) if !self.links.has_lost(leader) => Some(leader),
+            Some(leader) if !self.links.has_lost_connection_to(leader) => Some(leader),
             Some(_) | None => None,
         };
         let address = leader.and_then(|leader| self.address_of(leader));
@@ -49,8 +49,8 @@ impl Context {
         if node == self.config.id {
             return Some(self.config.address.clone());
         }
-        match self.member_record(node) {
-            Some(record) => Some(record.address.clone()),
+        match self.listing_of(node) {
+            Some(listing) => Some(listing.address.clone()),
             None => self.links.address_of(node).cloned(),
         }
     }
@@ -67,17 +67,17 @@ impl Context {
     pub(super) fn resolve_ambiguous_peer(&self, to: Peer) -> Peer {
         match to {
             Peer::Node(node) if self.links.is_ambiguous(node) => {
-                self.best_address(node).map_or(to, Peer::Address)
+                self.preferred_address(node).map_or(to, Peer::Address)
             }
             Peer::Node(_) | Peer::Address(_) => to,
         }
     }
 
-    fn best_address(&self, node: NodeId) -> Option<PeerName> {
-        let directory_address = self.member_record(node).map(|record| &record.address);
+    fn preferred_address(&self, node: NodeId) -> Option<PeerName> {
+        let directory_address = self.listing_of(node).map(|listing| &listing.address);
         // The lowest key wins, and `false` sorts first: prefer this cluster, then the address in the directory, then an address that is not a seed.
         let sort_key = |address: &&PeerName| {
-            let is_other_cluster = self.links.is_foreign(address);
+            let is_other_cluster = self.links.leads_to_other_cluster(address);
             let is_not_in_directory = Some(*address) != directory_address;
             let is_seed = self.config.peers.contains(*address);
             (is_other_cluster, is_not_in_directory, is_seed)
@@ -130,8 +130,10 @@ impl Context {
 
     /// Returns whether this node has restored a backup as an independent cluster. Its seeds then belong to the original cluster.
     fn has_restored_independent_cluster(&self) -> bool {
-        let is_restored =
-            self.cluster_state.generation_info().is_some_and(|lineage| lineage.origin == Origin::Restore);
+        let is_restored = self
+            .cluster_state
+            .generation_info()
+            .is_some_and(|generation| generation.origin == Origin::Restore);
         let Some(recovery) = self.cluster_state.forced_recovery() else { return false };
         let is_independent = recovery.former_members.is_empty();
         is_restored && is_independent && recovery.survivor == self.config.id
@@ -144,14 +146,14 @@ impl Context {
 
     /// Returns the address of a member in the directory, and the one that it gossips.
     fn addresses_of_member(&self, node: NodeId) -> impl Iterator<Item = PeerName> {
-        let directory_address = self.member_record(node).map(|record| record.address.clone());
+        let directory_address = self.listing_of(node).map(|listing| listing.address.clone());
         directory_address.into_iter().chain(self.gossiped_address(node))
     }
 
     /// Checks that this node has fellow members, and is connected to each of them at an address of that member.
     fn is_connected_to_all_members(&self) -> bool {
         let is_connected =
-            |node| self.addresses_of_member(node).any(|address| self.links.reaches(&address, node));
+            |node| self.addresses_of_member(node).any(|address| self.links.is_connected_at(&address, node));
         let has_other_members = self.other_members().next().is_some();
         self.is_member(self.config.id) && has_other_members && self.other_members().all(is_connected)
     }
@@ -167,8 +169,8 @@ impl Context {
 
     /// Returns the address of a member if a wrong node answers there, and the member is not connected elsewhere.
     fn misdirected_member_address(&self, member: NodeId) -> Option<PeerName> {
-        let address = &self.member_record(member)?.address;
-        if self.links.reaches(address, member) {
+        let address = &self.listing_of(member)?.address;
+        if self.links.is_connected_at(address, member) {
             return None;
         }
         let answering_node = self.links.node_at(address)?;
@@ -186,7 +188,7 @@ impl Context {
 
     /// Returns whether `answering_node` may answer at the address of `member`, because it replaces the member or owns the address.
     fn may_answer_for(&self, answering_node: NodeId, member: NodeId, address: &PeerName) -> bool {
-        if self.links.is_foreign(address) {
+        if self.links.leads_to_other_cluster(address) {
             return false;
         }
         let mut replaced_members = self.cluster_state.enrollment().predecessors(answering_node);
@@ -198,7 +200,7 @@ impl Context {
 
     /// Returns whether the directory has this address for a node.
     fn is_listed_at(&self, node: NodeId, address: &PeerName) -> bool {
-        self.member_record(node).is_some_and(|record| record.address == *address)
+        self.listing_of(node).is_some_and(|listing| listing.address == *address)
     }
 
     /// Returns the address of a temporary peer if a wrong node answers there, and the peer is not connected elsewhere.

@@ -40,13 +40,13 @@ pub(super) struct FitnessReport {
 
 impl Reports {
     /// Returns whether a voter has just reported that its state machine is behind.
-    pub(in crate::node) fn is_throttling(&self, node: NodeId, now: Instant) -> bool {
-        let until = self.peers.get(&node).and_then(|report| report.throttling_until);
+    pub(in crate::node) fn throttles_commands(&self, node: NodeId, now: Instant) -> bool {
+        let until = self.peers.get(&node).and_then(|peer_report| peer_report.throttling_until);
         until.is_some_and(|until| now < until)
     }
 
     /// Returns the time at which the next voter stops throttling commands, if any throttles them.
-    pub(in crate::node) fn next_throttling_expiry(&self) -> Option<Instant> {
+    pub(in crate::node) fn first_throttling_expiry(&self) -> Option<Instant> {
         self.first_throttling_expiry
     }
 
@@ -59,24 +59,25 @@ impl Reports {
         if self.first_throttling_expiry.is_none_or(|expiry| now < expiry) {
             return;
         }
-        for report in self.peers.values_mut() {
-            report.throttling_until.take_if(|until| *until <= now);
+        for peer_report in self.peers.values_mut() {
+            peer_report.throttling_until.take_if(|until| *until <= now);
         }
         self.update_throttling_expiry();
     }
 
     fn update_throttling_expiry(&mut self) {
-        self.first_throttling_expiry = self.peers.values().filter_map(|report| report.throttling_until).min();
+        self.first_throttling_expiry =
+            self.peers.values().filter_map(|peer_report| peer_report.throttling_until).min();
     }
 
     /// Forgets the expired reports that determine the fitness of a member.
     pub(in crate::node) fn expire_fitness(&mut self, now: Instant) {
-        for report in self.peers.values_mut() {
-            report.fitness.take_if(|fitness| fitness.expires_at <= now);
-            report.behind_until.take_if(|until| *until <= now);
-            report.fetching_until.take_if(|until| *until <= now);
+        for peer_report in self.peers.values_mut() {
+            peer_report.fitness.take_if(|fitness| fitness.expires_at <= now);
+            peer_report.behind_until.take_if(|until| *until <= now);
+            peer_report.fetching_until.take_if(|until| *until <= now);
         }
-        self.peers.retain(|_, report| !report.is_empty());
+        self.peers.retain(|_, peer_report| !peer_report.is_empty());
     }
 }
 

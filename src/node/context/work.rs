@@ -25,7 +25,7 @@ pub(in crate::node) enum Work {
 pub(in crate::node) struct OneShotWork {
     run: Mutex<Option<WorkFn>>,
     /// The result if it cannot run.
-    failure_result: JobResult,
+    result_if_not_run: JobResult,
 }
 
 /// The function that does the work. It may end early if the callback that it is given returns `false`.
@@ -33,17 +33,17 @@ type WorkFn = Box<dyn FnOnce(&mut dyn FnMut() -> bool) -> JobResult + Send>;
 
 impl Work {
     pub(in crate::node) fn with_state_machine(
-        failure_result: JobResult,
+        result_if_not_run: JobResult,
         run: impl FnOnce(&mut dyn FnMut() -> bool) -> JobResult + Send + 'static,
     ) -> Work {
-        Work::StateMachine(OneShotWork::new(failure_result, Box::new(run)))
+        Work::StateMachine(OneShotWork::new(result_if_not_run, Box::new(run)))
     }
 
     pub(in crate::node) fn on_copy(
-        failure_result: JobResult,
+        result_if_not_run: JobResult,
         run: impl FnOnce() -> JobResult + Send + 'static,
     ) -> Work {
-        Work::OnCopy(OneShotWork::new(failure_result, Box::new(|_| run())))
+        Work::OnCopy(OneShotWork::new(result_if_not_run, Box::new(|_| run())))
     }
 
     pub(in crate::node) fn run(self, should_continue: &mut dyn FnMut() -> bool) -> JobResult {
@@ -56,25 +56,25 @@ impl Work {
                 let run = lock(&work.run).take();
                 match run {
                     Some(run) => run(should_continue),
-                    None => work.failure_result.clone(),
+                    None => work.result_if_not_run.clone(),
                 }
             }
         }
     }
 
     /// Returns the result if the work cannot run.
-    pub(in crate::node) fn failure_result(&self) -> JobResult {
+    pub(in crate::node) fn result_if_not_run(&self) -> JobResult {
         match self {
             Work::Plan(job, _) => JobResult::RepairsFound { job: *job, repairs: Repairs::default() },
             Work::Metadata(job, _) => JobResult::MetadataEncoded { job: *job, metadata: None },
-            Work::StateMachine(work) | Work::OnCopy(work) => work.failure_result.clone(),
+            Work::StateMachine(work) | Work::OnCopy(work) => work.result_if_not_run.clone(),
         }
     }
 }
 
 impl OneShotWork {
-    fn new(failure_result: JobResult, run: WorkFn) -> Arc<OneShotWork> {
-        Arc::new(OneShotWork { run: Mutex::new(Some(run)), failure_result })
+    fn new(result_if_not_run: JobResult, run: WorkFn) -> Arc<OneShotWork> {
+        Arc::new(OneShotWork { run: Mutex::new(Some(run)), result_if_not_run })
     }
 }
 

@@ -75,7 +75,7 @@ pub(in crate::node) struct Audits {
 }
 
 /// Returns the size at which a state counts as near the limit for snapshots: three quarters of the limit.
-fn near_limit_bytes(cx: &Context) -> u64 {
+fn warning_threshold_bytes(cx: &Context) -> u64 {
     cx.config.limits.snapshot_state_bytes_max / 4 * 3
 }
 
@@ -90,7 +90,7 @@ impl Audits {
     }
 
     /// Records the length of an encoded state, and warns if followers will soon refuse it.
-    pub(in crate::node) fn record_length(&mut self, cx: &mut Context, encoded_length: usize) {
+    pub(in crate::node) fn record_encoded_length(&mut self, cx: &mut Context, encoded_length: usize) {
         let bytes = to_u64(encoded_length);
         self.encoded_bytes = bytes;
         self.command_bytes = 0;
@@ -111,20 +111,20 @@ impl Audits {
     }
 
     pub(in crate::node) fn is_near_limit(&self, cx: &Context) -> bool {
-        self.encoded_bytes >= near_limit_bytes(cx)
+        self.encoded_bytes >= warning_threshold_bytes(cx)
     }
 
     /// Records that an audit was applied. Returns whether this node takes part in it.
     pub(in crate::node) fn on_audit_applied(&mut self, cx: &Context) -> bool {
         self.last_started_at = Some(cx.now);
         self.is_audit_needed = false;
-        let unapplied_entries =
+        let unapplied_count =
             cx.indexes().map_or(0, |indexes| indexes.commit.value().saturating_sub(cx.applied.value()));
-        unapplied_entries <= UNAPPLIED_ENTRIES_MAX && self.last_audit.is_none_or(|audit| !audit.is_running)
+        unapplied_count <= UNAPPLIED_ENTRIES_MAX && self.last_audit.is_none_or(|audit| !audit.is_running)
     }
 
     /// Begins the job that hashes a copy of the state at the last applied entry.
-    pub(in crate::node) fn begin(
+    pub(in crate::node) fn begin_hashing(
         &mut self,
         cx: &mut Context,
         frozen_copy: calls::FrozenCopy,
@@ -168,7 +168,7 @@ impl Audits {
     }
 
     /// Records the hash and the length of the state, if it could be read back. Returns the index of the audit.
-    pub(in crate::node) fn end(
+    pub(in crate::node) fn end_hashing(
         &mut self,
         cx: &mut Context,
         state_digest: Option<StateDigest>,
@@ -183,7 +183,7 @@ impl Audits {
         if let Some(digest) = state_digest {
             cx.database.record_success(DatabaseReader::Audit);
             self.row_bytes = digest.row_bytes;
-            self.record_length(cx, digest.length);
+            self.record_encoded_length(cx, digest.length);
         }
         Some(audit_index)
     }
@@ -211,7 +211,7 @@ impl Audits {
         let audit = self.last_audit?;
         let own_hash = audit.own_hash?;
         let claim = audit.leader_claim?;
-        state_hash::states_diverge(own_hash, claim.hash, cx.metadata().feature_level())
+        state_hash::encoded_states_differ(own_hash, claim.hash, cx.metadata().feature_level())
             .then_some((audit.index, claim))
     }
 }
@@ -222,7 +222,7 @@ impl Part for Audits {
         if !self.is_audit_needed || !cx.is_leader() || cx.metadata().feature_level() < AUDITS {
             return None;
         }
-        let headroom_bytes = near_limit_bytes(cx).saturating_sub(self.encoded_bytes);
+        let headroom_bytes = warning_threshold_bytes(cx).saturating_sub(self.encoded_bytes);
         // A minimum keeps a state just below the threshold from being audited all the time.
         let growth_bytes_min = cx.config.limits.snapshot_state_bytes_max / 16;
         let may_be_near_limit =

@@ -16,14 +16,14 @@ pub(crate) struct Fingerprint {
 
 impl Fingerprint {
     /// Returns the fingerprints at the recent marks, and those of the answers before the first mark and since the last mark.
-    pub(in crate::node) fn all(
+    pub(in crate::node) fn recent(
         comparison: &Comparison,
         applied: LogIndex,
         feature_level: u16,
     ) -> Vec<Fingerprint> {
         let fingerprint = |after, until, hashes| Fingerprint { after, until, hashes, feature_level };
-        let before_first_mark = comparison.first_answers.map(|FirstAnswers { from, until, hash }| {
-            fingerprint(from, until, Hashes { answers: Some(hash), state: None })
+        let before_first_mark = comparison.first_answers.map(|FirstAnswers { first_index, until, hash }| {
+            fingerprint(first_index, until, Hashes { answers: Some(hash), state: None })
         });
         let at_marks =
             comparison.marks.iter().map(|mark| fingerprint(mark.previous, mark.index, mark.hashes));
@@ -52,9 +52,9 @@ impl Fingerprint {
 
     /// Checks whether its state has differed in more than the order of its bytes.
     pub(crate) fn has_other_state(&self, other: &Fingerprint) -> bool {
-        let level = self.feature_level.min(other.feature_level);
+        let feature_level = self.feature_level.min(other.feature_level);
         let Some(own_hash) = self.hashes.state else { return false };
         let Some(other_hash) = other.hashes.state else { return false };
-        state_hash::same_content(own_hash, other_hash, level) == Some(false)
+        state_hash::has_same_content(own_hash, other_hash, feature_level) == Some(false)
     }
 }

@@ -19,7 +19,7 @@ use crate::node::snapshots::read_back;
 const ENCODED_BYTES_PER_UNIT: usize = 1024;
 
 /// Changes the state. The error is the message of a failure, after which the state is undefined.
-pub(in crate::node) fn change(
+pub(in crate::node) fn apply_effect(
     machine: &mut dyn StateMachine,
     context: &Context,
     effect: Effect<'_>,
@@ -39,26 +39,29 @@ pub(in crate::node) fn change(
 }
 
 /// What has changed in a state machine while it applied some entries.
-pub(in crate::node) struct Progress {
+pub(in crate::node) struct ChangeSummary {
     /// Its next deadline, or the message of a panic.
-    pub(in crate::node) deadline: Result<Option<Duration>, CallError>,
+    pub(in crate::node) next_deadline: Result<Option<Duration>, CallError>,
     /// The keys that have changed, if they were wanted and are known.
-    pub(in crate::node) keys: Option<Vec<Bytes>>,
+    pub(in crate::node) changed_keys: Option<Vec<Bytes>>,
 }
 
 /// Asks for the next deadline, and for the keys that have changed after an index if there is one.
-pub(in crate::node) fn progress(machine: &dyn StateMachine, after: Option<LogIndex>) -> Progress {
-    let keys = match after {
+pub(in crate::node) fn change_summary(
+    machine: &dyn StateMachine,
+    watched_after: Option<LogIndex>,
+) -> ChangeSummary {
+    let changed_keys = match watched_after {
         // After a panic, the keys are unknown.
-        Some(after) => catch_panic(|| machine.changed_keys(after)).unwrap_or(None),
+        Some(watched_after) => catch_panic(|| machine.changed_keys(watched_after)).unwrap_or(None),
         None => None,
     };
-    Progress { deadline: catch_panic(|| machine.next_deadline()), keys }
+    ChangeSummary { next_deadline: catch_panic(|| machine.next_deadline()), changed_keys }
 }
 
 /// What a node can do with a query besides answering it at once.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::node) struct QueryServices {
+pub(in crate::node) struct QueryCapabilities {
     /// Hold it until a key changes.
     pub(in crate::node) may_wait: bool,
     /// Run it in a background job.
@@ -70,9 +73,9 @@ pub(in crate::node) enum QueryOutcome {
     /// Its answer.
     Answer(Bytes),
     /// It waits for a key with this prefix.
-    Waits(Bytes),
+    WaitsForKey(Bytes),
     /// This work computes its answer.
-    Later(Frozen),
+    Deferred(Frozen),
     /// It panicked, with this message.
     Panicked(CallError),
 }
@@ -81,19 +84,19 @@ pub(in crate::node) fn query(
     machine: &dyn StateMachine,
     context: &QueryContext,
     query: &[u8],
-    services: QueryServices,
+    capabilities: QueryCapabilities,
 ) -> QueryOutcome {
     let run_query = || {
-        if services.may_wait
+        if capabilities.may_wait
             && context.seen.is_none()
             && let Some(prefix) = machine.waits_for(query)
         {
-            return QueryOutcome::Waits(prefix);
+            return QueryOutcome::WaitsForKey(prefix);
         }
-        if services.runs_jobs
+        if capabilities.runs_jobs
             && let Some(frozen) = machine.freeze_query(context, query)
         {
-            return QueryOutcome::Later(frozen);
+            return QueryOutcome::Deferred(frozen);
         }
         QueryOutcome::Answer(machine.query_in(context, query))
     };

@@ -7,7 +7,9 @@ use core::cell::{Cell, OnceCell};
 
 use bytes::Bytes;
 
-use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, QueryServices, RestoreFailure};
+use super::calls::{
+    self, ChangeSummary, HashOptions, HashOutcome, QueryCapabilities, QueryOutcome, RestoreFailure,
+};
 use super::slot::Slot;
 use super::task::{self, ExecutorTask, Results};
 use crate::application::access::{Authorizer, Denial, Permissions};
@@ -40,11 +42,11 @@ pub(in crate::node) struct Host<T: ?Sized> {
     /// The results of the last task that the node has not used yet.
     results: Results,
     /// `Some` if the state machine must stay on this thread, whether or not it has a task.
-    local_task: Option<LocalTask>,
+    local_executor: Option<LocalExecutor>,
     /// Whether the state has changed since its progress was last asked for.
     has_unreported_change: bool,
-    /// Whether a snapshot has replaced the state since the last call of `progress`, so that any key may have changed.
-    is_replaced: bool,
+    /// Whether a snapshot has replaced the state since the last call of `summary`, so that any key may have changed.
+    is_state_replaced: bool,
     /// Passes the results of the state machine to the flight recorder.
     pub(in crate::node) capture: ResultCapture,
     /// Set during a call whose panic the node does not catch, so that a panic can be attributed to the state machine.
@@ -54,7 +56,7 @@ pub(in crate::node) struct Host<T: ?Sized> {
 
 /// The task of a state machine that cannot move to another thread.
 #[derive(Default)]
-struct LocalTask {
+struct LocalExecutor {
     /// The task from when its job is handed out until that runs.
     task: Option<ExecutorTask>,
     results: Results,
@@ -67,9 +69,9 @@ impl<T> Host<T> {
             initial_state: None,
             is_task_handed_out: false,
             results: Results::default(),
-            local_task: None,
+            local_executor: None,
             has_unreported_change: false,
-            is_replaced: false,
+            is_state_replaced: false,
             capture: ResultCapture::default(),
             is_in_call: Cell::new(false),
             slot,
@@ -79,19 +81,19 @@ impl<T> Host<T> {
 
 impl Host<dyn Slot + '_> {
     /// Returns the state machine. If it is lent, this waits for the end of the job.
-    pub(in crate::node) fn get(&self) -> &dyn StateMachine {
-        self.slot.get()
+    pub(in crate::node) fn machine(&self) -> &dyn StateMachine {
+        self.slot.machine()
     }
 
-    pub(in crate::node) fn get_mut(&mut self) -> &mut dyn StateMachine {
-        self.slot.get_mut()
+    pub(in crate::node) fn machine_mut(&mut self) -> &mut dyn StateMachine {
+        self.slot.machine_mut()
     }
 
     /// Returns the work that drops the state machine, and `state_copies` of its state. Nothing may call it afterwards.
-    pub(in crate::node) fn release(&mut self, state_copies: impl Send + 'static) -> Option<Work> {
+    pub(in crate::node) fn dispose(&mut self, state_copies: impl Send + 'static) -> Option<Work> {
         let results = core::mem::take(&mut self.results);
         let authorizer = self.authorizer.take();
-        self.slot.release(Box::new((state_copies, results, authorizer)))
+        self.slot.dispose(Box::new((state_copies, results, authorizer)))
     }
 
     pub(in crate::node) fn authorize(
@@ -109,18 +111,18 @@ impl Host<dyn Slot + '_> {
                 Err(Denial::new(format!("the authorizer of the state machine panicked: {panic}")))
             }),
         };
-        self.capture.verdict(&verdict);
+        self.capture.record_verdict(&verdict);
         verdict
     }
 
     /// Returns the authorizer. The first call needs the state machine, so it must come before the state machine is lent.
     pub(in crate::node) fn authorizer(&self) -> &Authorizer {
-        self.authorizer.get_or_init(|| self.get().authorizer())
+        self.authorizer.get_or_init(|| self.machine().authorizer())
     }
 
     /// Encodes the state now, because a node that bootstraps a cluster cannot wait for a job.
     pub(in crate::node) fn prepare_initial_state(&mut self) {
-        self.initial_state = Some(catch_panic(|| self.get().snapshot()));
+        self.initial_state = Some(catch_panic(|| self.machine().snapshot()));
     }
 
     pub(in crate::node) fn forget_initial_state(&mut self) {
@@ -129,17 +131,17 @@ impl Host<dyn Slot + '_> {
 
     /// Keeps the state machine on this thread. A job is then only a placeholder, and [`run_local`](Host::run_local) carries out its task.
     pub(in crate::node) fn keep_local(&mut self) {
-        self.local_task = Some(LocalTask::default());
+        self.local_executor = Some(LocalExecutor::default());
     }
 
     pub(in crate::node) fn may_lend(&self) -> bool {
-        (self.slot.allows_lending() || self.local_task.is_some()) && !self.is_task_handed_out
+        (self.slot.allows_lending() || self.local_executor.is_some()) && !self.is_task_handed_out
     }
 
     /// Returns the work that carries out a task. Unless the state machine is local, it moves there.
     pub(in crate::node) fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
-        let work = if let Some(local) = &mut self.local_task {
-            local.task = Some(task);
+        let work = if let Some(local_executor) = &mut self.local_executor {
+            local_executor.task = Some(task);
             // If the placeholder runs on another thread, there are no results, so the node makes the first call itself.
             let job_result = JobResult::Executed { count: 1 };
             Work::with_state_machine(job_result.clone(), |_| job_result)
@@ -152,16 +154,16 @@ impl Host<dyn Slot + '_> {
 
     /// Carries out the task of a local state machine. Returns the number of its entries or read-only calls that are done.
     pub(in crate::node) fn run_local(&mut self, should_continue: &mut dyn FnMut() -> bool) -> Option<usize> {
-        let local = self.local_task.as_mut()?;
-        let task = local.task.take()?;
-        Some(task.run(self.slot.get_mut(), &mut local.results, should_continue))
+        let local_executor = self.local_executor.as_mut()?;
+        let task = local_executor.task.take()?;
+        Some(task.run(self.slot.machine_mut(), &mut local_executor.results, should_continue))
     }
 
     /// Takes the results of a task that has ended, and the state machine.
     pub(in crate::node) fn take_back(&mut self) {
         if core::mem::take(&mut self.is_task_handed_out) {
-            self.results = match &mut self.local_task {
-                Some(local) => core::mem::take(local).results,
+            self.results = match &mut self.local_executor {
+                Some(local_executor) => core::mem::take(local_executor).results,
                 None => self.slot.take_back(),
             };
         }
@@ -172,46 +174,52 @@ impl Host<dyn Slot + '_> {
     }
 
     /// Takes the copy of the state that the last task has made.
-    pub(in crate::node) fn take_copy(&mut self) -> Option<calls::FrozenCopy> {
+    pub(in crate::node) fn take_frozen_copy(&mut self) -> Option<calls::FrozenCopy> {
         self.results.frozen_copy.take()
     }
 
     /// Applies a command, or another effect of an entry, to the state machine, and returns its answer.
-    pub(in crate::node) fn change(
+    pub(in crate::node) fn apply_effect(
         &mut self,
         context: &Context,
         effect: Effect<'_>,
     ) -> Result<Bytes, CallError> {
         self.has_unreported_change = true;
-        let precomputed = self.results.change_results.pop_front();
-        let result = precomputed.unwrap_or_else(|| calls::change(self.get_mut(), context, effect));
+        let precomputed = self.results.effect_results.pop_front();
+        let result = precomputed.unwrap_or_else(|| calls::apply_effect(self.machine_mut(), context, effect));
         match &result {
-            Ok(answer) => self.capture.answer(answer),
-            Err(error) => self.capture.failure(&error.message),
+            Ok(answer) => self.capture.record_answer(answer),
+            Err(error) => self.capture.record_failure(&error.message),
         }
         result
     }
 
     /// Returns what has changed, if anything has since the last call. The keys are those that changed after `watched_after`.
-    pub(in crate::node) fn progress(&mut self, watched_after: Option<LogIndex>) -> Option<Progress> {
+    pub(in crate::node) fn change_summary(
+        &mut self,
+        watched_after: Option<LogIndex>,
+    ) -> Option<ChangeSummary> {
         if !core::mem::take(&mut self.has_unreported_change) {
             return None;
         }
-        let is_replaced = core::mem::take(&mut self.is_replaced);
-        let watched_after = if is_replaced { None } else { watched_after };
-        let progress =
-            self.results.progress.take().unwrap_or_else(|| calls::progress(self.get(), watched_after));
-        match &progress.deadline {
-            Ok(deadline) => self.capture.deadline(*deadline),
-            Err(error) => self.capture.failure(&error.message),
+        let is_state_replaced = core::mem::take(&mut self.is_state_replaced);
+        let watched_after = if is_state_replaced { None } else { watched_after };
+        let summary = self
+            .results
+            .change_summary
+            .take()
+            .unwrap_or_else(|| calls::change_summary(self.machine(), watched_after));
+        match &summary.next_deadline {
+            Ok(deadline) => self.capture.record_deadline(*deadline),
+            Err(error) => self.capture.record_failure(&error.message),
         }
-        Some(progress)
+        Some(summary)
     }
 
     /// Returns the waiting queries that a change releases: those that `find_released` returns, except in a replay.
-    pub(in crate::node) fn released(&self, find_released: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
+    pub(in crate::node) fn released_queries(&self, find_released: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
         let query_numbers = self.slot.replay().map_or_else(find_released, Replay::released);
-        self.capture.released(&query_numbers);
+        self.capture.record_released_queries(&query_numbers);
         query_numbers
     }
 
@@ -219,23 +227,24 @@ impl Host<dyn Slot + '_> {
         &mut self,
         query: &[u8],
         context: &QueryContext,
-        services: QueryServices,
+        capabilities: QueryCapabilities,
     ) -> QueryOutcome {
         let precomputed = self.results.query_outcomes.pop_front();
-        let outcome = precomputed.unwrap_or_else(|| calls::query(self.get(), context, query, services));
+        let outcome =
+            precomputed.unwrap_or_else(|| calls::query(self.machine(), context, query, capabilities));
         match &outcome {
-            QueryOutcome::Answer(answer) => self.capture.answer(answer),
-            QueryOutcome::Waits(_) => self.capture.waiting_query(),
-            QueryOutcome::Later(_) => self.capture.frozen_query(),
-            QueryOutcome::Panicked(error) => self.capture.failure(&error.message),
+            QueryOutcome::Answer(answer) => self.capture.record_answer(answer),
+            QueryOutcome::WaitsForKey(_) => self.capture.record_waiting_query(),
+            QueryOutcome::Deferred(_) => self.capture.record_frozen_query(),
+            QueryOutcome::Panicked(error) => self.capture.record_failure(&error.message),
         }
         outcome
     }
 
     /// Returns whether a command makes the state larger.
     pub(in crate::node) fn grows(&mut self, command: &[u8]) -> bool {
-        let grows = self.results.grows.pop_front().unwrap_or_else(|| calls::grows(self.get(), command));
-        self.capture.grows(grows);
+        let grows = self.results.grows.pop_front().unwrap_or_else(|| calls::grows(self.machine(), command));
+        self.capture.record_grows(grows);
         grows
     }
 
@@ -248,24 +257,26 @@ impl Host<dyn Slot + '_> {
         hash_options: HashOptions,
         answers_hash: &mut Option<u64>,
     ) -> HashOutcome {
-        let hash_outcome = match (self.results.hash_outcome.take(), self.get().recorded_hashes()) {
+        let hash_outcome = match (self.results.hash_outcome.take(), self.machine().recorded_hashes()) {
             (Some(hash_outcome), _) => hash_outcome,
             // A replay has no state. It returns the recorded result, whatever it is asked to restore.
             (None, Some(hashes)) => {
                 *answers_hash = hashes.answers;
-                HashOutcome { length: None, hash: self.get_mut().restore(&[]).map(|()| hashes.state) }
+                HashOutcome { length: None, hash: self.machine_mut().restore(&[]).map(|()| hashes.state) }
             }
-            (None, None) => calls::hash_state(self.get(), hash_options),
+            (None, None) => calls::hash_state(self.machine(), hash_options),
         };
         // The error of an unreadable state is recorded beside the hashes.
         let state_hash = hash_outcome.hash.clone().unwrap_or(None);
-        self.capture
-            .hashes(Hashes { answers: *answers_hash, state: state_hash }, hash_outcome.hash.as_ref().err());
+        self.capture.record_hashes(
+            Hashes { answers: *answers_hash, state: state_hash },
+            hash_outcome.hash.as_ref().err(),
+        );
         hash_outcome
     }
 
     pub(in crate::node) fn freeze(&mut self) -> calls::FrozenCopy {
-        self.take_copy().unwrap_or_else(|| calls::freeze(self.get()))
+        self.take_frozen_copy().unwrap_or_else(|| calls::freeze(self.machine()))
     }
 
     /// Takes the function that hashes the rows on disk, as they were at the last audit.
@@ -278,10 +289,10 @@ impl Host<dyn Slot + '_> {
         self.is_in_call.set(true);
         let state = match &self.initial_state {
             Some(prepared_state) => prepared_state.clone().unwrap_or_else(|panic| panic!("{panic}")),
-            None => self.get().snapshot(),
+            None => self.machine().snapshot(),
         };
         self.is_in_call.set(false);
-        self.capture.initial_state(&state);
+        self.capture.record_initial_state(&state);
         state
     }
 
@@ -291,15 +302,16 @@ impl Host<dyn Slot + '_> {
         snapshot: &[u8],
         is_initial: bool,
     ) -> Result<ClusterState, RestoreFailure> {
-        let precomputed = self.results.restored.take();
-        let restored = precomputed.unwrap_or_else(|| task::restore(self.get_mut(), snapshot, is_initial));
-        self.on_restored(restored.as_ref().err());
-        restored
+        let precomputed = self.results.restore_result.take();
+        let restore_result =
+            precomputed.unwrap_or_else(|| task::restore(self.machine_mut(), snapshot, is_initial));
+        self.on_restored(restore_result.as_ref().err());
+        restore_result
     }
 
     /// Swaps the state with one that a job has decoded. Returns whether the state machine has taken it.
-    pub(in crate::node) fn exchange(&mut self, decoded: &mut Decoded) -> Result<bool, RestoreFailure> {
-        let result = catch_panic(|| self.get_mut().exchange(decoded)).map_err(RestoreFailure::Panic);
+    pub(in crate::node) fn swap_state(&mut self, decoded: &mut Decoded) -> Result<bool, RestoreFailure> {
+        let result = catch_panic(|| self.machine_mut().exchange(decoded)).map_err(RestoreFailure::Panic);
         match &result {
             Ok(true) => self.on_restored(None),
             Ok(false) => {}
@@ -311,11 +323,11 @@ impl Host<dyn Slot + '_> {
     /// Records an attempt to replace the state, which has succeeded unless there is a `failure`.
     fn on_restored(&mut self, failure: Option<&RestoreFailure>) {
         self.has_unreported_change = failure.is_none();
-        self.is_replaced = failure.is_none();
+        self.is_state_replaced = failure.is_none();
         match failure {
-            None => self.capture.restored(None),
-            Some(RestoreFailure::Error(error)) => self.capture.restored(Some(error)),
-            Some(RestoreFailure::Panic(panic)) => self.capture.restore_panicked(&panic.message),
+            None => self.capture.record_restore(None),
+            Some(RestoreFailure::Error(error)) => self.capture.record_restore(Some(error)),
+            Some(RestoreFailure::Panic(panic)) => self.capture.record_restore_panic(&panic.message),
         }
     }
 }

@@ -59,9 +59,9 @@ const READ_ONLY_CALLS_MAX: usize = 1024;
 /// Maximum number of queries that run on frozen copies at the same time, each on its own thread.
 const FROZEN_QUERIES_MAX: usize = 32;
 /// Interval at which a call that has not returned is reported.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+const BUSY_EVENT_INTERVAL: Duration = Duration::from_secs(10);
 /// Rate at which a follower repeats to its leader that it is behind.
-const NOTIFICATIONS_PER_ELECTION_TIMEOUT: u32 = 4;
+const BEHIND_NOTIFICATIONS_PER_ELECTION_TIMEOUT: u32 = 4;
 /// Time after which any call that has not returned makes the node unfit to lead.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
@@ -148,16 +148,16 @@ pub(super) struct Executor {
 
 impl Executor {
     /// Returns the task in progress.
-    pub(super) fn kind(&self) -> Option<&TaskKind> {
+    pub(super) fn running_kind(&self) -> Option<&TaskKind> {
         self.running.as_ref().map(|running| &running.kind)
     }
 
-    pub(super) fn begin(&mut self, now: Instant, kind: TaskKind) {
-        self.running = Some(RunningTask { kind, started_at: now, next_report_at: now + REPORT_INTERVAL });
+    pub(super) fn begin_task(&mut self, now: Instant, kind: TaskKind) {
+        self.running = Some(RunningTask { kind, started_at: now, next_report_at: now + BUSY_EVENT_INTERVAL });
     }
 
     /// Ends the task in progress. Returns it, with the time that it took.
-    pub(super) fn end(&mut self, now: Instant) -> Option<(TaskKind, Duration)> {
+    pub(super) fn end_task(&mut self, now: Instant) -> Option<(TaskKind, Duration)> {
         let RunningTask { kind, started_at, .. } = self.running.take()?;
         let elapsed = now.saturating_since(started_at);
         self.read_time_debt = if matches!(kind, TaskKind::ReadOnly(_)) {
@@ -171,23 +171,27 @@ impl Executor {
     /// Returns whether the node may apply entries that do not call the state machine: no task changes the state, or needs it at
     /// the current index.
     pub(super) fn may_apply_without_task(&self) -> bool {
-        self.next.is_none() && matches!(self.kind(), None | Some(TaskKind::ReadOnly(_)))
+        self.next.is_none() && matches!(self.running_kind(), None | Some(TaskKind::ReadOnly(_)))
     }
 
     /// Chooses between commands and read-only calls, so that each get half of the time if both wait. A task
-    /// has at most `capacity` read-only calls.
-    pub(super) fn choose(&mut self, has_entries: bool, capacity: usize) -> Option<TaskKind> {
+    /// has at most `call_count_max` read-only calls.
+    pub(super) fn choose_task(
+        &mut self,
+        has_unapplied_entries: bool,
+        call_count_max: usize,
+    ) -> Option<TaskKind> {
         let is_turn_of_reads =
-            !self.read_only_calls.is_empty() && capacity > 0 && self.read_time_debt.is_zero();
-        if has_entries && !is_turn_of_reads {
+            !self.read_only_calls.is_empty() && call_count_max > 0 && self.read_time_debt.is_zero();
+        if has_unapplied_entries && !is_turn_of_reads {
             return Some(TaskKind::Apply);
         }
         let queued_calls: Vec<QueuedCall> =
-            core::iter::from_fn(|| self.pop_call()).take(capacity.min(READ_ONLY_CALLS_MAX)).collect();
+            core::iter::from_fn(|| self.pop_call()).take(call_count_max.min(READ_ONLY_CALLS_MAX)).collect();
         (!queued_calls.is_empty()).then_some(TaskKind::ReadOnly(queued_calls))
     }
 
-    pub(super) fn push(&mut self, now: Instant, id: RequestId, call: ReadOnlyCall) {
+    pub(super) fn queue_call(&mut self, now: Instant, id: RequestId, call: ReadOnlyCall) {
         self.on_queued(&call);
         self.read_only_calls.push_back(QueuedCall { queued_at: now, id, call });
     }
@@ -226,7 +230,7 @@ impl Executor {
     }
 
     /// Returns the number of read-only calls that wait, and the bytes of their queries.
-    pub(super) fn waiting(&self) -> Backlog {
+    pub(super) fn read_only_backlog(&self) -> Backlog {
         Backlog { requests: self.read_only_calls.len(), bytes: self.query_bytes }
     }
 
@@ -242,7 +246,7 @@ impl Executor {
     }
 
     /// Registers a query on a frozen copy. Returns `false` if too many are running.
-    pub(super) fn begin_frozen(&mut self, job: JobId, id: RequestId, applied: LogIndex) -> bool {
+    pub(super) fn try_register_frozen_query(&mut self, job: JobId, id: RequestId, applied: LogIndex) -> bool {
         if self.frozen_queries.len() >= FROZEN_QUERIES_MAX {
             return false;
         }
@@ -251,30 +255,30 @@ impl Executor {
     }
 
     /// Removes the query whose job has ended.
-    pub(super) fn end_frozen(&mut self, job: JobId) -> Option<FrozenQuery> {
+    pub(super) fn remove_frozen_query(&mut self, job: JobId) -> Option<FrozenQuery> {
         self.frozen_queries.remove(&job)
     }
 
     /// Measures how long committed entries wait. Returns whether some do.
-    pub(super) fn track_backlog(&mut self, cx: &Context) -> bool {
+    pub(super) fn track_unapplied_entries(&mut self, cx: &Context) -> bool {
         if self.pending_index.is_some_and(|pending| pending.index <= cx.applied) {
             self.pending_index = None;
         }
         let Some(raft) = &cx.raft else { return false };
         let index = raft.applicable_index();
-        let has_backlog = index > cx.applied;
-        if has_backlog {
+        let has_unapplied_entries = index > cx.applied;
+        if has_unapplied_entries {
             self.pending_index.get_or_insert(PendingIndex { index, applicable_since: cx.now });
         }
-        has_backlog
+        has_unapplied_entries
     }
 
     /// Returns for how long a committed entry has been waiting for the state machine.
     pub(super) fn lag(&self, cx: &Context) -> Duration {
-        self.backlog_since(cx).map_or(Duration::ZERO, |since| cx.now.saturating_since(since))
+        self.unapplied_since(cx).map_or(Duration::ZERO, |since| cx.now.saturating_since(since))
     }
 
-    fn backlog_since(&self, cx: &Context) -> Option<Instant> {
+    fn unapplied_since(&self, cx: &Context) -> Option<Instant> {
         let pending = self.pending_index?;
         (pending.index > cx.applied).then_some(pending.applicable_since)
     }
@@ -282,15 +286,15 @@ impl Executor {
     /// Returns whether a new command would wait for long: entries have waited for an election timeout, or the running task has
     /// taken half of one.
     pub(super) fn is_behind(&self, cx: &Context) -> bool {
-        let is_slow = |running: &RunningTask| running.started_at + cx.election_timeout() / 2 <= cx.now;
-        self.lag(cx) >= cx.election_timeout() || self.running.as_ref().is_some_and(is_slow)
+        let is_slow = |running: &RunningTask| running.started_at + cx.election_timeout_max() / 2 <= cx.now;
+        self.lag(cx) >= cx.election_timeout_max() || self.running.as_ref().is_some_and(is_slow)
     }
 
     /// Returns the part of the lag that another leader need not have.
     ///
     /// Clients would send slow queries to the next leader, too, and every node freezes its state. So such tasks count only
     /// after [`STUCK_AFTER`].
-    pub(super) fn own_lag(&self, cx: &Context) -> Duration {
+    pub(super) fn node_specific_lag(&self, cx: &Context) -> Duration {
         let Some(RunningTask { kind, started_at, .. }) = &self.running else { return Duration::ZERO };
         let duration = cx.now.saturating_since(*started_at);
         let is_specific_to_this_node =
@@ -299,12 +303,12 @@ impl Executor {
     }
 
     /// Returns the time at which this follower tells its leader that it is behind.
-    fn next_notification_at(&self, cx: &Context) -> Option<Instant> {
-        let since = self.backlog_since(cx)?;
+    fn behind_notification_due_at(&self, cx: &Context) -> Option<Instant> {
+        let since = self.unapplied_since(cx)?;
         if cx.leader().is_none() || cx.is_leader() {
             return None;
         }
-        Some(self.next_notification_at.max(since + cx.election_timeout()))
+        Some(self.next_notification_at.max(since + cx.election_timeout_max()))
     }
 }
 
@@ -312,7 +316,7 @@ impl Part for Executor {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         let abandon_at = self.read_only_calls.front().map(|queued_call| queued_call.queued_at + WAIT_MAX);
         let next_report_at = self.running.as_ref().map(|running| running.next_report_at);
-        [abandon_at, next_report_at, self.next_notification_at(cx)].into_iter().flatten().min()
+        [abandon_at, next_report_at, self.behind_notification_due_at(cx)].into_iter().flatten().min()
     }
 
     /// Reports a slow state machine to the operator and to the leader. The node abandons read-only calls after each timeout,
@@ -321,22 +325,23 @@ impl Part for Executor {
         if let Some(running) = &mut self.running
             && running.next_report_at <= cx.now
         {
-            running.next_report_at = cx.now + REPORT_INTERVAL;
+            running.next_report_at = cx.now + BUSY_EVENT_INTERVAL;
             let applied = cx.applied;
             let duration = cx.now.saturating_since(running.started_at);
             cx.emit_event(Event::StateMachineBusy { applied, duration });
         }
-        if self.next_notification_at(cx).is_some_and(|due_at| due_at <= cx.now)
+        if self.behind_notification_due_at(cx).is_some_and(|due_at| due_at <= cx.now)
             && let Some(leader) = cx.leader()
         {
-            self.next_notification_at = cx.now + cx.election_timeout() / NOTIFICATIONS_PER_ELECTION_TIMEOUT;
+            self.next_notification_at =
+                cx.now + cx.election_timeout_max() / BEHIND_NOTIFICATIONS_PER_ELECTION_TIMEOUT;
             cx.send_to(leader, PeerMessage::Behind);
         }
     }
 
     /// Rejects the queries on frozen copies, and queues the read-only calls in progress again, to be abandoned.
     fn handle_halt(&mut self, cx: &mut Context) {
-        if let Some((TaskKind::ReadOnly(queued_calls), _)) = self.end(cx.now) {
+        if let Some((TaskKind::ReadOnly(queued_calls), _)) = self.end_task(cx.now) {
             self.requeue_unanswered(queued_calls.into_iter());
         }
         for FrozenQuery { id, .. } in core::mem::take(&mut self.frozen_queries).into_values() {

@@ -14,9 +14,9 @@ use crate::node::protocol::job::JobResult;
 /// A [`TypedSlot`] without its type.
 pub(in crate::node) trait Slot {
     /// Returns the state machine. If it is lent, this waits for the end of the job.
-    fn get(&self) -> &dyn StateMachine;
+    fn machine(&self) -> &dyn StateMachine;
 
-    fn get_mut(&mut self) -> &mut dyn StateMachine;
+    fn machine_mut(&mut self) -> &mut dyn StateMachine;
 
     /// Returns the recorded results during a replay, without waiting.
     fn replay(&self) -> Option<&dyn Replay>;
@@ -29,8 +29,8 @@ pub(in crate::node) trait Slot {
     /// Takes the state machine back from that work, and returns the results.
     fn take_back(&mut self) -> Results;
 
-    /// Returns the work that drops the state machine after `dropped_first`, if that is allowed.
-    fn release(&mut self, dropped_first: Box<dyn Send>) -> Option<Work>;
+    /// Returns the work that drops the state machine after `other_garbage`, if that is allowed.
+    fn dispose(&mut self, other_garbage: Box<dyn Send>) -> Option<Work>;
 }
 
 /// Owns a state machine, which may be lent to a job.
@@ -41,28 +41,28 @@ pub(in crate::node) struct TypedSlot<S> {
     /// `None` until lending is allowed.
     lend_fn: Option<LendFn<S>>,
     /// `None` unless a job may drop the state machine.
-    release_fn: Option<ReleaseFn<S>>,
+    dispose_fn: Option<DisposeFn<S>>,
 }
 
 impl<S> TypedSlot<S> {
     pub(in crate::node) fn new(machine: S) -> TypedSlot<S> {
-        TypedSlot { machine: machine.into(), return_slot: Arc::default(), lend_fn: None, release_fn: None }
+        TypedSlot { machine: machine.into(), return_slot: Arc::default(), lend_fn: None, dispose_fn: None }
     }
 
-    /// Like [`Slot::get`], with the type.
-    pub(in crate::node) fn machine(&self) -> &S {
+    /// Like [`Slot::machine`], with the type.
+    pub(in crate::node) fn typed_machine(&self) -> &S {
         self.machine.get_or_init(|| self.return_slot.wait_and_take_machine())
     }
 
     /// Takes the state machine back if it is lent, which waits for the end of the job.
     fn wait_for_machine(&self) {
-        self.machine();
+        self.typed_machine();
     }
 }
 
 impl<S: StateMachine + Send + 'static> TypedSlot<S> {
-    pub(in crate::node) fn allow_release(&mut self) {
-        self.release_fn = Some(release);
+    pub(in crate::node) fn allow_disposal(&mut self) {
+        self.dispose_fn = Some(dispose);
     }
 
     pub(in crate::node) fn allow_lending(&mut self) {
@@ -71,11 +71,11 @@ impl<S: StateMachine + Send + 'static> TypedSlot<S> {
 }
 
 impl<S: StateMachine> Slot for TypedSlot<S> {
-    fn get(&self) -> &dyn StateMachine {
-        self.machine()
+    fn machine(&self) -> &dyn StateMachine {
+        self.typed_machine()
     }
 
-    fn get_mut(&mut self) -> &mut dyn StateMachine {
+    fn machine_mut(&mut self) -> &mut dyn StateMachine {
         self.wait_for_machine();
         self.machine.get_mut().expect("it has just been taken back")
     }
@@ -98,9 +98,9 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
         self.return_slot.take_results()
     }
 
-    fn release(&mut self, dropped_first: Box<dyn Send>) -> Option<Work> {
-        let release = self.release_fn.take()?;
-        Some(release(self.machine.take(), core::mem::take(&mut self.return_slot), dropped_first))
+    fn dispose(&mut self, other_garbage: Box<dyn Send>) -> Option<Work> {
+        let dispose = self.dispose_fn.take()?;
+        Some(dispose(self.machine.take(), core::mem::take(&mut self.return_slot), other_garbage))
     }
 }
 
@@ -177,19 +177,19 @@ fn lend<S: StateMachine + Send + 'static>(
     })
 }
 
-/// The type of [`release`].
-type ReleaseFn<S> = fn(Option<S>, Arc<ReturnSlot<S>>, Box<dyn Send>) -> Work;
+/// The type of [`dispose`].
+type DisposeFn<S> = fn(Option<S>, Arc<ReturnSlot<S>>, Box<dyn Send>) -> Work;
 
-/// Returns the work that drops a state machine after `dropped_first`. If it is lent, it is dropped by this work or by the job
+/// Returns the work that drops a state machine after `other_garbage`. If it is lent, it is dropped by this work or by the job
 /// that has it, whichever ends later.
-fn release<S: Send + 'static>(
+fn dispose<S: Send + 'static>(
     machine: Option<S>,
     return_slot: Arc<ReturnSlot<S>>,
-    dropped_first: Box<dyn Send>,
+    other_garbage: Box<dyn Send>,
 ) -> Work {
     let job_result = JobResult::Executed { count: 0 };
     Work::with_state_machine(job_result.clone(), move |_| {
-        drop((dropped_first, return_slot, machine));
+        drop((other_garbage, return_slot, machine));
         job_result
     })
 }

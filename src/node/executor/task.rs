@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::ReadOnlyCall;
-use super::calls::{self, HashOptions, HashOutcome, Progress, QueryOutcome, QueryServices, RestoreFailure};
+use super::calls::{
+    self, ChangeSummary, HashOptions, HashOutcome, QueryCapabilities, QueryOutcome, RestoreFailure,
+};
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::RowHasher;
 use crate::application::state_machine::{QueryContext, StateMachine};
@@ -14,7 +16,7 @@ use crate::cluster_state::ledger::{ClusterState, DryRun};
 use crate::raft::Entry;
 
 /// Number of calls after which a task applies no further entry. The node applies all of its entries in one step.
-const CALLS_MAX: usize = 2048;
+const EFFECTS_PER_TASK_MAX: usize = 2048;
 
 /// Calls of the state machine, with their arguments.
 #[expect(
@@ -28,7 +30,7 @@ pub(in crate::node) enum ExecutorTask {
     ReadOnly {
         read_only_calls: Vec<ReadOnlyCall>,
         context: QueryContext,
-        services: QueryServices,
+        capabilities: QueryCapabilities,
         bytes_max: usize,
     },
     /// Hashes a small state.
@@ -44,14 +46,14 @@ pub(in crate::node) enum ExecutorTask {
 /// What the state machine has returned during a task, in the order of the calls of each kind.
 #[derive(Default)]
 pub(in crate::node) struct Results {
-    pub(super) change_results: VecDeque<Result<Bytes, CallError>>,
-    pub(super) progress: Option<Progress>,
+    pub(super) effect_results: VecDeque<Result<Bytes, CallError>>,
+    pub(super) change_summary: Option<ChangeSummary>,
     pub(super) query_outcomes: VecDeque<QueryOutcome>,
     pub(super) grows: VecDeque<bool>,
     pub(super) hash_outcome: Option<HashOutcome>,
     pub(super) frozen_copy: Option<calls::FrozenCopy>,
     pub(super) row_hasher: Option<RowHasher>,
-    pub(super) restored: Option<Result<ClusterState, RestoreFailure>>,
+    pub(super) restore_result: Option<Result<ClusterState, RestoreFailure>>,
 }
 
 impl ExecutorTask {
@@ -67,16 +69,16 @@ impl ExecutorTask {
         match self {
             ExecutorTask::Apply { dry_run, entries, watched_after } => {
                 let entry_count =
-                    apply(machine, dry_run, &entries, &mut results.change_results, should_continue);
-                if results.change_results.back().is_some_and(Result::is_ok) {
-                    results.progress = Some(calls::progress(machine, watched_after));
+                    apply_entries(machine, dry_run, &entries, &mut results.effect_results, should_continue);
+                if results.effect_results.back().is_some_and(Result::is_ok) {
+                    results.change_summary = Some(calls::change_summary(machine, watched_after));
                 }
                 return entry_count;
             }
-            ExecutorTask::ReadOnly { read_only_calls, context, services, bytes_max } => {
+            ExecutorTask::ReadOnly { read_only_calls, context, capabilities, bytes_max } => {
                 let mut answer_bytes = 0;
                 return process_while(&read_only_calls, should_continue, |call| {
-                    answer_bytes += call_read_only(machine, call, context, services, results);
+                    answer_bytes += call_read_only(machine, call, context, capabilities, results);
                     answer_bytes < bytes_max
                 });
             }
@@ -90,8 +92,8 @@ impl ExecutorTask {
             }
             ExecutorTask::Restore(snapshot) => {
                 let is_initial = false;
-                let restored = results.restored.insert(restore(machine, &snapshot, is_initial));
-                results.progress = restored.is_ok().then(|| calls::progress(machine, None));
+                let restore_result = results.restore_result.insert(restore(machine, &snapshot, is_initial));
+                results.change_summary = restore_result.is_ok().then(|| calls::change_summary(machine, None));
             }
         }
         1
@@ -115,25 +117,25 @@ fn process_while<T>(
     processed_count
 }
 
-fn apply(
+fn apply_entries(
     machine: &mut dyn StateMachine,
     mut dry_run: DryRun,
     entries: &[Entry],
-    change_results: &mut VecDeque<Result<Bytes, CallError>>,
+    effect_results: &mut VecDeque<Result<Bytes, CallError>>,
     should_continue: &mut dyn FnMut() -> bool,
 ) -> usize {
     process_while(entries, should_continue, |entry| {
         let may_apply_next = dry_run.apply(entry, |context, effect| {
             // After a failure the state is undefined, so the rest of the entry is skipped.
-            if change_results.back().is_some_and(Result::is_err) {
+            if effect_results.back().is_some_and(Result::is_err) {
                 return Bytes::new();
             }
-            let result = calls::change(machine, context, effect);
-            change_results.push_back(result.clone());
+            let result = calls::apply_effect(machine, context, effect);
+            effect_results.push_back(result.clone());
             result.unwrap_or_default()
         });
-        let has_failed = change_results.back().is_some_and(Result::is_err);
-        may_apply_next && change_results.len() < CALLS_MAX && !has_failed
+        let has_failed = effect_results.back().is_some_and(Result::is_err);
+        may_apply_next && effect_results.len() < EFFECTS_PER_TASK_MAX && !has_failed
     })
 }
 
@@ -142,12 +144,12 @@ fn call_read_only(
     machine: &dyn StateMachine,
     call: &ReadOnlyCall,
     context: QueryContext,
-    services: QueryServices,
+    capabilities: QueryCapabilities,
     results: &mut Results,
 ) -> usize {
     match call {
         ReadOnlyCall::Query(query) => {
-            let outcome = calls::query(machine, &query.within(context), &query.bytes, services);
+            let outcome = calls::query(machine, &query.within(context), &query.bytes, capabilities);
             let length = if let QueryOutcome::Answer(answer) = &outcome { answer.len() } else { 0 };
             results.query_outcomes.push_back(outcome);
             length

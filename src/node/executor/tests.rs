@@ -433,7 +433,7 @@ fn timer_under_way_counts_against_the_window_of_a_database() {
     for (calls, appended) in [(1, 0), (2, 1)] {
         let database = &mut cluster.nodes.get_mut(&leader).unwrap().core.cx.database;
         database.resources.reserve = 1 << 20;
-        database.resources.window = Some(calls * database.cost(0));
+        database.resources.window = Some(calls * database.command_cost(0));
         send(&mut cluster, leader, command("x"));
         cluster.pass(SECOND / 100);
         assert_eq!(last(&cluster), timer + appended);

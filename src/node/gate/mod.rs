@@ -132,7 +132,7 @@ pub(super) struct Gate {
 
 impl Gate {
     /// Creates the gate of a process. Its first batch holds the boot number.
-    pub(super) fn start(boot: BootId) -> Gate {
+    pub(super) fn new(boot: BootId) -> Gate {
         Gate {
             open_batch: WriteBatch { id: FIRST_BATCH, boot: Some(boot), ..WriteBatch::default() },
             open_dependents: Dependents { id: FIRST_BATCH, ..Dependents::default() },
@@ -186,7 +186,7 @@ impl Gate {
 
     /// Adds the state that a node continues with after a forced recovery to its first batch. No message depends on
     /// it.
-    pub(super) fn begin_after_recovery(&mut self, first_state: &crate::raft::Recovered) {
+    pub(super) fn add_state_after_recovery(&mut self, first_state: &crate::raft::Recovered) {
         self.open_batch.snapshot = Some(first_state.snapshot.clone());
         self.open_batch.hard_state = Some(first_state.hard_state);
     }
@@ -216,10 +216,10 @@ impl Gate {
         self.must_write = true;
     }
 
-    /// Appends a last entry, whose command `mark` stores why the node halts. The open batch is the last one of this process.
-    pub(super) fn append_final_mark(&mut self, mark: Bytes) {
+    /// Appends a last entry, whose command `halt_reason` stores why the node halts. The open batch is the last one of this process.
+    pub(super) fn append_halt_entry(&mut self, halt_reason: Bytes) {
         let at = Position { index: self.log_end.index.next(), ..self.log_end };
-        self.open_batch.entries.push(Entry::of_command(at, mark));
+        self.open_batch.entries.push(Entry::of_command(at, halt_reason));
         self.final_batch = Some(self.open_batch.id);
         self.must_write = true;
     }
@@ -236,25 +236,25 @@ impl Gate {
     }
 
     /// Adds a change of a partition's log to the open batch.
-    pub(super) fn change_log(&mut self, change: Change) {
+    pub(super) fn add_partition_change(&mut self, change: Change) {
         self.open_batch.logs.push(change);
         self.must_write = true;
     }
 
     /// Checks whether the open batch must be written and no other is in flight.
-    pub(super) fn is_due(&self) -> bool {
+    pub(super) fn is_write_due(&self) -> bool {
         self.must_write && self.in_flight.is_none()
     }
 
-    /// Returns a message that may leave at once, or holds it until `after` is durable.
+    /// Returns a message that may leave at once, or holds it until `depends_on` is durable.
     ///
     /// Before the first batch is durable, all messages are held.
-    pub(super) fn send_when_durable(
+    pub(super) fn pass_or_hold(
         &mut self,
         outbound: OutboundMessage,
-        after: Option<ReadyNumber>,
+        depends_on: Option<ReadyNumber>,
     ) -> Option<OutboundMessage> {
-        let batch = match after {
+        let batch = match depends_on {
             Some(ready_number) if ready_number > self.last_durable_ready => self.batch_of(ready_number),
             Some(_) | None if self.last_durable_batch.is_none() => FIRST_BATCH,
             Some(_) | None => return Some(outbound),
@@ -266,17 +266,14 @@ impl Gate {
     /// Returns a message that may leave at once, or holds it until the last hard state is durable.
     ///
     /// This forces a write. Without it, a new commit index would wait until the batch must be written for another reason.
-    pub(super) fn send_when_commit_is_durable(
-        &mut self,
-        outbound: OutboundMessage,
-    ) -> Option<OutboundMessage> {
+    pub(super) fn pass_or_hold_for_commit(&mut self, outbound: OutboundMessage) -> Option<OutboundMessage> {
         let batch = if self.open_batch.hard_state.is_some() {
             self.must_write = true;
             self.open_batch.id
         } else if let Some(in_flight) = &self.in_flight {
             in_flight.id
         } else {
-            return self.send_when_durable(outbound, None);
+            return self.pass_or_hold(outbound, None);
         };
         self.held.push_back(HeldMessage { batch, outbound });
         None
@@ -292,7 +289,7 @@ impl Gate {
 
     /// Takes the open batch if it must be written and nothing is in flight.
     pub(super) fn take_due_batch(&mut self) -> Option<WriteBatch> {
-        if !self.is_due() {
+        if !self.is_write_due() {
             return None;
         }
         let id = self.open_batch.id.next();
@@ -317,7 +314,7 @@ impl Gate {
         }
         let released_count = self.held.iter().take_while(|message| message.batch <= id).count();
         let released_messages = self.held.drain(..released_count).map(|message| message.outbound);
-        let outbound_messages = without_superseded(released_messages);
+        let outbound_messages = without_superseded_acknowledgements(released_messages);
         let Dependents { ready, has_formation_state, has_snapshot, marks, .. } = dependents;
         Released { ready, has_formation_state, has_snapshot, outbound_messages, marks }
     }
@@ -347,7 +344,9 @@ impl Gate {
 ///
 /// A follower receives several appends while its disk writes. The leader needs only the last acknowledgement, and would
 /// otherwise handle each of them in a step of its own.
-fn without_superseded(messages: impl DoubleEndedIterator<Item = OutboundMessage>) -> Vec<OutboundMessage> {
+fn without_superseded_acknowledgements(
+    messages: impl DoubleEndedIterator<Item = OutboundMessage>,
+) -> Vec<OutboundMessage> {
     // The loop runs backwards, so this is the nearest acknowledgement that is sent after the current message.
     let mut later_acknowledgement: Option<Acknowledgement> = None;
     let mut kept_messages: Vec<OutboundMessage> = Vec::new();
@@ -388,7 +387,7 @@ pub(super) fn first_state_of_new_cluster(snapshot: Snapshot) -> Persist {
 }
 
 /// Builds the first durable Raft state of a node that joins an existing cluster.
-pub(super) fn first_state_of_joiner(first_state: &crate::raft::Recovered) -> Persist {
+pub(super) fn first_state_of_joining_node(first_state: &crate::raft::Recovered) -> Persist {
     let snapshot = Some(first_state.snapshot.clone());
     let hard_state = Some(first_state.hard_state);
     Persist { snapshot, hard_state, must_sync: true, ..Persist::default() }

@@ -29,18 +29,18 @@ use crate::raft::{Progress, SoftState};
 use crate::swim::State;
 
 /// Reviews without a message after which a peer is probed.
-const QUIET_REVIEWS: u32 = 3;
+const PROBE_AFTER_REVIEWS: u32 = 3;
 /// Reviews after which a fault of a connection, or a lagging follower, is a problem.
 const PROBLEM_AFTER_REVIEWS: u32 = 10;
 /// Reviews in which a disconnected peer must be heard before the fault counts as one-way. A peer that stops or restarts is
 /// heard without a connection, too, but only briefly.
-const ONE_WAY_REVIEWS: u32 = 5;
+const ONE_WAY_AFTER_REVIEWS: u32 = 5;
 /// Reviews after which a node that is not ready has a problem.
-const UNREADY_REVIEWS: u32 = 60;
+const UNREADY_PROBLEM_AFTER_REVIEWS: u32 = 60;
 /// Reviews without a write after which the earlier writes no longer show that the disk is slow.
-const WRITE_TIMES_TTL_REVIEWS: u32 = 10;
+const FORGET_WRITES_AFTER_REVIEWS: u32 = 10;
 /// Protocol periods after which gossip must have reached a connected node.
-const GOSSIP_PERIODS: u32 = 15;
+const GOSSIP_BLOCKED_AFTER_PERIODS: u32 = 15;
 
 /// What a node has observed about its disk and its peers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -101,20 +101,20 @@ impl Diagnosis {
     }
 
     /// Returns the duration of the last write, or of the one in progress if that has taken longer.
-    pub(in crate::node) fn write_time(&self, cx: &Context) -> Duration {
-        self.write_durations[0].max(cx.write_time().unwrap_or_default())
+    pub(in crate::node) fn last_write_time(&self, cx: &Context) -> Duration {
+        self.write_durations[0].max(cx.in_flight_write_time().unwrap_or_default())
     }
 
     /// Returns the duration of the fastest recent write, or of the one in progress if that has taken longer.
-    pub(in crate::node) fn sync_time(&self, cx: &Context) -> Duration {
+    pub(in crate::node) fn fastest_write_time(&self, cx: &Context) -> Duration {
         let fastest_time = self.write_durations.into_iter().min().unwrap_or_default();
-        fastest_time.max(cx.write_time().unwrap_or_default())
+        fastest_time.max(cx.in_flight_write_time().unwrap_or_default())
     }
 
     /// Records that the write in flight has completed.
     pub(in crate::node) fn record_write(&mut self, cx: &Context) {
         self.write_durations.rotate_right(1);
-        self.write_durations[0] = cx.write_time().unwrap_or_default();
+        self.write_durations[0] = cx.in_flight_write_time().unwrap_or_default();
         self.last_write_at = cx.now;
     }
 
@@ -132,7 +132,7 @@ impl Diagnosis {
         }
     }
 
-    pub(in crate::node) fn is_due(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn is_review_due(&self, cx: &Context) -> bool {
         self.next_review_at <= cx.now
     }
 
@@ -143,8 +143,8 @@ impl Diagnosis {
         readiness: Result<(), NotReady>,
         other_problems: impl Iterator<Item = Problem>,
     ) {
-        self.next_review_at = cx.now.next_period(cx.election_timeout());
-        if self.last_write_at + cx.election_timeout() * WRITE_TIMES_TTL_REVIEWS <= cx.now {
+        self.next_review_at = cx.now.next_period(cx.election_timeout_max());
+        if self.last_write_at + cx.election_timeout_max() * FORGET_WRITES_AFTER_REVIEWS <= cx.now {
             // Older writes no longer count. With zeros in their place, the disk is slow again only after three more slow writes.
             self.write_durations[1..].fill(Duration::ZERO);
         }
@@ -162,7 +162,7 @@ impl Diagnosis {
         // A node with a hung disk may send nothing, so the silence of its peers proves nothing.
         if !cx.is_disk_stalled() {
             problems.extend(self.peers.iter().flat_map(|(node, symptoms)| symptoms.problems(cx, *node)));
-            if self.unready_reviews >= UNREADY_REVIEWS
+            if self.unready_reviews >= UNREADY_PROBLEM_AFTER_REVIEWS
                 && let Err(reason) = readiness
             {
                 problems.push(Problem::NotReady(reason));
@@ -194,7 +194,7 @@ impl Diagnosis {
 
     fn disk_problem(&self, cx: &Context) -> Option<Problem> {
         if cx.is_disk_stalled() {
-            return cx.write_time().map(Problem::DiskHung);
+            return cx.in_flight_write_time().map(Problem::DiskHung);
         }
         let fastest_write_time = self.write_durations.into_iter().min()?;
         is_disk_slow(fastest_write_time, &cx.config.timing).then_some(Problem::DiskSlow(fastest_write_time))
@@ -221,7 +221,7 @@ impl Diagnosis {
                 }
                 Some(_) | None => {}
             }
-            if symptoms.connected_reviews > 0 && symptoms.silent_reviews >= QUIET_REVIEWS {
+            if symptoms.connected_reviews > 0 && symptoms.silent_reviews >= PROBE_AFTER_REVIEWS {
                 send_probe(cx, node);
             }
         }
@@ -234,7 +234,8 @@ impl Diagnosis {
         let Some(raft) = &cx.raft else { return };
         for Progress { node, matched, .. } in raft.progress() {
             let Some(symptoms) = self.peers.get_mut(&node) else { continue };
-            let is_responsive = symptoms.connected_reviews > 0 && symptoms.silent_reviews <= QUIET_REVIEWS;
+            let is_responsive =
+                symptoms.connected_reviews > 0 && symptoms.silent_reviews <= PROBE_AFTER_REVIEWS;
             let MissingIndex { index, reviews } = match symptoms.missing_index {
                 Some(missing_index) if matched < missing_index.index => missing_index,
                 Some(_) | None => MissingIndex { index: raft.indexes().commit, reviews: 0 },
@@ -281,9 +282,9 @@ impl Symptoms {
         if self.connected_reviews >= PROBLEM_AFTER_REVIEWS && self.silent_reviews >= PROBLEM_AFTER_REVIEWS {
             return Some(Problem::Unanswered { node, address: cx.config.address.clone() });
         }
-        let is_one_way = self.one_way_reviews >= ONE_WAY_REVIEWS;
-        let is_needed = is_one_way || cx.is_member(node);
-        if self.disconnected_reviews < PROBLEM_AFTER_REVIEWS || !is_needed {
+        let is_one_way = self.one_way_reviews >= ONE_WAY_AFTER_REVIEWS;
+        let is_connection_expected = is_one_way || cx.is_member(node);
+        if self.disconnected_reviews < PROBLEM_AFTER_REVIEWS || !is_connection_expected {
             return None;
         }
         let address = cx.links.temporary_address(node).cloned().or_else(|| cx.address_of(node))?;
@@ -300,7 +301,8 @@ impl Symptoms {
         let gossip = cx.config.gossip.as_ref()?;
         let is_responsive =
             self.connected_reviews >= PROBLEM_AFTER_REVIEWS && self.silent_reviews < PROBLEM_AFTER_REVIEWS;
-        let has_timed_out = || since + gossip.timing.period.saturating_mul(GOSSIP_PERIODS) <= cx.now;
+        let has_timed_out =
+            || since + gossip.timing.period.saturating_mul(GOSSIP_BLOCKED_AFTER_PERIODS) <= cx.now;
         (is_responsive && has_timed_out()).then_some(Problem::GossipBlocked { node, address })
     }
 
@@ -351,7 +353,7 @@ mod tests {
                 let refusal = Verdict { granted: false, commit: Position::default() };
                 hear(&mut node, 1, Body::PreVoteResponse(refusal));
             }
-            let until = node.core.cx.now + node.core.cx.election_timeout();
+            let until = node.core.cx.now + node.core.cx.election_timeout_max();
             while node.core.cx.now < until {
                 node.handle_timeout(node.deadline().unwrap().min(until));
                 for output in settle(&mut node) {
@@ -368,6 +370,6 @@ mod tests {
     fn only_a_peer_that_keeps_sending_puts_the_blame_on_the_firewall() {
         assert_eq!(reports(|review| review < 2), [false]);
         assert_eq!(reports(|review| (7..10).contains(&review)), [false]);
-        assert_eq!(reports(|review| review >= QUIET_REVIEWS), [true]);
+        assert_eq!(reports(|review| review >= PROBE_AFTER_REVIEWS), [true]);
     }
 }

@@ -22,7 +22,7 @@ impl Core<'_> {
             state_bytes_fetched: self.state_fetch_progress().map(|(_, bytes)| bytes),
             state_bytes_sent: self.cx.state_bytes_sent,
             problems: self.state.diagnosis.problems(&self.cx),
-            write_time: self.state.diagnosis.write_time(&self.cx),
+            write_time: self.state.diagnosis.last_write_time(&self.cx),
             pending_joins: pending_joins(&self.cx),
             integrity: self.state.repair.integrity(),
             unfitness: self.unfitness(),
@@ -106,7 +106,8 @@ impl Core<'_> {
         if self.state.leaving.since.is_some() {
             return Err(NotReady::ShuttingDown);
         }
-        if self.state.verdict.is_outvoted(&self.cx) || self.state.verdict.is_suspect(&self.cx) {
+        if self.state.verdict.is_outvoted_and_replaceable(&self.cx) || self.state.verdict.is_suspect(&self.cx)
+        {
             return Err(NotReady::Diverged);
         }
         if self.cx.is_disk_stalled() {
@@ -118,7 +119,7 @@ impl Core<'_> {
         if let Some((gap, bytes)) = self.state_fetch_progress() {
             return Err(NotReady::FetchingState { gap, bytes });
         }
-        self.state.readiness.check(&self.cx, self.state.snapshots.is_store_full())
+        self.state.readiness.check_ready(&self.cx, self.state.snapshots.is_store_full())
     }
 }
 

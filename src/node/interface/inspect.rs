@@ -18,7 +18,7 @@ impl<S: StateMachine> Node<S> {
     /// of the applied index.
     #[must_use]
     pub fn state_machine(&self) -> &S {
-        self.core.host.slot.machine()
+        self.core.host.slot.typed_machine()
     }
 
     /// Returns the replicated state of the cluster itself, for the simulator.
@@ -32,7 +32,7 @@ impl<S: StateMachine> Node<S> {
     #[cfg(feature = "quic-base")]
     pub(crate) fn fingerprints(&self) -> Vec<crate::node::Fingerprint> {
         let core = self.core();
-        crate::node::Fingerprint::all(
+        crate::node::Fingerprint::recent(
             &core.state.comparison,
             core.cx.applied,
             core.cx.metadata().feature_level(),

@@ -16,7 +16,7 @@ impl<S: StateMachine> Node<S> {
     where
         S: Send + 'static,
     {
-        self.core.host.slot.allow_release();
+        self.core.host.slot.allow_disposal();
         if !self.state_machine().runs_inline() {
             self.core_mut().defer_calls();
             // The first call takes the authorizer from the state machine, which must happen before a job borrows that.
@@ -37,7 +37,7 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     #[doc(hidden)]
     pub fn pending_task(&self) -> Option<bool> {
-        self.core.state.executor.kind().map(|kind| matches!(kind, TaskKind::Apply))
+        self.core.state.executor.running_kind().map(|kind| matches!(kind, TaskKind::Apply))
     }
 }
 

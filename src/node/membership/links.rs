@@ -96,7 +96,7 @@ impl Links {
         // `false` sorts first, so this prefers a link within this cluster, and then one that is up.
         answering_addresses.min_by_key(|address| {
             let is_down = self.node_at(address).is_none();
-            (self.is_foreign(address), is_down)
+            (self.leads_to_other_cluster(address), is_down)
         })
     }
 
@@ -107,12 +107,12 @@ impl Links {
 
     /// Returns all addresses at which `node` is connected.
     pub(in crate::node) fn addresses_in_cluster(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
-        self.addresses_in_any_cluster(node).filter(|address| !self.is_foreign(address))
+        self.addresses_in_any_cluster(node).filter(|address| !self.leads_to_other_cluster(address))
     }
 
     /// Checks that `node` is connected at this address.
-    pub(in crate::node) fn reaches(&self, address: &PeerName, node: NodeId) -> bool {
-        self.node_at(address) == Some(node) && !self.is_foreign(address)
+    pub(in crate::node) fn is_connected_at(&self, address: &PeerName, node: NodeId) -> bool {
+        self.node_at(address) == Some(node) && !self.leads_to_other_cluster(address)
     }
 
     /// Returns all addresses at which a node of any cluster is connected with this ID.
@@ -127,7 +127,7 @@ impl Links {
         self.ambiguous_nodes.contains(&node)
     }
 
-    pub(in crate::node) fn is_foreign(&self, address: &PeerName) -> bool {
+    pub(in crate::node) fn leads_to_other_cluster(&self, address: &PeerName) -> bool {
         self.foreign_addresses.contains(address)
     }
 
@@ -141,7 +141,7 @@ impl Links {
     }
 
     /// Checks that `node` was connected, and is not any more.
-    pub(in crate::node) fn has_lost(&self, node: NodeId) -> bool {
+    pub(in crate::node) fn has_lost_connection_to(&self, node: NodeId) -> bool {
         self.address_of(node).is_some() && !self.is_connected(node)
     }
 
@@ -163,7 +163,7 @@ impl Links {
     /// Returns the nodes that are connected.
     pub(in crate::node) fn connected_nodes(&self) -> BTreeSet<NodeId> {
         self.connected()
-            .filter(|address| !self.is_foreign(address))
+            .filter(|address| !self.leads_to_other_cluster(address))
             .filter_map(|address| self.node_at(address))
             .collect()
     }
@@ -173,7 +173,7 @@ impl Links {
         let status = |(address, link): (&PeerName, &Link)| PeerStatus {
             name: address.clone(),
             node: link.node,
-            state: if self.is_foreign(address) {
+            state: if self.leads_to_other_cluster(address) {
                 LinkState::Down { reason: self.describe(address) }
             } else {
                 link.state.clone()
@@ -191,7 +191,9 @@ impl Links {
     /// Describes the state of a link that does not lead to the expected node.
     pub(in crate::node) fn describe(&self, address: &PeerName) -> String {
         match self.by_address.get(address).map(|link| &link.state) {
-            Some(_) if self.is_foreign(address) => "a node of another cluster answers there".to_owned(),
+            Some(_) if self.leads_to_other_cluster(address) => {
+                "a node of another cluster answers there".to_owned()
+            }
             Some(LinkState::Up { node }) => format!("node {node} answers there"),
             Some(LinkState::Down { reason }) => reason.clone(),
             None => "it is not dialled".to_owned(),

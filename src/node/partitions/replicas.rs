@@ -182,7 +182,7 @@ impl ReplicaHost {
                 Action::Other(output) => output,
             };
             match output {
-                ReplicaOutput::Change(change) => cx.gate.change_log(change),
+                ReplicaOutput::Change(change) => cx.gate.add_partition_change(change),
                 ReplicaOutput::Send { to, message } => {
                     cx.send_to(to, PeerMessage::Replicas(ReplicaMessage::Replication(message)))
                 }
@@ -347,7 +347,7 @@ impl Part for ReplicaHost {
         let Some(replicas) = &mut self.replicas else { return };
         replicas.handle_timeout(cx.now);
         if must_propose_cluster_id(cx) && self.next_id_proposal_at <= cx.now {
-            self.next_id_proposal_at = cx.now + cx.election_timeout();
+            self.next_id_proposal_at = cx.now + cx.election_timeout_max();
             // The ID has only 48 bits, so that every JSON parser reads it exactly.
             let cluster_id = random_cluster_id(cx.seed);
             cx.handle_raft(raft::Input::Note(ControlEntry::Identify(cluster_id).seal(cx.cluster_time())));
@@ -426,7 +426,7 @@ fn must_propose_cluster_id(cx: &Context) -> bool {
 /// Returns the epoch under which this process is registered in the metadata, if it is.
 pub(super) fn own_node_epoch(cx: &Context) -> Option<NodeEpoch> {
     let record = cx.metadata().node(cx.config.id)?;
-    let is_this_process = record.token == cx.own_member_record().token && record.boot == cx.boot;
+    let is_this_process = record.token == cx.own_listing().token && record.boot == cx.boot;
     is_this_process.then_some(record.epoch)
 }
 
@@ -481,6 +481,6 @@ fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut Wai
         readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))
     }) {
         readers.exchanges.remove(&id);
-        cx.reply(id, cx.node_reply(&NodeReply::Exchanged(&exchanged)));
+        cx.reply(id, cx.encode_node_reply(&NodeReply::Exchanged(&exchanged)));
     }
 }

@@ -165,7 +165,7 @@ impl Core<'_> {
         if let Some(replicas) = &self.state.replica_host.replicas {
             self.state.readiness.track_copy_progress(&self.cx, replicas.copied_total());
         }
-        if self.state.diagnosis.is_due(&self.cx) {
+        if self.state.diagnosis.is_review_due(&self.cx) {
             let readiness = self.readiness();
             let other_problems =
                 [self.state.lineages.problem(&self.cx), self.state.member_tracker.problem(&self.cx)];

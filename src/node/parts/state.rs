@@ -126,7 +126,7 @@ impl State {
         State {
             time_keeper: TimeKeeper::start(now),
             lease_timer: LeaseTimer::start(&rules),
-            verdict: Verdict::start(&rules),
+            verdict: Verdict::new(&rules),
             binary_versions: BinaryVersions::start(rules),
             snapshots: Snapshots::start(logs.room(), entries).with_free_log_bytes(logs.space_for_entries),
             replica_host: ReplicaHost::start(config, logs),

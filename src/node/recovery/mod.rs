@@ -377,7 +377,7 @@ pub(super) fn complete(
     let snapshot = Snapshot { at, membership: snapshot.membership, state };
     let hard_state = HardState { commit: resume_index, ..hard_state };
     let restarted_log = Recovered { snapshot, hard_state, entries: Vec::new() };
-    cx.gate.begin_after_recovery(&restarted_log);
+    cx.gate.add_state_after_recovery(&restarted_log);
     Ok(restarted_log)
 }
 

@@ -121,7 +121,7 @@ impl Forwards {
         cx.stats.forwarded += 1;
         self.last_call_number += 1;
         let call_number = self.last_call_number;
-        let expires_at = cx.now + cx.election_timeout() * TIMEOUT_FACTOR;
+        let expires_at = cx.now + cx.election_timeout_max() * TIMEOUT_FACTOR;
         self.pending_forwards.insert(call_number, PendingForward { id, leader, expires_at });
         let call = cx.call_id(call_number);
         if self.destination.is_some_and(|destination| destination != (leader, term)) {
@@ -198,7 +198,7 @@ impl Forwards {
             | Reply::Entries(_)
             | Reply::Members(_)
             | Reply::HandedOver { .. }
-            | Reply::Recorded { .. } => cx.unknown_outcome(),
+            | Reply::Recorded { .. } => cx.unknown_outcome_reply(),
         };
         cx.reply(id, reply);
     }
@@ -241,7 +241,7 @@ impl Part for Forwards {
 }
 
 fn reply_unknown(cx: &mut Context, id: RequestId) {
-    let reply = cx.unknown_outcome();
+    let reply = cx.unknown_outcome_reply();
     cx.reply(id, reply);
 }
 

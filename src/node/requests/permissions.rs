@@ -26,7 +26,8 @@ impl Submitted {
         cx: &mut Context,
         authorize: Authorize<'_>,
     ) -> Result<Option<CallerInfo>, Reply> {
-        let caller_info = self.check_access(cx, authorize).map_err(|rejection| cx.reject(rejection))?;
+        let caller_info =
+            self.check_access(cx, authorize).map_err(|rejection| cx.rejection_reply(rejection))?;
         let Proposal::Metadata(command) = &self.proposal else { return Ok(caller_info) };
         // An unknown topic may be created by an unapplied entry, with a name that a restricted client may not touch.
         let is_restricted = caller_info.is_some_and(|caller| caller.is_restricted);
@@ -38,13 +39,13 @@ impl Submitted {
         };
         match check_result {
             Ok(()) => Ok(None),
-            Err(refusal) => Err(cx.reject_metadata_change(refusal, is_ahead_of_metadata(cx, command))),
+            Err(refusal) => Err(cx.metadata_refusal_reply(refusal, is_ahead_of_metadata(cx, command))),
         }
     }
 
     fn check_access(&self, cx: &Context, authorize: Authorize<'_>) -> Result<Option<CallerInfo>, Rejection> {
         let Some(sender) = &self.sender else {
-            return if cx.has_access_control() { Err(cx.not_leader()) } else { Ok(None) };
+            return if cx.has_access_control() { Err(cx.not_leader_rejection()) } else { Ok(None) };
         };
         check_sender(cx, sender, Rank::Client)?;
         let permissions = permissions_of(cx, &cx.access.policy, sender);

@@ -105,7 +105,7 @@ impl Proposals {
             if command_bytes_max
                 .is_some_and(|command_bytes_max| to_u64(submitted.proposal.length()) > command_bytes_max)
             {
-                let reply = cx.reject(Rejection::DiskFull);
+                let reply = cx.rejection_reply(Rejection::DiskFull);
                 self.answer(cx, id, reply);
             } else {
                 self.queued.push(cx.now, id, submitted);
@@ -116,7 +116,7 @@ impl Proposals {
     /// Rejects the throttled commands that have waited too long, or all of them.
     fn reject_held(&mut self, cx: &mut Context, rejection: &Rejection, rejects_all: bool) {
         while let Some(id) = self.throttle.take_abandoned(cx.now, rejects_all) {
-            let reply = cx.reject(rejection.clone());
+            let reply = cx.rejection_reply(rejection.clone());
             self.answer(cx, id, reply);
         }
     }
@@ -139,7 +139,7 @@ impl Proposals {
     /// Answers the callers of the entries after an index: their outcome is unknown.
     fn abandon_after(&mut self, cx: &mut Context, index: LogIndex) {
         for AppendedProposal { id, .. } in self.appended.split_off(&index.next()).into_values() {
-            let reply = cx.unknown_outcome();
+            let reply = cx.unknown_outcome_reply();
             self.answer(cx, id, reply);
         }
     }
@@ -192,7 +192,7 @@ impl Proposals {
             if let Some(replaced_proposal) =
                 self.appended.insert(index, AppendedProposal { term: first_position.term, id })
             {
-                let reply = cx.unknown_outcome();
+                let reply = cx.unknown_outcome_reply();
                 self.answer(cx, replaced_proposal.id, reply);
             }
             cx.stats.appended += 1;
@@ -203,11 +203,11 @@ impl Proposals {
     pub(in crate::node) fn decline(&mut self, cx: &mut Context, ids: &[RequestId], reason: Decline) {
         for id in ids {
             let rejection = match reason {
-                Decline::NotLeader => cx.not_leader(),
+                Decline::NotLeader => cx.not_leader_rejection(),
                 Decline::Busy => Rejection::Busy,
                 Decline::Change(error) => Rejection::Change(error),
             };
-            let reply = cx.reject(rejection);
+            let reply = cx.rejection_reply(rejection);
             self.answer(cx, *id, reply);
         }
     }
@@ -223,10 +223,10 @@ impl Proposals {
         let reply = match applied {
             Some(applied) if term == at.term => {
                 let reply = reply_to(cx, applied);
-                cx.replies.charge_to_turn(reply).unwrap_or_else(|| cx.unknown_outcome())
+                cx.replies.charge_to_turn(reply).unwrap_or_else(|| cx.unknown_outcome_reply())
             }
             // Another leader's entry has replaced this proposal.
-            Some(_) | None => cx.unknown_outcome(),
+            Some(_) | None => cx.unknown_outcome_reply(),
         };
         self.answer(cx, id, reply);
     }
@@ -273,14 +273,14 @@ impl Part for Proposals {
     fn handle_not_leading(&mut self, cx: &mut Context) {
         let last_appended = self.appended.last_key_value();
         if last_appended.is_some_and(|(_, appended)| cx.leadership_transfer_term == Some(appended.term)) {
-            self.successor_deadline.get_or_insert(cx.now + cx.election_timeout() * SUCCESSOR_WAIT_FACTOR);
+            self.successor_deadline.get_or_insert(cx.now + cx.election_timeout_max() * SUCCESSOR_WAIT_FACTOR);
         } else {
             self.abandon_uncertain(cx);
         }
         let rejects_all = true;
         self.reject_held(cx, &Rejection::NotLeader { leader: None, address: None }, rejects_all);
         for (id, _) in self.queued.take() {
-            let reply = cx.reject(Rejection::NotLeader { leader: None, address: None });
+            let reply = cx.rejection_reply(Rejection::NotLeader { leader: None, address: None });
             self.answer(cx, id, reply);
         }
     }
@@ -297,6 +297,6 @@ fn reply_to(cx: &mut Context, applied: Applied) -> Reply {
         Applied::Opened(session) => Reply::Opened { session },
         Applied::Expired => Reply::Expired,
         Applied::Metadata(ordered) => Reply::Ordered { at: ordered.at, answer: Box::new(ordered.answer) },
-        Applied::Listed(..) | Applied::Malformed => cx.unknown_outcome(),
+        Applied::Listed(..) | Applied::Malformed => cx.unknown_outcome_reply(),
     }
 }

@@ -110,7 +110,7 @@ impl Throttle {
             return None;
         }
         let HeldCommand { id, submitted, .. } = self.held_commands.pop_front()?;
-        let disk_bytes = cx.database.cost(submitted.proposal.length());
+        let disk_bytes = cx.database.command_cost(submitted.proposal.length());
         self.released_disk_bytes += disk_bytes;
         if let Some(replaced_disk_bytes) = self.released_disk_bytes_by_id.insert(id, disk_bytes) {
             self.released_disk_bytes -= replaced_disk_bytes;
@@ -128,8 +128,8 @@ impl Throttle {
     /// Returns whether a database has space for one more call after so many timers, beside the commands in flight.
     pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timer_count: u32) -> bool {
         // A timer takes as much space as a command without bytes.
-        let timer_disk_bytes = cx.database.cost(0);
-        cx.database.admits_after(self.released_disk_bytes + u64::from(timer_count) * timer_disk_bytes)
+        let timer_disk_bytes = cx.database.command_cost(0);
+        cx.database.has_space_after(self.released_disk_bytes + u64::from(timer_count) * timer_disk_bytes)
     }
 
     /// Takes a command that has waited too long, or any command if `ignores_age`.
@@ -148,7 +148,7 @@ impl Throttle {
     /// Returns the time at which a command is rejected, or a report expires.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Instant> {
         let oldest_expiry = self.held_commands.front().map(|command| command.held_since + WAIT_MAX);
-        oldest_expiry.into_iter().chain(cx.reports.next_throttling_expiry()).min()
+        oldest_expiry.into_iter().chain(cx.reports.first_throttling_expiry()).min()
     }
 }
 
@@ -156,11 +156,11 @@ impl Throttle {
 fn majority_keeps_up(cx: &Context) -> bool {
     let Some(membership) = cx.membership() else { return true };
     // Without a database, only a voter that has reported it can be behind.
-    if !cx.has_database && cx.reports.next_throttling_expiry().is_none() {
+    if !cx.has_database && cx.reports.first_throttling_expiry().is_none() {
         return true;
     }
     let voters = membership.voters();
     let lagging_voters =
-        voters.iter().filter(|node| cx.reports.is_throttling(**node, cx.now) || cx.is_fetching(**node));
+        voters.iter().filter(|node| cx.reports.throttles_commands(**node, cx.now) || cx.is_fetching(**node));
     lagging_voters.count() * 2 < voters.len()
 }

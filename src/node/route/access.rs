@@ -54,7 +54,7 @@ impl Core<'_> {
         let cx = &mut self.cx;
         let is_member = |node| cx.membership().is_some_and(|members| members.is_member_or_suspended(node));
         if let Err(error) = cx.access.policy.check(operator, &change, is_member) {
-            return cx.reply(id, cx.node_reply(&NodeReply::PolicyError(&error)));
+            return cx.reply(id, cx.encode_node_reply(&NodeReply::PolicyError(&error)));
         }
         let command = ControlEntry::Access(Box::new(change.clone())).seal(cx.cluster_time());
         let last_index_before = cx.last_index();
@@ -87,7 +87,7 @@ impl Core<'_> {
     fn admit_change(&mut self, level: u16) -> Result<(), Reply> {
         let cx = &mut self.cx;
         if !cx.is_leader() {
-            return Err(cx.reject(cx.not_leader()));
+            return Err(cx.rejection_reply(cx.not_leader_rejection()));
         }
         let has_level = if level == ACCESS_CONTROL {
             // This level counts as soon as it is in the log.
@@ -95,14 +95,14 @@ impl Core<'_> {
         } else {
             cx.metadata().feature_level() >= level
         };
-        let may_have_unapplied_level = !cx.has_applied_decisions() || is_raising_first_level(cx);
+        let may_have_unapplied_level = !cx.has_applied_voting_decisions() || is_raising_first_level(cx);
         let is_busy = cx.access.in_flight() >= PENDING_CHANGES_MAX || self.state.leaving.is_closed();
         let may_reach_level_soon = may_have_unapplied_level && !has_level;
         if is_busy || may_reach_level_soon {
-            return Err(cx.reject(Rejection::Busy));
+            return Err(cx.rejection_reply(Rejection::Busy));
         }
         if !has_level {
-            return Err(cx.node_reply(&NodeReply::PolicyError(&PolicyError::below(level))));
+            return Err(cx.encode_node_reply(&NodeReply::PolicyError(&PolicyError::below(level))));
         }
         Ok(())
     }
@@ -110,7 +110,7 @@ impl Core<'_> {
     pub(super) fn handle_access_query(&mut self, id: RequestId, sender: &Arc<Sender>, query: AccessQuery) {
         match query {
             AccessQuery::Sessions(..) if !self.cx.is_leader() => {
-                self.cx.reject_request(id, self.cx.not_leader())
+                self.cx.reject_request(id, self.cx.not_leader_rejection())
             }
             AccessQuery::OwnGrants | AccessQuery::Sessions(..) => {
                 self.queue_linearizable_read(id, ReadRequest::Access(Arc::clone(sender), query));
@@ -125,7 +125,7 @@ impl Core<'_> {
     pub(super) fn answer_access(&mut self, sender: &Sender, query: &AccessQuery) -> Reply {
         // The sender may have been revoked while its request waited for a linearizable read.
         if let Err(rejection) = check_sender(&self.cx, sender, Rank::Client) {
-            return self.cx.reject(rejection);
+            return self.cx.rejection_reply(rejection);
         }
         let cx = &self.cx;
         let cluster_state = &self.cx.cluster_state;
@@ -151,6 +151,6 @@ impl Core<'_> {
                 AccessAnswer::TokenAuthorities(cluster_state.enrollment().authorities())
             }
         };
-        cx.node_reply(&NodeReply::Access(&answer))
+        cx.encode_node_reply(&NodeReply::Access(&answer))
     }
 }

@@ -10,7 +10,7 @@ use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Ordered};
 use crate::node::divergence::audits::Claim;
-use crate::node::divergence::comparison::publish;
+use crate::node::divergence::comparison::publish_hashes;
 use crate::node::executor::{TaskKind, calls};
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::job::StateDigest;
@@ -90,7 +90,7 @@ impl Core<'_> {
                 return Bytes::new();
             }
             let Some(effect) = Effect::of(&context, call, active_version) else { return Bytes::new() };
-            let answer = host.change(&context, effect).unwrap_or_else(|error| {
+            let answer = host.apply_effect(&context, effect).unwrap_or_else(|error| {
                 failure = Some(error);
                 Bytes::new()
             });
@@ -177,8 +177,8 @@ impl Core<'_> {
     /// State machine -> timer and waiting queries: passes on what the entries after `applied_before` have changed.
     pub(super) fn propagate_changes(&mut self, applied_before: LogIndex) {
         let watched_after = self.state.waiting_queries.watched_after(applied_before);
-        let Some(progress) = self.host.progress(watched_after) else { return };
-        match progress.deadline {
+        let Some(summary) = self.host.change_summary(watched_after) else { return };
+        match summary.next_deadline {
             Ok(deadline) => self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after),
             Err(error) => return self.halt(Halt::StateMachineFailed(self.describe_failure(error))),
         }
@@ -186,7 +186,7 @@ impl Core<'_> {
         if has_waiting_queries {
             let waiting_queries = &mut self.state.waiting_queries;
             let released_queries =
-                self.host.released(|| waiting_queries.affected_by(progress.keys.as_deref()));
+                self.host.released_queries(|| waiting_queries.affected_by(summary.changed_keys.as_deref()));
             waiting_queries.release(&released_queries, applied_before);
         }
     }
@@ -196,9 +196,9 @@ impl Core<'_> {
         // No query waits yet, so the changed keys are not needed.
         let watched_after = None;
         // The host reports progress only after a change, such as a restore. Otherwise ask the state machine itself.
-        let progress = self.host.progress(watched_after);
-        let progress = progress.unwrap_or_else(|| calls::progress(self.host.get(), watched_after));
-        let deadline = progress.deadline.map_err(|error| self.describe_failure(error))?;
+        let summary = self.host.change_summary(watched_after);
+        let summary = summary.unwrap_or_else(|| calls::change_summary(self.host.machine(), watched_after));
+        let deadline = summary.next_deadline.map_err(|error| self.describe_failure(error))?;
         self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after);
         Ok(())
     }
@@ -226,7 +226,7 @@ impl Core<'_> {
             ControlEntry::Audit => {
                 let joins_audit = state.audits.on_audit_applied(cx);
                 if joins_audit && cx.driver.runs_jobs && state.state_transfer.is_current(cx) {
-                    state.verdict.begin_audit(cx);
+                    state.verdict.begin_audit_round(cx);
                     self.run_or_schedule(TaskKind::Audit);
                 }
             }
@@ -259,7 +259,7 @@ impl Core<'_> {
         let mark_index = cx.applied;
         let mut answers_hash = state.comparison.answers;
         let hashed_state = host.hash_state(state.comparison.hash_options(cx), &mut answers_hash);
-        state.comparison.record_length(mark_index, hashed_state.length);
+        state.comparison.record_encoded_length(mark_index, hashed_state.length);
         cx.count_work(MARK_WORK);
         // `Err` means that the state could not be decoded again, and `Ok(None)` that it was skipped. Neither has a hash.
         let hashes = Hashes { answers: answers_hash, state: hashed_state.hash.clone().unwrap_or(None) };
@@ -271,7 +271,7 @@ impl Core<'_> {
             Ok(None) => {}
         }
         state.comparison.record_hashes(cx, &state.binary_versions, mark_index, hashes);
-        state.verdict.begin_mark(cx);
+        state.verdict.begin_round(cx);
         state.verdict.record_hashes(cx, cx.config.id, mark_index, hashes);
     }
 
@@ -280,7 +280,7 @@ impl Core<'_> {
     /// `None` means that the state could not be decoded again. The node then builds a snapshot, which reports the error.
     pub(super) fn handle_audited(&mut self, digest: Option<StateDigest>) {
         let Core { cx, state, .. } = self;
-        let Some(index) = state.audits.end(cx, digest) else { return };
+        let Some(index) = state.audits.end_hashing(cx, digest) else { return };
         match digest {
             Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
@@ -299,7 +299,7 @@ impl Core<'_> {
     pub(super) fn publish_audit(&mut self) {
         if let Some((index, hash)) = self.state.audits.unpublished_hash() {
             let hashes = Hashes { answers: None, state: Some(hash) };
-            publish(&mut self.cx, &self.state.binary_versions, index, hashes);
+            publish_hashes(&mut self.cx, &self.state.binary_versions, index, hashes);
         }
     }
 
@@ -308,9 +308,16 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         let versions = poll.versions;
         state.verdict.handle_poll(cx, from, poll);
-        if let Some(index) = state.verdict.outvoted_by(cx, from) {
+        if let Some(index) = state.verdict.index_outvoted_by(cx, from) {
             let last_matching_index = None;
-            state.comparison.report(cx, &state.binary_versions, from, versions, last_matching_index, index);
+            state.comparison.report_difference(
+                cx,
+                &state.binary_versions,
+                from,
+                versions,
+                last_matching_index,
+                index,
+            );
         }
     }
 
@@ -319,7 +326,14 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         if let Some((index, Claim { leader, versions, .. })) = state.audits.mismatch(cx) {
             let last_matching_index = None;
-            state.comparison.report(cx, &state.binary_versions, leader, versions, last_matching_index, index);
+            state.comparison.report_difference(
+                cx,
+                &state.binary_versions,
+                leader,
+                versions,
+                last_matching_index,
+                index,
+            );
         }
     }
 }

@@ -25,7 +25,7 @@ const TASK_BYTES_MAX: usize = 256 * 1024;
 impl Core<'_> {
     /// Returns the job that drops the state machine, if the node is offloaded. The node is unusable afterwards.
     pub(in crate::node) fn release_state_machine(&mut self) -> Option<Work> {
-        self.host.release(core::mem::take(&mut self.cx.jobs))
+        self.host.dispose(core::mem::take(&mut self.cx.jobs))
     }
 
     /// Leaves all calls of the state machine to the executor from now on.
@@ -66,7 +66,7 @@ impl Core<'_> {
     /// Answers a read-only call at once, or queues it for the executor.
     pub(super) fn call_read_only(&mut self, id: RequestId, call: ReadOnlyCall) {
         if self.cx.driver.runs_executor {
-            self.state.executor.push(self.cx.now, id, call);
+            self.state.executor.queue_call(self.cx.now, id, call);
         } else if self.permit_read_only_call(id, &call) {
             self.answer_read_only_call(id, call);
         }
@@ -75,9 +75,9 @@ impl Core<'_> {
     /// Schedules the executor's next task, if it is idle.
     pub(in crate::node) fn schedule_task(&mut self) {
         let has_unapplied_entries =
-            if self.cx.lacks_state { false } else { self.state.executor.track_backlog(&self.cx) };
+            if self.cx.lacks_state { false } else { self.state.executor.track_unapplied_entries(&self.cx) };
         self.answer_renewals();
-        let is_executor_busy = self.state.executor.kind().is_some();
+        let is_executor_busy = self.state.executor.running_kind().is_some();
         if is_executor_busy {
             return;
         }
@@ -92,7 +92,7 @@ impl Core<'_> {
                 return;
             }
         }
-        self.state.executor.begin(self.cx.now, kind);
+        self.state.executor.begin_task(self.cx.now, kind);
     }
 
     /// Chooses the most urgent task. This halts the node if a received snapshot needs a later version.
@@ -107,7 +107,7 @@ impl Core<'_> {
         if self.state.snapshots.is_due(&self.cx) {
             return Some(TaskKind::Freeze);
         }
-        self.state.executor.choose(has_unapplied_entries, call_count_max)
+        self.state.executor.choose_task(has_unapplied_entries, call_count_max)
     }
 
     /// Returns the number of read-only calls that the next task may have.
@@ -167,7 +167,7 @@ impl Core<'_> {
 
     /// Builds the task that the executor has scheduled, with the data that it needs.
     fn pending_executor_task(&self) -> Option<ExecutorTask> {
-        Some(match self.state.executor.kind()? {
+        Some(match self.state.executor.running_kind()? {
             TaskKind::Apply => ExecutorTask::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
                 entries: keep_first_run(self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX))),
@@ -176,7 +176,7 @@ impl Core<'_> {
             TaskKind::ReadOnly(calls) => ExecutorTask::ReadOnly {
                 read_only_calls: calls.iter().map(|queued_call| queued_call.call.clone()).collect(),
                 context: self.query_context(),
-                services: self.query_services(),
+                capabilities: self.query_capabilities(),
                 bytes_max: self.cx.config.limits.answer_bytes_per_turn,
             },
             TaskKind::HashState => ExecutorTask::HashState(self.state.comparison.hash_options(&self.cx)),
@@ -198,7 +198,7 @@ impl Core<'_> {
 
     /// Continues after the executor has carried out this many entries or read-only calls of its task.
     pub(super) fn handle_executed(&mut self, completed_count: usize) {
-        let Some((kind, elapsed)) = self.state.executor.end(self.cx.now) else { return };
+        let Some((kind, elapsed)) = self.state.executor.end_task(self.cx.now) else { return };
         self.host.take_back();
         self.complete_task(kind, completed_count, elapsed);
         self.host.drop_unused_results();
@@ -224,13 +224,13 @@ impl Core<'_> {
             TaskKind::Audit => {
                 let frozen_copy = self.host.freeze();
                 let row_hasher = self.host.take_row_hasher();
-                self.state.audits.begin(&mut self.cx, frozen_copy, row_hasher);
+                self.state.audits.begin_hashing(&mut self.cx, frozen_copy, row_hasher);
             }
             TaskKind::Freeze if self.is_snapshot_due() => self.build_snapshot(),
             TaskKind::Freeze => {
                 // The snapshot is no longer due. The frozen copy may be the last owner of a large state, so a job frees it.
                 // The replay of a flight recording has no copy, but must start the same job, so the length counts as the largest.
-                let frozen_copy = self.host.take_copy();
+                let frozen_copy = self.host.take_frozen_copy();
                 let assumed_length = u64::MAX;
                 self.cx.discard(assumed_length, frozen_copy);
             }
@@ -256,7 +256,7 @@ impl Core<'_> {
     fn reject_read_only_calls(&mut self, rejection: &Rejection) {
         let is_halted = *rejection == Rejection::Halted;
         while let Some(id) = self.state.executor.take_abandoned(self.cx.now, is_halted) {
-            let reply = self.cx.reject(rejection.clone());
+            let reply = self.cx.rejection_reply(rejection.clone());
             self.state.proposals.answer(&mut self.cx, id, reply);
         }
     }

@@ -46,7 +46,7 @@ impl Core<'_> {
             Some(Unfitness::LacksState)
         } else if self.state.leaving.since.is_some() {
             Some(Unfitness::ShuttingDown)
-        } else if self.state.verdict.is_outvoted(&self.cx) {
+        } else if self.state.verdict.is_outvoted_and_replaceable(&self.cx) {
             Some(Unfitness::Diverged)
         } else if self.accepts_only_deletions() {
             Some(Unfitness::DiskFull)
@@ -62,13 +62,13 @@ impl Core<'_> {
             saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
         // A follower that receives no entries has nothing to apply, but lags nonetheless.
         let log_lag =
-            if state.readiness.is_lagging_follower(cx) { cx.election_timeout() } else { Duration::ZERO };
+            if state.readiness.is_lagging_follower(cx) { cx.election_timeout_max() } else { Duration::ZERO };
         let backlog_time = command_time.saturating_mul(unapplied_entry_count);
         Fitness {
             obstacle: self.obstacle(),
-            lag: state.executor.own_lag(cx).max(backlog_time).max(log_lag),
+            lag: state.executor.node_specific_lag(cx).max(backlog_time).max(log_lag),
             command_time,
-            sync_time: state.diagnosis.sync_time(cx),
+            sync_time: state.diagnosis.fastest_write_time(cx),
             ..Fitness::default()
         }
     }

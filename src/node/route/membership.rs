@@ -39,7 +39,7 @@ impl Core<'_> {
                 Some(gate::first_state_of_new_cluster(self.initial_snapshot(voters)))
             }
             FormationState::Joined { .. } => {
-                self.state.snapshots.first_state.as_ref().map(gate::first_state_of_joiner)
+                self.state.snapshots.first_state.as_ref().map(gate::first_state_of_joining_node)
             }
             FormationState::Fresh
             | FormationState::Pledged(_)
@@ -113,7 +113,7 @@ impl Core<'_> {
         }
         let token = member_record.token;
         if let Err(refusal) = state.other_clusters.check_joining(cx, from, token) {
-            return cx.notify(from, token, Notice::Refused(refusal));
+            return cx.send_notice(from, token, Notice::Refused(refusal));
         }
         // `None` until a joining node has said which state machine it runs.
         let compatibility = if cx.is_member(from) {
@@ -123,7 +123,7 @@ impl Core<'_> {
         };
         match next_join_step(cx, &state.member_tracker, from, &member_record, log_state, compatibility) {
             JoinStep::Nothing => {}
-            JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),
+            JoinStep::Refuse(refusal) => return cx.send_notice(from, token, Notice::Refused(refusal)),
             JoinStep::List(member_record) => append_member_record(cx, from, member_record),
             // The leader suspends a damaged member only after a challenge has proved that the announcement is not a delayed duplicate.
             JoinStep::Suspend if state.join.has_answered_challenge(from, answered_challenge) => {
@@ -140,10 +140,10 @@ impl Core<'_> {
             JoinStep::HandOver => state.member_tracker.hand_over_to_best(cx),
         }
         // A node whose disk was damaged again must not begin with a snapshot that was sent to its previous disk.
-        let is_listed = self.cx.member_record(from).is_some_and(|record| record.token == token);
+        let is_listed = self.cx.listing_of(from).is_some_and(|record| record.token == token);
         let first_snapshot_index =
             if is_listed { self.state.transfers.first_snapshot_index_min(from) } else { None };
-        self.cx.notify(from, token, Notice::Noted { begins: first_snapshot_index });
+        self.cx.send_notice(from, token, Notice::Noted { begins: first_snapshot_index });
     }
 
     /// Raft -> links and parts: handles a change of the membership, and notifies removed nodes.

@@ -111,7 +111,7 @@ impl Core<'_> {
 
     /// Gate -> disk: writes the open batch if it must be written and no write is in flight.
     fn flush(&mut self) {
-        if self.cx.gate.is_due()
+        if self.cx.gate.is_write_due()
             && let Some(replicas) = &mut self.state.replica_host.replicas
         {
             let (commit_offsets, marks) = replicas.close_batch();
@@ -384,7 +384,7 @@ impl Core<'_> {
             PeerMessage::Probe(probe) => respond_to_probe(cx, from, probe),
             PeerMessage::ProbeResponse { probe, commit } => {
                 state.leadership.reach.record_response(cx, from);
-                state.readiness.handle_answer(cx, from, probe, commit);
+                state.readiness.handle_probe_response(cx, from, probe, commit);
             }
             PeerMessage::Introduction(introduction) => {
                 state.binary_versions.handle_introduction(cx, from, introduction)
@@ -487,7 +487,7 @@ impl Core<'_> {
         }
         self.handle_records_written(released.marks);
         for outbound in released.outbound_messages {
-            self.cx.send(outbound);
+            self.cx.emit_message(outbound);
         }
         if released.has_snapshot {
             self.state.snapshots.handle_recorded(&self.cx, self.state.replica_host.is_full_for_records());

@@ -87,9 +87,9 @@ impl Core<'_> {
     pub(super) fn change_factor(&mut self, id: RequestId, sender: &Sender, change: FactorChange) {
         let Core { cx, state, .. } = self;
         if cx.leader() != Some(cx.config.id) {
-            return cx.reject_request(id, cx.not_leader());
+            return cx.reject_request(id, cx.not_leader_rejection());
         }
-        let may_have_stale_metadata = !cx.has_applied_decisions() || is_raising_first_level(cx);
+        let may_have_stale_metadata = !cx.has_applied_voting_decisions() || is_raising_first_level(cx);
         if may_have_stale_metadata
             || state.leaving.is_closed()
             || state.proposals.in_flight() >= cx.config.limits.proposals_max
@@ -107,7 +107,7 @@ impl Core<'_> {
             let is_version_ahead =
                 cx.metadata().topic(change.topic).is_some_and(|topic| topic.version < change.version);
             let reply =
-                cx.reject_metadata_change(refusal, is_version_ahead || cx.may_create_topic(change.topic));
+                cx.metadata_refusal_reply(refusal, is_version_ahead || cx.may_create_topic(change.topic));
             return cx.reply(id, reply);
         }
         let command = ControlEntry::SetFactor(change).seal(cx.cluster_time());

@@ -56,7 +56,7 @@ impl Core<'_> {
     /// A member that does not know its own metadata to be current rejects the request, or the client's copy would be stale, too.
     fn watch_metadata(&mut self, id: RequestId, after: LogIndex) {
         let Core { cx, state, .. } = self;
-        match state.readiness.current_until(cx) {
+        match state.readiness.state_current_until(cx) {
             None if cx.raft.is_some() => cx.reject_request(id, Rejection::Unconfirmed),
             Some(current_until) if after >= state.metadata_watchers.last_change_index() => {
                 state.metadata_watchers.watch(cx, id, after, current_until)
@@ -105,7 +105,7 @@ impl Core<'_> {
                 self.queue_local_read(id, ReadRequest::Entries { from, limit })
             }
             RemoteRequest::Node(request) => self.serve_node_request(id, &sender, request),
-            RemoteRequest::Unknown => cx.reply(id, cx.node_reply(&NodeReply::Empty)),
+            RemoteRequest::Unknown => cx.reply(id, cx.encode_node_reply(&NodeReply::Empty)),
             RemoteRequest::Illegal => cx.reject_request(id, Rejection::Forbidden),
         }
     }
@@ -114,17 +114,19 @@ impl Core<'_> {
     fn serve_node_request(&mut self, id: RequestId, sender: &Arc<Sender>, request: NodeRequest) {
         let reply = match request {
             NodeRequest::Health => self.health_reply(),
-            NodeRequest::Lineage => self.cx.node_reply(&NodeReply::Lineage(self.cx.cluster_state.lineage())),
+            NodeRequest::Lineage => {
+                self.cx.encode_node_reply(&NodeReply::Lineage(self.cx.cluster_state.lineage()))
+            }
             NodeRequest::ScrubRate(bytes_per_second) => {
                 self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
-                self.cx.node_reply(&NodeReply::Empty)
+                self.cx.encode_node_reply(&NodeReply::Empty)
             }
             NodeRequest::Priority(priority) => {
                 self.state.leadership.priority = priority;
-                self.cx.node_reply(&NodeReply::Empty)
+                self.cx.encode_node_reply(&NodeReply::Empty)
             }
             // All requests below need a cluster.
-            _ if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
+            _ if self.cx.raft.is_none() => self.cx.rejection_reply(Rejection::NotFormed),
             NodeRequest::Snapshot => {
                 self.request_snapshot();
                 self.health_reply()
@@ -138,9 +140,9 @@ impl Core<'_> {
             NodeRequest::SetFactor(change) => return self.change_factor(id, sender, change),
             NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),
             NodeRequest::Export(_, ExportRequest::Begin { .. })
-                if self.state.verdict.is_outvoted(&self.cx) =>
+                if self.state.verdict.is_outvoted_and_replaceable(&self.cx) =>
             {
-                self.cx.reject(Rejection::Unconfirmed)
+                self.cx.rejection_reply(Rejection::Unconfirmed)
             }
             NodeRequest::Export(export_id, request) => {
                 return self.state.exports.handle_request(&mut self.cx, id, export_id, request);
@@ -154,7 +156,7 @@ impl Core<'_> {
     }
 
     fn health_reply(&self) -> Reply {
-        self.cx.node_reply(&NodeReply::Health(&self.machine_status(), &self.health()))
+        self.cx.encode_node_reply(&NodeReply::Health(&self.machine_status(), &self.health()))
     }
 
     fn handle_proposal(&mut self, id: RequestId, submitted: Submitted) {
@@ -192,7 +194,7 @@ impl Core<'_> {
         // Only a member can vouch for a caller.
         let authorization = if Rank::of(&self.cx, Caller::Node(from)) < Rank::Member {
             self.cx.emit_event(Event::MessageDenied { from });
-            Err(self.cx.not_leader())
+            Err(self.cx.not_leader_rejection())
         } else {
             // A member that names no sender has checked the caller's rank itself, so the highest rank of a caller applies here.
             let sender = submitted.sender.as_deref().copied().unwrap_or_else(|| Caller::Operator.into());
@@ -202,7 +204,7 @@ impl Core<'_> {
             Ok(()) => self.queue_proposal(id, submitted),
             Err(rejection) => {
                 let rejection = self.state.registrations.collect_registrations(&mut self.cx, rejection);
-                let reply = self.cx.reject(rejection);
+                let reply = self.cx.rejection_reply(rejection);
                 self.state.proposals.answer(&mut self.cx, id, reply);
             }
         }
@@ -223,7 +225,7 @@ impl Core<'_> {
             });
         }
         if soft_state.role != Role::Leader {
-            return Err(self.cx.not_leader());
+            return Err(self.cx.not_leader_rejection());
         }
         if self.state.leaving.is_closed() {
             return Err(Rejection::HandingOver);
@@ -246,7 +248,7 @@ impl Core<'_> {
     /// Returns an upper bound on the number of proposals for which the state machine has yet to say whether they grow the state.
     fn pending_growth_check_count(&self) -> usize {
         if full_disk::rejects_growth(&self.cx, &self.state.snapshots) {
-            self.state.executor.waiting().requests
+            self.state.executor.read_only_backlog().requests
         } else {
             0
         }
@@ -282,7 +284,7 @@ impl Core<'_> {
             self.state.snapshots.charge(self.cx.last_index().next(), proposal.length());
             return self.state.proposals.push(&self.cx, id, submitted);
         };
-        let reply = self.cx.reject(rejection);
+        let reply = self.cx.rejection_reply(rejection);
         self.state.proposals.answer(&mut self.cx, id, reply);
     }
 

@@ -70,7 +70,7 @@ impl Core<'_> {
             self.state.transfers.take_complete(&mut self.cx, &self.state.join, &self.state.snapshots);
         let Some((from, meta, chunks)) = complete_transfer else { return };
         // Joining the chunks of a large state would block the node, so a job does it.
-        if self.cx.is_large(meta.length) {
+        if self.cx.is_too_large_for_step(meta.length) {
             let decoder = self.inline_decoder();
             let rules = self.state.binary_versions.own.clone();
             self.cx.jobs.begin_to_join(chunks, meta.checksum, decoder, rules);
@@ -85,7 +85,7 @@ impl Core<'_> {
         if self.cx.driver.runs_executor {
             return None;
         }
-        catch_panic(|| self.host.get().decoder()).unwrap_or(None)
+        catch_panic(|| self.host.machine().decoder()).unwrap_or(None)
     }
 
     /// Continues with the state that a job has encoded, or has joined from chunks. The state is empty if the job has failed.
@@ -97,7 +97,7 @@ impl Core<'_> {
                 if encoded_state.is_empty() {
                     self.state.state_transfer.maintain_soon(cx);
                 } else {
-                    self.state.audits.record_length(cx, encoded_state.len());
+                    self.state.audits.record_encoded_length(cx, encoded_state.len());
                 }
                 snapshots.save_own(cx, Snapshot { at, membership, state: encoded_state })
             }
@@ -224,7 +224,7 @@ impl Core<'_> {
     /// Returns whether the state is being replaced, or is ahead of the log. The log must not grow then: Raft would no
     /// longer install the snapshot.
     pub(super) fn is_replacing_state(&self) -> bool {
-        matches!(self.state.executor.kind(), Some(TaskKind::Restore))
+        matches!(self.state.executor.running_kind(), Some(TaskKind::Restore))
             || matches!(self.state.snapshots.task, Some(SnapshotTask::Installing(..)))
     }
 
@@ -236,7 +236,7 @@ impl Core<'_> {
         let applied_before = self.cx.applied;
         match self.replace_state(&snapshot, decoded_snapshot) {
             Ok(()) => {
-                self.state.audits.record_length(&mut self.cx, snapshot.state.len());
+                self.state.audits.record_encoded_length(&mut self.cx, snapshot.state.len());
                 self.on_restored(snapshot.at);
                 self.propagate_changes(applied_before);
                 let is_outdated = self.halt_if_outdated();
@@ -263,7 +263,7 @@ impl Core<'_> {
     ) -> Result<(), RestoreFailure> {
         // If a job has decoded the snapshot and the state machine accepts the decoded state, a swap replaces the restore.
         if let Some((cluster_state, decoded_state)) = decoded_snapshot
-            && self.host.exchange(decoded_state)?
+            && self.host.swap_state(decoded_state)?
         {
             core::mem::swap(&mut self.cx.cluster_state, cluster_state);
             self.cx.access.reset_to_applied(self.cx.cluster_state.policy(), snapshot.at.index);
@@ -330,7 +330,7 @@ impl Core<'_> {
             RestoreFailure::Panic(panic) => restore_failure(&snapshot, panic.message).into(),
         })?;
         self.on_restored(snapshot.at);
-        self.state.audits.record_length(&mut self.cx, snapshot.state.len());
+        self.state.audits.record_encoded_length(&mut self.cx, snapshot.state.len());
         // This call caches the checksum for later transfers.
         self.cx.jobs.checksum(&snapshot.state);
         self.cx.snapshot = Some(snapshot);

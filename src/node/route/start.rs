@@ -40,7 +40,7 @@ pub(in crate::node) fn build_parts(
     if formation.is_bootstrapping() && !config.peers.is_empty() {
         state.binary_versions.hash_initial_state(state_machine)?;
     }
-    let mut cx = Context::start(config, seed, boot, formation, now);
+    let mut cx = Context::new(config, seed, boot, formation, now);
     cx.has_database = database.is_some();
     cx.jobs.database = database;
     cx.bytes_since_snapshot = durable.logs.room().awaiting_snapshot;
@@ -65,7 +65,7 @@ impl Core<'_> {
             let recovered = Recovered { snapshot, hard_state, entries };
             let recovered = recovery::complete(
                 &mut self.cx,
-                self.host.get_mut(),
+                self.host.machine_mut(),
                 &self.state.binary_versions.own,
                 recovered,
             )?;

@@ -81,7 +81,7 @@ impl Core<'_> {
         cx.database.record_failure(cx.now, reader);
         cx.emit_event(Event::DatabaseUnreadable { reader, reason });
         match reader {
-            DatabaseReader::Audit => _ = state.audits.end(cx, None),
+            DatabaseReader::Audit => _ = state.audits.end_hashing(cx, None),
             // An empty chunk ends the pending read, and nothing is sent.
             DatabaseReader::Transfer(to) => state.state_transfer.handle_chunk_read(cx, to, Bytes::new()),
             DatabaseReader::Query | DatabaseReader::Backup => {}

@@ -236,7 +236,7 @@ fn failed_audit_begins_a_snapshot_unless_the_state_is_known_to_be_unreadable() {
         catch_up(&mut node);
         node.core.state.snapshots.unreadable = unreadable;
         let core = node.core_mut();
-        core.state.audits.begin(&mut core.cx, core.host.freeze(), None);
+        core.state.audits.begin_hashing(&mut core.cx, core.host.freeze(), None);
         node.core_mut().handle_audited(None);
         assert_eq!(node.core.state.snapshots.task.is_some(), unreadable.is_none());
     }
@@ -249,7 +249,7 @@ fn leader_publishes_no_hash_of_a_state_that_a_snapshot_has_replaced() {
         catch_up(&mut node);
         let last = node.indexes().unwrap().last;
         let core = node.core_mut();
-        core.state.audits.begin(&mut core.cx, core.host.freeze(), None);
+        core.state.audits.begin_hashing(&mut core.cx, core.host.freeze(), None);
         if is_replaced {
             core.state.audits.handle_restored(&mut core.cx);
         }

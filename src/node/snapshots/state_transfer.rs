@@ -152,7 +152,7 @@ impl StateTransfer {
     }
 
     fn next_round_due_at(&self, cx: &Context) -> Option<Instant> {
-        let due_at = if cx.database.needs_round() { cx.now } else { self.next_round_at };
+        let due_at = if cx.database.is_round_due() { cx.now } else { self.next_round_at };
         (cx.has_database && cx.raft.is_some() && self.running_round.is_none()).then_some(due_at)
     }
 
@@ -266,7 +266,7 @@ impl StateTransfer {
             self.request_number += 1;
             transfer.first_sent_at = cx.now;
         }
-        let backoff = Backoff::new(cx.election_timeout(), cx.election_timeout() * TIMEOUT_FACTOR_MAX);
+        let backoff = Backoff::new(cx.election_timeout_max(), cx.election_timeout_max() * TIMEOUT_FACTOR_MAX);
         transfer.next_send_at = Some(cx.now + backoff.after_retries(transfer.attempts));
         transfer.attempts = transfer.attempts.saturating_add(1);
         send(cx, source, StateMessage::Request(self.request_number, transfer.request.clone()));
@@ -387,7 +387,7 @@ fn has_latest_state(cx: &Context) -> bool {
 fn is_leader_stalled(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let Some(start) = cx.leadership_start else { return false };
-    !raft.has_committed_in_its_term() && cx.now >= start.at + cx.election_timeout() * STALLED_FACTOR
+    !raft.has_committed_in_its_term() && cx.now >= start.at + cx.election_timeout_max() * STALLED_FACTOR
 }
 
 fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
@@ -451,7 +451,7 @@ mod tests {
             let mut durable = formed();
             durable.entries.push(Entry { at, content: Content::Command(Bytes::new()) });
             let mut node = elected(start(durable, Instant::ORIGIN));
-            let later = node.core.cx.now + node.core.cx.election_timeout() * timeouts;
+            let later = node.core.cx.now + node.core.cx.election_timeout_max() * timeouts;
             node.core.cx.now = later;
             let transfer = StateTransfer { database_index: head, ..StateTransfer::default() };
             transfer.commit_up_to_copy(&mut node.core.cx, at.index);
@@ -463,7 +463,7 @@ mod tests {
     fn leader_is_not_stalled_once_it_has_committed_in_its_term() {
         let mut node = leader();
         catch_up(&mut node);
-        let later = node.core.cx.now + node.core.cx.election_timeout() * STALLED_FACTOR;
+        let later = node.core.cx.now + node.core.cx.election_timeout_max() * STALLED_FACTOR;
         node.core.cx.now = later;
         assert!(!is_leader_stalled(&node.core.cx));
     }

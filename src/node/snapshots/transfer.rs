@@ -470,7 +470,7 @@ impl Part for Transfers {
 }
 
 fn probe_timeout(cx: &Context) -> Duration {
-    cx.election_timeout() * PROBE_TIMEOUT_FACTOR
+    cx.election_timeout_max() * PROBE_TIMEOUT_FACTOR
 }
 
 /// Frees the state of an ended transfer, unless the latest snapshot shares it.

@@ -44,18 +44,18 @@ use crate::raft::{self, SoftState};
 /// Time between a command and the next mark.
 const MARK_DELAY: Duration = Duration::from_secs(1);
 /// Size up to which the state is compared, in bytes. A longer one would delay commands.
-const STATE_BYTES_MAX: usize = 256 * 1024;
-/// Multiple of [`STATE_BYTES_MAX`] up to which a larger state is encoded at a later mark, to find out whether it has shrunk.
-const MEASURED_SIZE_FACTOR_MAX: usize = 16;
-/// An oversized state is encoded at most at the rate of [`STATE_BYTES_MAX`] bytes in this many marks.
-const MARKS_PER_STATE: usize = 4;
+const COMPARED_STATE_BYTES_MAX: usize = 256 * 1024;
+/// Multiple of [`COMPARED_STATE_BYTES_MAX`] up to which a larger state is encoded at a later mark, to find out whether it has shrunk.
+const BUDGET_STEPS_MAX: usize = 16;
+/// An oversized state is encoded at most at the rate of [`COMPARED_STATE_BYTES_MAX`] bytes in this many marks.
+const MARKS_PER_BUDGET_STEP: usize = 4;
 /// Number of marks that wait for the leader's hashes.
 const MARKS_MAX: usize = 8;
 /// Initial value of the running hash of answers.
 const HASH_OF_NO_ANSWERS: u64 = 0;
 
-fn state_bytes_max() -> usize {
-    Knob::ComparedBytes.or(STATE_BYTES_MAX)
+fn compared_state_bytes_max() -> usize {
+    Knob::ComparedBytes.or(COMPARED_STATE_BYTES_MAX)
 }
 
 /// What this node has computed for comparisons.
@@ -96,7 +96,7 @@ pub(in crate::node) struct MarkHashes {
 /// The hash of the answers to the commands from one index to another.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FirstAnswers {
-    pub(super) from: LogIndex,
+    pub(super) first_index: LogIndex,
     #[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only `testing` reads it"))]
     pub(super) until: LogIndex,
     pub(super) hash: u64,
@@ -116,13 +116,13 @@ impl Comparison {
         if let Some(hash) = &mut self.answers {
             *hash = xxh3_64_with_seed(answer, *hash ^ index.value());
         } else {
-            let FirstAnswers { from, hash, .. } = self.first_answers.unwrap_or(FirstAnswers {
-                from: index,
+            let FirstAnswers { first_index, hash, .. } = self.first_answers.unwrap_or(FirstAnswers {
+                first_index: index,
                 until: index,
                 hash: HASH_OF_NO_ANSWERS,
             });
             self.first_answers = Some(FirstAnswers {
-                from,
+                first_index,
                 until: index,
                 hash: xxh3_64_with_seed(answer, hash ^ index.value()),
             });
@@ -150,14 +150,14 @@ impl Comparison {
         HashOptions {
             version: cx.cluster_state.version(),
             feature_level: cx.metadata().feature_level(),
-            bytes_max: state_bytes_max(),
+            bytes_max: compared_state_bytes_max(),
             encode_if_small,
             encode_if_size_unknown,
         }
     }
 
     /// Records the length of the state at a mark, if it was encoded there.
-    pub(in crate::node) fn record_length(&mut self, mark_index: LogIndex, length: Option<usize>) {
+    pub(in crate::node) fn record_encoded_length(&mut self, mark_index: LogIndex, length: Option<usize>) {
         self.unmeasured_marks += 1;
         if let Some(length) = length {
             self.measured_index = mark_index;
@@ -174,10 +174,10 @@ impl Comparison {
             Some(snapshot) => ClusterState::machine_state_in(&snapshot.state).map_or(0, <[u8]>::len),
             None => self.measured_bytes,
         };
-        let bytes_max = state_bytes_max();
+        let bytes_max = compared_state_bytes_max();
         // Each mark without an encoding adds to the budget for the next one.
-        let budget_bytes = (bytes_max / MARKS_PER_STATE).saturating_mul(self.unmeasured_marks + 1);
-        last_known_bytes <= budget_bytes.clamp(bytes_max, bytes_max * MEASURED_SIZE_FACTOR_MAX)
+        let budget_bytes = (bytes_max / MARKS_PER_BUDGET_STEP).saturating_mul(self.unmeasured_marks + 1);
+        last_known_bytes <= budget_bytes.clamp(bytes_max, bytes_max * BUDGET_STEPS_MAX)
     }
 
     /// Records the hashes at a mark. The leader puts its own into the log.
@@ -195,7 +195,7 @@ impl Comparison {
         if self.marks.len() > MARKS_MAX {
             self.marks.pop_front();
         }
-        publish(cx, binary_versions, mark_index, hashes);
+        publish_hashes(cx, binary_versions, mark_index, hashes);
     }
 
     /// Compares the hashes of a leader with those of this node. `leader_versions` are the oldest and the latest version that
@@ -219,19 +219,19 @@ impl Comparison {
         };
         let states_differ = match (own_mark.hashes.state, leader_hashes.state) {
             (Some(own_hash), Some(leader_hash)) => {
-                state_hash::states_diverge(own_hash, leader_hash, feature_level)
+                state_hash::encoded_states_differ(own_hash, leader_hash, feature_level)
             }
             (None, _) | (_, None) => false,
         };
         if answers_differ || states_differ {
             // Only the answers show in which range the divergence has begun.
             let range_start = answers_differ.then_some(own_mark.previous);
-            self.report(cx, binary_versions, leader, leader_versions, range_start, mark_index);
+            self.report_difference(cx, binary_versions, leader, leader_versions, range_start, mark_index);
         }
     }
 
     /// Reports that this node differs from a leader in a range of the log, unless it has reported a difference before.
-    pub(in crate::node) fn report(
+    pub(in crate::node) fn report_difference(
         &mut self,
         cx: &mut Context,
         binary_versions: &BinaryVersions,
@@ -258,7 +258,7 @@ impl Comparison {
 }
 
 /// Puts the hashes of this node at a mark or an audit into the log, if it leads.
-pub(in crate::node) fn publish(
+pub(in crate::node) fn publish_hashes(
     cx: &mut Context,
     binary_versions: &BinaryVersions,
     mark_index: LogIndex,

@@ -113,7 +113,7 @@ impl StateMachine for Padded {
     }
 
     fn snapshot(&self) -> Bytes {
-        self.encoded.set(self.encoded.get() + u32::from(self.length > STATE_BYTES_MAX));
+        self.encoded.set(self.encoded.get() + u32::from(self.length > COMPARED_STATE_BYTES_MAX));
         self.freeze().write()
     }
 

@@ -23,25 +23,26 @@ use crate::application::state_machine::{Encoding, Verified, hash_of_histogram};
 use crate::base::features::{CONTENT_HASH, HASH_ENCODING};
 
 /// Number of bits that depend on the state from feature level [`HASH_ENCODING`] on.
-const STATE_BITS: u32 = 62;
+const ENCODING_TAG_SHIFT: u32 = 62;
 /// The bits below the encoding.
-const STATE_MASK: u64 = (1 << STATE_BITS) - 1;
+const HASH_MASK: u64 = (1 << ENCODING_TAG_SHIFT) - 1;
 /// The bits that ignore order, from feature level [`CONTENT_HASH`] on.
-const CONTENT_MASK: u64 = (1 << STATE_BITS) - (1 << 32);
+const CONTENT_MASK: u64 = (1 << ENCODING_TAG_SHIFT) - (1 << 32);
 
 /// Returns the value to compare for an encoded state and the hash of its rows on disk, if there is one.
 pub(in crate::node) fn compute(
-    state: &[u8],
+    encoded_state: &[u8],
     rows_hash: u64,
     verified: Verified,
     feature_level: u16,
 ) -> Option<u64> {
-    let mut hash = xxh3_64(state) ^ rows_hash;
+    let mut hash = xxh3_64(encoded_state) ^ rows_hash;
     if feature_level < HASH_ENCODING {
         return (!verified.is_converted).then_some(hash);
     }
     if feature_level >= CONTENT_HASH {
-        let content_hash = verified.content_hash.unwrap_or_else(|| hash_of_histogram(state)) ^ rows_hash;
+        let content_hash =
+            verified.content_hash.unwrap_or_else(|| hash_of_histogram(encoded_state)) ^ rows_hash;
         hash = (hash & !CONTENT_MASK) | (content_hash & CONTENT_MASK);
     }
     let encoding_tag: u64 = match verified.encoding {
@@ -49,25 +50,26 @@ pub(in crate::node) fn compute(
         Encoding::Cbor => 1,
         Encoding::Custom => 2,
     };
-    Some((encoding_tag << STATE_BITS) | (hash & STATE_MASK))
+    Some((encoding_tag << ENCODING_TAG_SHIFT) | (hash & HASH_MASK))
 }
 
 /// Returns whether two results of [`compute`] prove that the encoded states differ.
-pub(in crate::node) fn states_diverge(own_hash: u64, peer_hash: u64, feature_level: u16) -> bool {
+pub(in crate::node) fn encoded_states_differ(own_hash: u64, peer_hash: u64, feature_level: u16) -> bool {
     // The content bits are ignored: for a custom encoding, they include the fields that `save` omits.
     let bytes_differ = (own_hash ^ peer_hash) & !CONTENT_MASK != 0;
-    let is_same_encoding = feature_level < HASH_ENCODING || own_hash >> STATE_BITS == peer_hash >> STATE_BITS;
+    let is_same_encoding =
+        feature_level < HASH_ENCODING || own_hash >> ENCODING_TAG_SHIFT == peer_hash >> ENCODING_TAG_SHIFT;
     bytes_differ && is_same_encoding
 }
 
 /// Returns whether two values of this feature level show the same state apart from order, or `None` if they cannot tell.
-pub(super) fn same_content(own_hash: u64, peer_hash: u64, feature_level: u16) -> Option<bool> {
+pub(super) fn has_same_content(own_hash: u64, peer_hash: u64, feature_level: u16) -> Option<bool> {
     let differing_bits = own_hash ^ peer_hash;
     let has_same_bytes = differing_bits & !CONTENT_MASK == 0;
     if has_same_bytes {
         return Some(true);
     }
-    if feature_level < CONTENT_HASH || !states_diverge(own_hash, peer_hash, feature_level) {
+    if feature_level < CONTENT_HASH || !encoded_states_differ(own_hash, peer_hash, feature_level) {
         return None;
     }
     Some(differing_bits & CONTENT_MASK == 0)

@@ -75,12 +75,12 @@ enum PollKind {
 }
 
 impl Verdict {
-    pub(in crate::node) fn start(rules: &Rules) -> Verdict {
+    pub(in crate::node) fn new(rules: &Rules) -> Verdict {
         Verdict { supported_versions: rules.versions().into_inner(), ..Verdict::default() }
     }
 
     /// Returns whether this node is outvoted, and a quorum of the others can serve in its place.
-    pub(in crate::node) fn is_outvoted(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn is_outvoted_and_replaceable(&self, cx: &Context) -> bool {
         if !self.is_outvoted {
             return false;
         }
@@ -92,11 +92,11 @@ impl Verdict {
     }
 
     /// Returns the index at which this node is outvoted, if `node` contradicts it there.
-    pub(in crate::node) fn outvoted_by(&self, cx: &Context, node: NodeId) -> Option<LogIndex> {
+    pub(in crate::node) fn index_outvoted_by(&self, cx: &Context, node: NodeId) -> Option<LogIndex> {
         let round = self.rounds.get(&self.decided_index)?;
         let own_hashes = round.hashes.get(&cx.config.id)?;
         let peer_hashes = round.hashes.get(&node)?;
-        let agrees = round.agree(own_hashes, peer_hashes)?;
+        let agrees = round.compare(own_hashes, peer_hashes)?;
         (self.is_outvoted && !agrees).then_some(self.decided_index)
     }
 
@@ -105,20 +105,20 @@ impl Verdict {
     }
 
     /// Begins the round of the mark that was just applied.
-    pub(in crate::node) fn begin_mark(&mut self, cx: &Context) {
+    pub(in crate::node) fn begin_round(&mut self, cx: &Context) {
         let feature_level = cx.metadata().feature_level();
         self.rounds.insert(cx.applied, Round { feature_level, hashes: SortedMap::new(), leader_claim: None });
         let mark_indexes = self.rounds.keys().copied().filter(|index| *index != self.last_audit_index);
-        let excess_mark = mark_indexes.rev().nth(MARKS_MAX);
-        if let Some(excess_mark) = excess_mark {
-            self.rounds.remove(&excess_mark);
+        let evicted_index = mark_indexes.rev().nth(MARKS_MAX);
+        if let Some(evicted_index) = evicted_index {
+            self.rounds.remove(&evicted_index);
         }
     }
 
     /// Begins the round of the audit that was just applied.
-    pub(in crate::node) fn begin_audit(&mut self, cx: &Context) {
+    pub(in crate::node) fn begin_audit_round(&mut self, cx: &Context) {
         self.last_audit_index = cx.applied;
-        self.begin_mark(cx);
+        self.begin_round(cx);
     }
 
     /// Records hashes from the log. They may be those of an earlier process, so they replace no others.
@@ -180,13 +180,13 @@ impl Verdict {
         let Some(own_hashes) = round.hashes.get(&cx.config.id) else { return };
         // Equal answers do not show that an earlier divergence of the state is gone, so a later round must compare the states.
         let confirms_own_state = |peer_hashes: &Hashes| {
-            if round.agree(own_hashes, peer_hashes) != Some(true) {
+            if round.compare(own_hashes, peer_hashes) != Some(true) {
                 return false;
             }
             let are_states_comparable = round.compare_states(own_hashes, peer_hashes).is_some();
             index == self.decided_index || are_states_comparable
         };
-        if round.is_outvoting(own_hashes, membership) {
+        if round.has_quorum_against(own_hashes, membership) {
             self.is_outvoted = true;
             self.decided_index = index;
         } else if membership.is_quorum(&round.nodes_matching(confirms_own_state)) {
@@ -201,7 +201,7 @@ impl Verdict {
         };
         let hashes = self.rounds.iter().filter_map(own_hashes_in).collect();
         let is_reply = kind == PollKind::Reply;
-        if to != cx.config.id && cx.can_send() && !cx.links.has_lost(to) {
+        if to != cx.config.id && cx.can_send() && !cx.links.has_lost_connection_to(to) {
             cx.send_to(
                 to,
                 PeerMessage::HashPoll(HashPoll {
@@ -217,7 +217,7 @@ impl Verdict {
 
 impl Round {
     /// Returns whether two nodes agree in everything that can be compared, or `None` if nothing can.
-    fn agree(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
+    fn compare(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
         let same_answers = match (first.answers, second.answers) {
             (Some(first_hash), Some(second_hash)) => Some(first_hash == second_hash),
             (None, _) | (_, None) => None,
@@ -231,7 +231,7 @@ impl Round {
 
     /// Returns whether two states are equal, or `None` if their hashes are missing or not comparable.
     fn compare_states(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
-        state_hash::same_content(first.state?, second.state?, self.feature_level)
+        state_hash::has_same_content(first.state?, second.state?, self.feature_level)
     }
 
     fn nodes_matching(&self, is_match: impl Fn(&Hashes) -> bool) -> BTreeSet<NodeId> {
@@ -239,11 +239,11 @@ impl Round {
     }
 
     /// Returns whether a quorum agrees on hashes that contradict those of this node.
-    fn is_outvoting(&self, own_hashes: &Hashes, membership: &Membership) -> bool {
-        let contradicts = |peer_hashes: &Hashes| self.agree(own_hashes, peer_hashes) == Some(false);
+    fn has_quorum_against(&self, own_hashes: &Hashes, membership: &Membership) -> bool {
+        let contradicts = |peer_hashes: &Hashes| self.compare(own_hashes, peer_hashes) == Some(false);
         self.hashes.values().filter(|rival_hashes| contradicts(rival_hashes)).any(|rival_hashes| {
             let supporters = self.nodes_matching(|peer_hashes| {
-                contradicts(peer_hashes) && self.agree(rival_hashes, peer_hashes) == Some(true)
+                contradicts(peer_hashes) && self.compare(rival_hashes, peer_hashes) == Some(true)
             });
             membership.is_quorum(&supporters)
         })
@@ -252,19 +252,20 @@ impl Round {
     /// Returns whether the leader's claim or a member contradicts this node.
     fn is_disputed(&self, cx: &Context) -> bool {
         let Some(own_hashes) = self.hashes.get(&cx.config.id) else { return false };
-        if self.unsupported_claim(cx).is_some() {
+        if self.claim_disputed_only_by_this_node(cx).is_some() {
             return true;
         }
-        let opponents = self.nodes_matching(|peer_hashes| self.agree(own_hashes, peer_hashes) == Some(false));
+        let opponents =
+            self.nodes_matching(|peer_hashes| self.compare(own_hashes, peer_hashes) == Some(false));
         opponents.iter().any(|node| cx.is_member(*node))
     }
 
     /// Returns the leader's claim if this node disagrees with it, and no other voter is known to disagree.
-    fn unsupported_claim(&self, cx: &Context) -> Option<LeaderClaim> {
+    fn claim_disputed_only_by_this_node(&self, cx: &Context) -> Option<LeaderClaim> {
         let claim = self.leader_claim?;
         let membership = cx.membership()?;
         let mut opponents =
-            self.nodes_matching(|peer_hashes| self.agree(&claim.hashes, peer_hashes) == Some(false));
+            self.nodes_matching(|peer_hashes| self.compare(&claim.hashes, peer_hashes) == Some(false));
         let contradicts_this_node = opponents.remove(&cx.config.id);
         if !contradicts_this_node || opponents.iter().any(|node| membership.is_voter(*node)) {
             return None;
@@ -275,11 +276,11 @@ impl Round {
     }
 
     fn is_suspect(&self, cx: &Context) -> bool {
-        let Some(claim) = self.unsupported_claim(cx) else { return false };
+        let Some(claim) = self.claim_disputed_only_by_this_node(cx) else { return false };
         // A voter that is down might side with this node, and stops a rollout by itself.
-        let is_voter_down = cx
-            .membership()
-            .is_some_and(|membership| membership.voters().iter().any(|node| cx.links.has_lost(*node)));
+        let is_voter_down = cx.membership().is_some_and(|membership| {
+            membership.voters().iter().any(|node| cx.links.has_lost_connection_to(*node))
+        });
         if !claim.was_in_service {
             return true;
         }
@@ -300,7 +301,7 @@ impl Part for Verdict {
         self.next_poll_at = None;
         if self.is_outvoted || self.rounds.range(self.decided_index..).any(|(_, round)| round.is_disputed(cx))
         {
-            self.next_poll_at = Some(cx.now + cx.election_timeout());
+            self.next_poll_at = Some(cx.now + cx.election_timeout_max());
             let members: Vec<NodeId> =
                 cx.membership().map(|membership| membership.members().collect()).unwrap_or_default();
             for node in members {

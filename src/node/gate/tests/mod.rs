@@ -34,7 +34,7 @@ fn outbound(to: u64) -> OutboundMessage {
 }
 
 fn open_gate() -> Gate {
-    let mut gate = Gate::start(BootId::new(1));
+    let mut gate = Gate::new(BootId::new(1));
     assert_eq!(gate.take_due_batch().unwrap().boot, Some(BootId::new(1)));
     gate.confirm_written(WriteId::new(1));
     gate
@@ -42,13 +42,13 @@ fn open_gate() -> Gate {
 
 #[test]
 fn no_message_is_sent_before_boot_number_is_durable() {
-    let mut gate = Gate::start(BootId::new(1));
-    assert_eq!(gate.send_when_durable(outbound(2), None), None);
-    assert_eq!(gate.send_when_commit_is_durable(outbound(4)), None);
+    let mut gate = Gate::new(BootId::new(1));
+    assert_eq!(gate.pass_or_hold(outbound(2), None), None);
+    assert_eq!(gate.pass_or_hold_for_commit(outbound(4)), None);
     let batch = gate.take_due_batch().unwrap();
-    assert_eq!(gate.send_when_durable(outbound(3), None), None);
+    assert_eq!(gate.pass_or_hold(outbound(3), None), None);
     assert_eq!(gate.confirm_written(batch.id).outbound_messages, [outbound(2), outbound(4), outbound(3)]);
-    assert_eq!(gate.send_when_durable(outbound(2), None), Some(outbound(2)));
+    assert_eq!(gate.pass_or_hold(outbound(2), None), Some(outbound(2)));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_message_waits_for_its_own_batch_and_not_for_the_one_before() {
     let first = gate.take_due_batch().unwrap();
     assert_eq!(gate.persist(persist(2, 3)), None);
     assert_eq!(gate.take_due_batch(), None, "one batch is in flight at a time");
-    assert_eq!(gate.send_when_durable(outbound(2), Some(number(2))), None);
+    assert_eq!(gate.pass_or_hold(outbound(2), Some(number(2))), None);
     assert_eq!(gate.confirm_written(first.id).outbound_messages, []);
     let second = gate.take_due_batch().unwrap();
     assert_eq!(gate.confirm_written(second.id).outbound_messages, [outbound(2)]);
@@ -67,13 +67,13 @@ fn a_message_waits_for_its_own_batch_and_not_for_the_one_before() {
 #[test]
 fn message_depending_on_commit_index_forces_a_write() {
     let mut gate = open_gate();
-    assert_eq!(gate.send_when_commit_is_durable(outbound(2)), Some(outbound(2)));
+    assert_eq!(gate.pass_or_hold_for_commit(outbound(2)), Some(outbound(2)));
     assert_eq!(gate.persist(lazy(1, 5)), Some(number(1)));
     assert_eq!(gate.take_due_batch(), None, "nothing needs it");
-    assert_eq!(gate.send_when_commit_is_durable(outbound(2)), None);
+    assert_eq!(gate.pass_or_hold_for_commit(outbound(2)), None);
     let batch = gate.take_due_batch().unwrap();
     assert_eq!(batch.hard_state.map(|hard_state| hard_state.commit), Some(LogIndex::new(5)));
-    assert_eq!(gate.send_when_commit_is_durable(outbound(3)), None, "it is not on the disk yet");
+    assert_eq!(gate.pass_or_hold_for_commit(outbound(3)), None, "it is not on the disk yet");
     assert_eq!(gate.confirm_written(batch.id).outbound_messages, [outbound(2), outbound(3)]);
 }
 
@@ -84,7 +84,7 @@ fn a_ready_that_writes_nothing_waits_for_those_before_it() {
     let batch = gate.take_due_batch().unwrap();
     let empty = Persist { number: number(2), ..Persist::default() };
     assert_eq!(gate.persist(empty), None);
-    assert_eq!(gate.send_when_durable(outbound(2), Some(number(2))), None, "the ack of a repeated append");
+    assert_eq!(gate.pass_or_hold(outbound(2), Some(number(2))), None, "the ack of a repeated append");
     let released = gate.confirm_written(batch.id);
     assert_eq!((released.ready, released.outbound_messages), (Some(number(2)), vec![outbound(2)]));
 }
@@ -137,7 +137,7 @@ fn held_acknowledgments_are_coalesced_into_the_last() {
     let batch = gate.take_due_batch().unwrap();
     let sent = [accepted(2, 2, 3), outbound(2), accepted(2, 2, 4), accepted(3, 3, 2), accepted(3, 3, 5)];
     for message in sent {
-        assert_eq!(gate.send_when_durable(message, Some(number(1))), None);
+        assert_eq!(gate.pass_or_hold(message, Some(number(1))), None);
     }
     let left = gate.confirm_written(batch.id).outbound_messages;
     assert_eq!(left, [outbound(2), accepted(2, 2, 4), accepted(3, 3, 5)]);
@@ -149,9 +149,9 @@ fn held_messages_are_released_in_order() {
     gate.persist(persist(1, 2));
     let first = gate.take_due_batch().unwrap();
     gate.persist(persist(2, 3));
-    gate.send_when_durable(outbound(2), Some(number(2)));
+    gate.pass_or_hold(outbound(2), Some(number(2)));
     // It could leave with the first batch, but not ahead of what was said before it.
-    gate.send_when_durable(outbound(3), Some(number(1)));
+    gate.pass_or_hold(outbound(3), Some(number(1)));
     assert_eq!(gate.confirm_written(first.id).outbound_messages, []);
     let second = gate.take_due_batch().unwrap();
     assert_eq!(gate.confirm_written(second.id).outbound_messages, [outbound(2), outbound(3)]);
@@ -160,7 +160,7 @@ fn held_messages_are_released_in_order() {
 #[test]
 #[should_panic(expected = "batches become durable in order")]
 fn confirming_the_wrong_batch_panics() {
-    let mut gate = Gate::start(BootId::new(1));
+    let mut gate = Gate::new(BootId::new(1));
     gate.take_due_batch();
     gate.confirm_written(WriteId::new(7));
 }

@@ -48,7 +48,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         Fixture {
-            gate: Gate::start(BootId::new(1)),
+            gate: Gate::new(BootId::new(1)),
             in_flight: None,
             readies: Vec::new(),
             last_taken: WriteId::new(0),
@@ -78,8 +78,8 @@ impl Fixture {
                 assert!(!was_released || self.readies.iter().flatten().all(|it| self.durable >= Some(*it)));
                 self.released = if was_released { self.readies.len() } else { self.released };
             }
-            Operation::Depart => self.send_when_durable(self.readies.len()),
-            Operation::DepartFreely => self.send_when_durable(0),
+            Operation::Depart => self.pass_or_hold(self.readies.len()),
+            Operation::DepartFreely => self.pass_or_hold(0),
             Operation::Flush => {
                 let Some(batch) = self.gate.take_due_batch() else { return };
                 assert_eq!((self.in_flight, batch.id), (None, self.last_taken.next()));
@@ -107,11 +107,11 @@ impl Fixture {
         );
     }
 
-    fn send_when_durable(&mut self, ready: usize) {
+    fn pass_or_hold(&mut self, ready: usize) {
         self.sent += 1;
         self.waiting.push_back((self.sent, ready));
         let after = (ready > 0).then(|| number(to_u64(ready)));
-        if let Some(outbound) = self.gate.send_when_durable(outbound(self.sent), after) {
+        if let Some(outbound) = self.gate.pass_or_hold(outbound(self.sent), after) {
             self.leave(outbound);
         }
     }

@@ -52,13 +52,13 @@ use crate::partition::metadata::{FenceReason, NodeState, Partition};
 use crate::raft::{Membership, SoftState};
 
 /// Shortest interval between successful probes. It is the longest election timeout if that is longer.
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Number of intervals within which a node must apply what was committed when it sent a probe.
-const LAG_INTERVALS: u32 = 2;
+const LAG_INTERVALS_MAX: u32 = 2;
 /// Number of intervals for which a successful probe counts.
-const VALID_INTERVALS: u32 = 6;
+const CAUGHT_UP_FOR_INTERVALS: u32 = 6;
 /// Number of intervals without progress after which the copies that a node waits for count as stalled.
-const STALL_INTERVALS: u32 = 20;
+const STALLED_AFTER_INTERVALS: u32 = 20;
 
 /// The probes of this node, and the progress of the *copies* that it waits for: partition replicas that are catching up.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -104,13 +104,13 @@ pub(in crate::node) fn send_probe(cx: &mut Context, to: NodeId) {
 
 /// Answers the probe of another node.
 pub(in crate::node) fn respond_to_probe(cx: &mut Context, from: NodeId, probe: Probe) {
-    let commit = commit_index(cx);
+    let commit = commit_index_if_leader(cx);
     cx.send_to(from, PeerMessage::ProbeResponse { probe, commit });
 }
 
 impl Readiness {
     /// Handles the answer to a probe, if the leader has sent it to this process.
-    pub(in crate::node) fn handle_answer(
+    pub(in crate::node) fn handle_probe_response(
         &mut self,
         cx: &Context,
         from: NodeId,
@@ -168,15 +168,15 @@ impl Readiness {
         if !metadata.is_active(cx.config.id) {
             return None;
         }
-        let is_being_copied = |partition: &Partition| {
+        let has_copy_in_progress = |partition: &Partition| {
             partition.adding().any(|node| metadata.is_active(node) && !partition.in_sync.contains(&node))
         };
         // With a full store, the check would return `DiskFull` instead of the number of replicas.
         let is_store_full = false;
         match self.check_conditions(cx, is_store_full) {
-            Err(NotReady::OutOfSync(lagging_replicas)) => Some(to_usize(lagging_replicas)),
+            Err(NotReady::OutOfSync(lagging_count)) => Some(to_usize(lagging_count)),
             Err(NotReady::TakingOver(former_member))
-                if !metadata.reassigning().any(|(_, partition)| is_being_copied(partition)) =>
+                if !metadata.reassigning().any(|(_, partition)| has_copy_in_progress(partition)) =>
             {
                 Some(metadata.replica_count(former_member))
             }
@@ -185,13 +185,13 @@ impl Readiness {
     }
 
     /// Checks that a node which has not halted is ready.
-    pub(in crate::node) fn check(&self, cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
+    pub(in crate::node) fn check_ready(&self, cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
         let has_stalled = self.awaited_copies.is_some_and(|awaited_copies| {
-            awaited_copies.unchanged_since + probe_interval(cx) * STALL_INTERVALS <= cx.now
+            awaited_copies.unchanged_since + probe_interval(cx) * STALLED_AFTER_INTERVALS <= cx.now
         });
         match self.check_conditions(cx, is_store_full) {
-            Err(NotReady::OutOfSync(lagging_replicas)) if has_stalled => {
-                Err(NotReady::CopyStalled(lagging_replicas))
+            Err(NotReady::OutOfSync(lagging_count)) if has_stalled => {
+                Err(NotReady::CopyStalled(lagging_count))
             }
             Err(NotReady::TakingOver(node)) if has_stalled => Err(NotReady::TakeoverStalled(node)),
             result => result,
@@ -212,7 +212,7 @@ impl Readiness {
         if !membership.contains(own_id) {
             return Err(NotReady::NoCluster);
         }
-        if cx.own_member_record().votes && !membership.is_voter(own_id) {
+        if cx.own_listing().votes && !membership.is_voter(own_id) {
             return Err(NotReady::AwaitsPromotion);
         }
         if cx.config.partitioning.is_none() {
@@ -237,7 +237,7 @@ impl Readiness {
     ///
     /// The claim lasts for twice [`lag_max`] after the last successful probe. The successful probes of a healthy follower are
     /// no further apart, and that time also outlasts an election. A leader needs no probe, but may be deposed soon.
-    pub(in crate::node) fn current_until(&self, cx: &Context) -> Option<Instant> {
+    pub(in crate::node) fn state_current_until(&self, cx: &Context) -> Option<Instant> {
         let proved_at = if cx.is_leader() { cx.now } else { self.caught_up_probe_at? };
         let valid_until = proved_at + lag_max(cx) * 2;
         (cx.now < valid_until).then_some(valid_until)
@@ -246,7 +246,7 @@ impl Readiness {
     pub(in crate::node) fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
         if self
             .caught_up_probe_at
-            .is_some_and(|probed_at| cx.now < probed_at + probe_interval(cx) * VALID_INTERVALS)
+            .is_some_and(|probed_at| cx.now < probed_at + probe_interval(cx) * CAUGHT_UP_FOR_INTERVALS)
         {
             return Ok(());
         }
@@ -273,7 +273,7 @@ impl Part for Readiness {
         let Some(leader) = cx.leader() else { return };
         self.next_probe_at = cx.now + cx.config.timing.heartbeat_interval;
         if leader == cx.config.id {
-            self.set_target(cx, commit_index(cx), cx.now);
+            self.set_target(cx, commit_index_if_leader(cx), cx.now);
         } else {
             send_probe(cx, leader);
         }
@@ -290,20 +290,20 @@ fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
     let own_id = cx.config.id;
     let metadata = cx.metadata();
     // Until this process has registered, the ISRs describe the previous one.
-    let is_registered = metadata.node(own_id).is_some_and(|record| record.boot == cx.boot);
+    let is_registered = metadata.node(own_id).is_some_and(|registration| registration.boot == cx.boot);
     if !is_registered && metadata.partitions_of(own_id).next().is_some() {
         return Err(NotReady::Unregistered);
     }
-    let is_fenced = metadata.node(own_id).is_some_and(|record| record.state == NodeState::Fenced);
+    let is_fenced = metadata.node(own_id).is_some_and(|registration| registration.state == NodeState::Fenced);
     match metadata.lagging_count(own_id) {
         // Its partitions have no leader, and may be waiting for this very node.
         0 if is_fenced && metadata.partitions_of(own_id).next().is_some() => {
             Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::AwaitsUnfencing))
         }
         0 => Ok(()),
-        lagging_replicas => {
-            let lagging_replicas = to_u64(lagging_replicas);
-            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(lagging_replicas)))
+        lagging_count => {
+            let lagging_count = to_u64(lagging_count);
+            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(lagging_count)))
         }
     }
 }
@@ -325,10 +325,11 @@ fn removed_members_to_replace(cx: &Context) -> impl Iterator<Item = NodeId> {
 fn has_highest_eligible_id(cx: &Context, membership: &Membership) -> bool {
     let own_id = cx.config.id;
     let metadata = cx.metadata();
-    let mut eligible_nodes =
-        metadata.nodes().filter(|(node, record)| membership.contains(*node) && !record.is_draining);
+    let mut eligible_nodes = metadata
+        .nodes()
+        .filter(|(node, registration)| membership.contains(*node) && !registration.is_draining);
     eligible_nodes.all(|(node, _)| node <= own_id)
-        && metadata.node(own_id).is_none_or(|record| !record.is_draining)
+        && metadata.node(own_id).is_none_or(|registration| !registration.is_draining)
 }
 
 /// Returns the reason why the replicas of this node cannot catch up without an operator, if there is one.
@@ -336,27 +337,27 @@ fn blocking_reason(cx: &Context, is_store_full: bool) -> Option<NotReady> {
     if is_store_full {
         return Some(NotReady::DiskFull);
     }
-    let record = cx.metadata().node(cx.config.id);
-    let is_fenced_by_operator_or_disk = record.is_some_and(|record| {
-        record.state == NodeState::Fenced
-            && matches!(record.reason, FenceReason::Operator | FenceReason::Disk)
+    let registration = cx.metadata().node(cx.config.id);
+    let is_fenced_by_operator_or_disk = registration.is_some_and(|registration| {
+        registration.state == NodeState::Fenced
+            && matches!(registration.reason, FenceReason::Operator | FenceReason::Disk)
     });
     is_fenced_by_operator_or_disk.then_some(NotReady::Fenced)
 }
 
 /// Returns the commit index if this node leads, and has committed an entry in its term (Raft §8).
-fn commit_index(cx: &Context) -> Option<LogIndex> {
+fn commit_index_if_leader(cx: &Context) -> Option<LogIndex> {
     let raft = cx.raft.as_ref()?;
     raft.has_committed_in_its_term().then(|| raft.indexes().commit)
 }
 
 fn probe_interval(cx: &Context) -> Duration {
-    cx.election_timeout().max(INTERVAL_MIN)
+    cx.election_timeout_max().max(PROBE_INTERVAL_MIN)
 }
 
 /// Returns the time within which a node must apply the commit index of a probe.
 fn lag_max(cx: &Context) -> Duration {
-    probe_interval(cx) * LAG_INTERVALS
+    probe_interval(cx) * LAG_INTERVALS_MAX
 }
 
 fn as_micros(time: Instant) -> u64 {

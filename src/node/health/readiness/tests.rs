@@ -87,7 +87,7 @@ fn a_follower_that_falls_behind_stops_being_ready() {
     let slow = follower(&cluster);
     cluster.loses = Box::new(move |to, message| to == slow && message.lane() == Lane::Log);
     cluster.execute("command");
-    cluster.pass(SECOND * VALID_INTERVALS);
+    cluster.pass(SECOND * CAUGHT_UP_FOR_INTERVALS);
     assert_matches!(ready(&cluster, slow), Err(NotReady::Behind(_)), "{:?}", ready(&cluster, slow));
 }
 
@@ -103,7 +103,7 @@ fn nodes_stay_ready_through_a_failover_but_not_without_a_quorum() {
     }
     let last = cluster.leader();
     cluster.stop(*cluster.nodes.keys().find(|node| **node != last).unwrap());
-    cluster.pass(SECOND * (VALID_INTERVALS + 2));
+    cluster.pass(SECOND * (CAUGHT_UP_FOR_INTERVALS + 2));
     assert_eq!(ready(&cluster, last), Err(NotReady::NoLeader));
 }
 

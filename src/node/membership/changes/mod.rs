@@ -176,7 +176,7 @@ impl MemberTracker {
             let learner = self.progress.entry(node).or_default();
             let next_round = CatchUpRound { target: last_index, started_at: cx.now };
             let round = *learner.round.get_or_insert(next_round);
-            let is_in_time = cx.now.saturating_since(round.started_at) <= cx.election_timeout();
+            let is_in_time = cx.now.saturating_since(round.started_at) <= cx.election_timeout_max();
             if matched >= round.target {
                 learner.is_caught_up = is_in_time;
                 learner.round = Some(next_round);
@@ -197,7 +197,7 @@ impl MemberTracker {
     /// Returns a ready learner that is listed with this role. A learner that replaces a voter is skipped: it is promoted when
     /// that voter is retired.
     fn ready_learner(&self, cx: &Context, role: ListedRole) -> Option<NodeId> {
-        if !cx.has_applied_decisions() {
+        if !cx.has_applied_voting_decisions() {
             return None;
         }
         let membership = cx.membership()?;
@@ -285,7 +285,7 @@ impl MemberTracker {
         }
         let change = Change::one(Step::AddLearner(node));
 
-        let listing = match cx.member_record(node) {
+        let listing = match cx.listing_of(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
             Some(recorded_listing) if !is_suspended(cx, node) => {
                 Listing { votes: recorded_listing.votes && votes, ..recorded_listing.clone() }
@@ -341,7 +341,7 @@ impl MemberTracker {
     fn check_change(&self, cx: &Context, proposals: &Proposals, change: &Change) -> Result<(), Rejection> {
         let Some(raft) = &cx.raft else { return Err(Rejection::NotFormed) };
         if !cx.is_leader() {
-            return Err(cx.not_leader());
+            return Err(cx.not_leader_rejection());
         }
         if proposals.in_flight() >= cx.config.limits.proposals_max {
             return Err(Rejection::Busy);
@@ -408,7 +408,7 @@ impl MemberTracker {
         let rejection = if cx.raft.is_none() {
             Rejection::NotFormed
         } else if !cx.is_leader() {
-            cx.not_leader()
+            cx.not_leader_rejection()
         } else if self.hand_over.is_some() {
             Rejection::Busy
         } else if to == Some(cx.config.id) {
@@ -562,7 +562,7 @@ impl MemberTracker {
 
     /// Returns the change that retires a member whose successor has caught up.
     fn retirement(&self, cx: &Context) -> Option<Change> {
-        if !cx.has_applied_decisions() {
+        if !cx.has_applied_voting_decisions() {
             return None;
         }
         let membership = cx.membership()?;
@@ -669,13 +669,13 @@ impl Part for MemberTracker {
 }
 
 fn activity_timeout(cx: &Context) -> Duration {
-    cx.election_timeout() * ACTIVITY_TIMEOUT_FACTOR
+    cx.election_timeout_max() * ACTIVITY_TIMEOUT_FACTOR
 }
 
 /// Checks that a node is listed with this role, and has claimed its listing by announcing itself.
 fn is_listed_as(cx: &Context, node: NodeId, role: ListedRole) -> bool {
     let votes = role == ListedRole::Voter;
-    cx.member_record(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
+    cx.listing_of(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
 }
 
 fn is_suspended(cx: &Context, node: NodeId) -> bool {
@@ -688,7 +688,7 @@ fn is_suspended(cx: &Context, node: NodeId) -> bool {
 pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName) {
     if cx.cluster_state.lists_suspended_members() {
         let is_voter = cx.is_voter(node);
-        let listing = match cx.member_record(node) {
+        let listing = match cx.listing_of(node) {
             Some(recorded_listing) => {
                 Listing { votes: recorded_listing.votes || is_voter, ..recorded_listing.clone() }
             }
@@ -722,7 +722,7 @@ fn append_listed_roles(
 ) -> Result<(), Rejection> {
     let votes = role == ListedRole::Voter;
     for node in nodes {
-        if let Some(recorded_listing) = cx.member_record(node) {
+        if let Some(recorded_listing) = cx.listing_of(node) {
             let listing = Listing { votes, ..recorded_listing.clone() };
             append_listing(cx, node, listing)?;
         }
@@ -732,7 +732,7 @@ fn append_listed_roles(
 
 /// Appends a listing to the log, unless the directory has it already. Returns [`Rejection::Busy`] if the log does not accept it.
 fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
-    if cx.has_applied_decisions() && cx.member_record(node) == Some(&listing) {
+    if cx.has_applied_voting_decisions() && cx.listing_of(node) == Some(&listing) {
         return Ok(());
     }
     let previous_last_index = cx.last_index();
@@ -750,7 +750,7 @@ fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<()
 /// whether a member votes.
 pub(super) fn member_record_for(cx: &Context, node: NodeId, announced_listing: &Listing) -> Listing {
     let membership = cx.membership();
-    let votes = match cx.member_record(node) {
+    let votes = match cx.listing_of(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
         Some(listing) if listing.claimed_by().is_none() => listing.votes && announced_listing.votes,
         Some(listing) if cx.is_member(node) || is_suspended(cx, node) => listing.votes,

@@ -550,7 +550,7 @@ fn standby_replaces_a_suspended_voter_however_it_was_listed() {
         assert!(is_suspended(&node.core.cx, id(3)));
         pass(&mut node, Duration::from_secs(2), &[4]);
         assert_eq!(*node.membership().unwrap().voters(), BTreeSet::from([1, 2, 4].map(id)), "{listed:?}");
-        assert_eq!(node.core.cx.member_record(id(3)), None);
+        assert_eq!(node.core.cx.listing_of(id(3)), None);
     }
 }
 
@@ -595,7 +595,7 @@ fn member_is_not_listed_behind_its_removal() {
         announce(&mut node, 3, says(3, 0, Life::Member, None));
         assert!(node.core.cx.was_removed(id(3)));
         assert_eq!(
-            node.core.cx.member_record(id(3)),
+            node.core.cx.listing_of(id(3)),
             None,
             "it would never register for a higher feature level"
         );

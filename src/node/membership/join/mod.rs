@@ -111,7 +111,7 @@ impl JoinState {
 
     /// Schedules the next announcement, or stops the announcements when the node no longer needs them.
     fn update_announcement_schedule(&mut self, cx: &Context) {
-        let interval = cx.election_timeout() * ANNOUNCEMENT_INTERVAL_FACTOR;
+        let interval = cx.election_timeout_max() * ANNOUNCEMENT_INTERVAL_FACTOR;
         let announce_at = match cx.formation.standing() {
             FormationState::Joining { .. } => Some(cx.now),
             FormationState::Formed(_) | FormationState::Joined { .. } => {
@@ -140,7 +140,7 @@ impl JoinState {
         if self.next_announcement_at.is_none_or(|at| at > cx.now) {
             return;
         }
-        let interval = cx.election_timeout() * ANNOUNCEMENT_INTERVAL_FACTOR;
+        let interval = cx.election_timeout_max() * ANNOUNCEMENT_INTERVAL_FACTOR;
         self.next_announcement_at = Some(cx.now + interval);
         let log_state = match cx.formation.standing() {
             FormationState::Joining { repairs: true, .. } => Life::Damaged,
@@ -153,15 +153,13 @@ impl JoinState {
             | FormationState::Removed => Life::Member,
         };
         let message = PeerMessage::Announce {
-            listing: cx.own_member_record(),
+            listing: cx.own_listing(),
             life: log_state,
             proves: self.challenge_to_answer,
         };
         let leader = if cx.is_member(cx.config.id) { reached_leader(cx) } else { None };
         match leader {
-            Some(leader) if leader == cx.config.id => {
-                append_member_record(cx, leader, cx.own_member_record())
-            }
+            Some(leader) if leader == cx.config.id => append_member_record(cx, leader, cx.own_listing()),
             Some(leader) => cx.send_to(leader, message),
             None => {
                 if cx.links.connected().next().is_none() {
@@ -188,7 +186,7 @@ impl JoinState {
         // The same ID is sent until the node answers, because a new ID would invalidate an answer that is on its way.
         let challenge = *self.challenges.entry(node).or_insert(next_challenge);
         self.last_challenge_number = self.last_challenge_number.max(challenge.number);
-        cx.notify(node, token, Notice::Prove(challenge));
+        cx.send_notice(node, token, Notice::Prove(challenge));
     }
 
     /// Returns whether an announcement repeats the ID of this node's challenge.
@@ -303,7 +301,7 @@ impl Part for JoinState {
 fn needs_announcement(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let is_member = cx.is_member(cx.config.id);
-    let is_listed = cx.member_record(cx.config.id) == Some(&cx.own_member_record());
+    let is_listed = cx.listing_of(cx.config.id) == Some(&cx.own_listing());
     let is_alone = raft.membership().members().eq([cx.config.id]);
     !is_member || !is_listed || (reached_leader(cx).is_none() && !is_alone)
 }
@@ -325,7 +323,7 @@ pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: 
         Some(leader) if leader == cx.config.id => return true,
         Some(leader) => {
             if let Some(address) = cx.address_of(leader) {
-                cx.notify(from, listing.token, Notice::Ask { leader, address });
+                cx.send_notice(from, listing.token, Notice::Ask { leader, address });
             }
         }
         None => forward_new_addresses(cx, from, listing.address.clone()),
@@ -342,7 +340,7 @@ fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
     let raft = cx.raft.as_ref().expect("only a member handles an announcement");
     let other_members = raft.membership().members().filter(|node| *node != from && *node != cx.config.id);
     let has_moved = |node: NodeId, address: &PeerName| {
-        cx.member_record(node).is_none_or(|listing| listing.address != *address)
+        cx.listing_of(node).is_none_or(|listing| listing.address != *address)
     };
     let has_sender_moved = has_moved(from, &address);
     let mut new_addresses = Vec::new();
@@ -362,7 +360,7 @@ fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
 
 /// Checks that a notice is for this node and its current disk.
 pub(in crate::node) fn is_addressed_to_this_node(cx: &Context, to: NodeId, token: Option<Token>) -> bool {
-    to == cx.config.id && token.is_none_or(|token| token == cx.own_member_record().token)
+    to == cx.config.id && token.is_none_or(|token| token == cx.own_listing().token)
 }
 
 /// Selects the step that this leader takes for a node that announces itself.
@@ -374,13 +372,13 @@ pub(in crate::node) fn next_join_step(
     log_state: Life,
     compatibility: Compatibility,
 ) -> JoinStep {
-    if !cx.has_applied_decisions() {
+    if !cx.has_applied_voting_decisions() {
         return JoinStep::Nothing;
     }
     let Some(raft) = &cx.raft else { return JoinStep::Nothing };
     let own_id = cx.config.id;
     let membership = raft.membership();
-    let recorded_listing = cx.member_record(from);
+    let recorded_listing = cx.listing_of(from);
     let listing = member_record_for(cx, from, listing);
     if !membership.contains(from) {
         let is_suspended = membership.suspended().contains_key(&from);
@@ -460,7 +458,7 @@ pub(in crate::node) fn append_member_record(cx: &mut Context, node: NodeId, list
     // Nothing would delete a listing that follows the removal of its member.
     let is_leaving =
         |raft: &raft::Raft| raft.has_pending_removal(node) || raft.membership().removed().contains(&node);
-    if cx.member_record(node) != Some(&listing) && !cx.raft.as_ref().is_some_and(is_leaving) {
+    if cx.listing_of(node) != Some(&listing) && !cx.raft.as_ref().is_some_and(is_leaving) {
         let entry = seal_listing(cx.cluster_time(), node, listing);
         cx.handle_raft(raft::Input::Note(entry));
     }

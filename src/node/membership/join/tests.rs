@@ -72,7 +72,7 @@ fn follower_asks_the_others_for_the_address_of_a_leader_that_it_cannot_reach() {
     for _ in 0..40 {
         let body = raft::Body::Heartbeat { commit: LogIndex::default(), context: bytes::Bytes::new() };
         let message = Message::Raft(raft::Message { to: id(1), term: BIRTH.term.next(), body });
-        let now = node.core.cx.now + node.core.cx.election_timeout() / 10;
+        let now = node.core.cx.now + node.core.cx.election_timeout_max() / 10;
         node.handle(now, Input::Message { from: id(3), message });
         node.handle_timeout(now);
         asked.extend(settle(&mut node).into_iter().filter_map(|output| match output {
@@ -137,7 +137,7 @@ fn first_snapshot_must_not_be_older_than_the_admission() {
 fn unchanged_listing_is_not_appended_again() {
     let mut node = leader();
     let before = node.core.cx.last_index();
-    let listing = node.core.cx.own_member_record();
+    let listing = node.core.cx.own_listing();
     for _ in 0..2 {
         append_member_record(&mut node.core.cx, id(1), listing.clone());
         settle(&mut node);

@@ -167,7 +167,7 @@ impl Leadership {
             || other_voter_ids.iter().any(should_campaign_first);
         for node in other_voter_ids {
             let is_recipient = self.priority > 0 || Some(node) == leader;
-            if is_recipient && cx.can_send() && !cx.links.has_lost(node) {
+            if is_recipient && cx.can_send() && !cx.links.has_lost_connection_to(node) {
                 cx.send_to(node, PeerMessage::Fitness(own_fitness));
             }
         }
@@ -218,7 +218,7 @@ impl Leadership {
         };
         let Some(successor) = successors.into_iter().find(has_outranked_long_enough) else { return };
         // An old fitness report may be from an earlier process of the successor. A fit leader can wait for the next one.
-        if own_unfitness.is_none() && !cx.has_just_reported(successor) {
+        if own_unfitness.is_none() && !cx.has_fresh_fitness_report(successor) {
             return;
         }
         self.outranked_reviews_by_rival.clear();
@@ -238,7 +238,7 @@ impl Probation {
     fn begin(&mut self, cx: &Context) {
         self.doublings =
             if cx.now < self.remembered_until { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
-        let length = cx.election_timeout() * (PROBATION_FACTOR << self.doublings);
+        let length = cx.election_timeout_max() * (PROBATION_FACTOR << self.doublings);
         self.until = cx.now + length;
         self.remembered_until = self.until + length;
     }

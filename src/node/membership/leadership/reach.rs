@@ -101,7 +101,7 @@ impl Reach {
         let members: Vec<NodeId> = cx.other_members().filter(|node| Some(*node) != cx.leader()).collect();
         for node in members {
             let last_response_at = self.last_response_at.get(&node);
-            let is_lost = cx.links.has_lost(node);
+            let is_lost = cx.links.has_lost_connection_to(node);
             if is_lost || last_response_at.is_none() {
                 self.unreached.insert(node);
             }
@@ -124,5 +124,5 @@ pub(super) fn other_voters(cx: &Context) -> Vec<NodeId> {
 
 /// Returns the time for which an answer or a report counts.
 fn report_ttl(cx: &Context) -> Duration {
-    cx.election_timeout() * REPORT_TTL_FACTOR
+    cx.election_timeout_max() * REPORT_TTL_FACTOR
 }

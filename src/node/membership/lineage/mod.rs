@@ -100,7 +100,7 @@ impl Lineages {
         if !cx.can_send() {
             self.next_greeting_at = cx.now;
         } else if self.unconfirmed_links.is_empty() {
-            self.next_greeting_at = cx.now + cx.election_timeout();
+            self.next_greeting_at = cx.now + cx.election_timeout_max();
         }
         self.unconfirmed_links.insert(address.clone());
         send_greeting(cx, address);
@@ -249,11 +249,11 @@ impl Part for Lineages {
             return;
         }
         if cx.lineage().is_none() {
-            self.next_proposal_at = cx.now + cx.election_timeout();
+            self.next_proposal_at = cx.now + cx.election_timeout_max();
             let entry = ControlEntry::BeginLineage(random_cluster_id(cx.seed)).seal(cx.cluster_time());
             return cx.handle_raft(raft::Input::Note(entry));
         }
-        self.next_greeting_at = cx.now + cx.election_timeout();
+        self.next_greeting_at = cx.now + cx.election_timeout_max();
         self.unconfirmed_links.retain(|address| cx.links.node_at(address).is_some());
         for address in &self.unconfirmed_links {
             send_greeting(cx, address);
@@ -324,7 +324,7 @@ fn may_be_from_original_cluster(cx: &Context, from: NodeId, greeting: &Greeting)
 /// address, at which no other lineage has answered.
 fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
     let mut routes = cx.links.addresses_in_cluster(node).chain(cx.links.temporary_address(node));
-    node == cx.config.id || routes.any(|route| route != address && !cx.links.is_foreign(route))
+    node == cx.config.id || routes.any(|route| route != address && !cx.links.leads_to_other_cluster(route))
 }
 
 #[cfg(test)]

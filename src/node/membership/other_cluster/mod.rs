@@ -101,7 +101,7 @@ struct Observation {
 impl Observation {
     /// Returns whether its leader still sends. Two messages around a pause of this process prove nothing.
     fn is_running(&self, cx: &Context) -> bool {
-        cx.now < self.last_message_at + cx.election_timeout()
+        cx.now < self.last_message_at + cx.election_timeout_max()
     }
 }
 
@@ -294,7 +294,7 @@ impl OtherClusters {
             return;
         }
         let new_observation = Observation {
-            ends_at: cx.now + cx.election_timeout() * OBSERVATION_FACTOR,
+            ends_at: cx.now + cx.election_timeout_max() * OBSERVATION_FACTOR,
             last_message_at: cx.now,
         };
         let observation = self.unknown_leaders.entry(from).or_insert(new_observation);
@@ -483,7 +483,7 @@ impl Part for OtherClusters {
         if self.next_report_at <= cx.now
             && let Some(node) = self.node_of_older_cluster(cx)
         {
-            self.next_report_at = cx.now + cx.election_timeout().min(NOTICE_TTL / 2);
+            self.next_report_at = cx.now + cx.election_timeout_max().min(NOTICE_TTL / 2);
             send_to_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
         }
     }
@@ -514,7 +514,7 @@ impl Part for OtherClusters {
     /// The new leader may not know which nodes belong to another cluster, and they may not know the new leader.
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         for observation in self.unknown_leaders.values_mut() {
-            observation.ends_at = cx.now + cx.election_timeout() * OBSERVATION_FACTOR;
+            observation.ends_at = cx.now + cx.election_timeout_max() * OBSERVATION_FACTOR;
         }
         let foreign_nodes: Vec<NodeId> = self.foreign_nodes.keys().copied().collect();
         for node in foreign_nodes {
@@ -564,7 +564,7 @@ fn send_cluster_age(cx: &mut Context, to: NodeId) {
         let applied = Position { index: cx.applied, term: soft_state.term };
         cx.send_to(
             to,
-            PeerMessage::ClusterAge { time: cx.cluster_time(), listing: cx.own_member_record(), applied },
+            PeerMessage::ClusterAge { time: cx.cluster_time(), listing: cx.own_listing(), applied },
         );
     }
 }

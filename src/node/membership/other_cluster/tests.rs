@@ -200,7 +200,7 @@ fn leader_that_wins_only_by_its_founders_reports_the_tie() {
         let time = node.core.cx.cluster_time().after(Duration::from_millis(older_by));
         let age = PeerMessage::ClusterAge {
             time,
-            listing: node.core.cx.own_member_record(),
+            listing: node.core.cx.own_listing(),
             applied: Position::default(),
         };
         let outputs = says(&mut node, 9, encoded(9, age));

@@ -405,7 +405,7 @@ fn connected_members(cx: &Context) -> Vec<NodeId> {
 
 /// Returns the address at which a member has run. One that was only added has none, and an initial member registers before it is listed.
 fn known_address_of(cx: &Context, member: NodeId) -> Option<&PeerName> {
-    match cx.member_record(member) {
+    match cx.listing_of(member) {
         Some(listing) => listing.claimed_by().is_some().then_some(&listing.address),
         None => cx.metadata().node(member).map(|record| &record.address),
     }

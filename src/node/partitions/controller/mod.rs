@@ -102,8 +102,10 @@ impl ControllerHost {
     /// Answers a request about the moves of the controller.
     pub(in crate::node) fn list_moves(&self, cx: &mut Context) -> Reply {
         match &self.controller {
-            Some(controller) => cx.node_reply(&NodeReply::Moves(&controller.list_moves(cx.metadata()))),
-            None => cx.reject(rejection_without_controller(cx)),
+            Some(controller) => {
+                cx.encode_node_reply(&NodeReply::Moves(&controller.list_moves(cx.metadata())))
+            }
+            None => cx.rejection_reply(rejection_without_controller(cx)),
         }
     }
 
@@ -115,7 +117,7 @@ impl ControllerHost {
                 let explanation = controller.explain(cx.now, node, metadata, &|node| observe(cx, node));
                 Reply::Explained(Box::new(explanation))
             }
-            None => cx.reject(rejection_without_controller(cx)),
+            None => cx.rejection_reply(rejection_without_controller(cx)),
         };
         cx.reply(id, reply);
     }
@@ -202,7 +204,7 @@ fn rejection_without_controller(cx: &Context) -> Rejection {
     } else if cx.config.partitioning.is_none() {
         Rejection::NoPartitions
     } else {
-        cx.not_leader()
+        cx.not_leader_rejection()
     }
 }
 
@@ -230,7 +232,7 @@ fn observe(cx: &Context, node: NodeId) -> NodeObservation {
             State::Left => Life::Left,
         },
     });
-    let token = cx.member_record(node).and_then(Listing::claimed_by);
+    let token = cx.listing_of(node).and_then(Listing::claimed_by);
     NodeObservation { is_member, token, hint }
 }
 

@@ -107,7 +107,7 @@ fn registration(cx: &Context) -> Option<Registration> {
     let node = cx.config.id;
     Some(Registration {
         node,
-        token: cx.own_member_record().token,
+        token: cx.own_listing().token,
         boot: cx.boot,
         address: cx.config.address.clone(),
         known: cx.metadata().node(node).map(|record| record.epoch),

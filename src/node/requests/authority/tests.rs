@@ -341,7 +341,7 @@ fn every_message_against_every_node() {
     let at = raft::Position::default();
     let call = CallId { node: other, boot: BootId::new(1), number: 1 };
     let vote = raft::Message { to: other, term, body: raft::Body::TimeoutNow };
-    let listing = cluster.nodes[&MEMBER].core.cx.own_member_record();
+    let listing = cluster.nodes[&MEMBER].core.cx.own_listing();
     let greeting = crate::formation::Message::Greeting { names: None, address: name(77), standing: Default::default() };
     let parcel = SnapshotMeta { term, at: raft::BIRTH, membership: Default::default(), length: 9, checksum: 0 };
     let beat = Heartbeat { registration: registration(), applied: LogIndex::default(), is_leaving: false };

@@ -179,7 +179,7 @@ impl Reads {
         cx.stats.read_rounds += 1;
         self.last_round_number += 1;
         let round_number = self.last_round_number;
-        let expires_at = cx.now + cx.election_timeout();
+        let expires_at = cx.now + cx.election_timeout_max();
         self.round = Some(Round { number: round_number, readers, expires_at, lease });
         round_number
     }
@@ -199,7 +199,7 @@ impl Reads {
             }
         }
         if !reads.is_empty() {
-            let expires_at = cx.now + cx.election_timeout() * APPLY_TIMEOUT_FACTOR;
+            let expires_at = cx.now + cx.election_timeout_max() * APPLY_TIMEOUT_FACTOR;
             self.confirmed_reads.push(ConfirmedReads { index, reads, expires_at });
         }
         self.serve(cx);

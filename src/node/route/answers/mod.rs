@@ -7,7 +7,7 @@ use crate::application::state_machine::{DatabaseReader, Frozen, QueryContext, ca
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::to_usize;
 use crate::node::context::work::Work;
-use crate::node::executor::calls::{QueryOutcome, QueryServices};
+use crate::node::executor::calls::{QueryCapabilities, QueryOutcome};
 use crate::node::executor::host::ClientPayload;
 use crate::node::executor::{FrozenQuery, ReadOnlyCall};
 use crate::node::parts::node_core::Core;
@@ -25,7 +25,9 @@ const ANSWER_BATCH_BYTES_MAX: usize = 64 * 1024;
 
 impl Core<'_> {
     pub(in crate::node) fn queue_linearizable_read(&mut self, id: RequestId, request: ReadRequest) {
-        if self.state.verdict.is_outvoted(&self.cx) && matches!(request, ReadRequest::State(..)) {
+        if self.state.verdict.is_outvoted_and_replaceable(&self.cx)
+            && matches!(request, ReadRequest::State(..))
+        {
             return self.cx.reject_request(id, Rejection::Unconfirmed);
         }
         match self.admit_read(&request) {
@@ -72,7 +74,7 @@ impl Core<'_> {
     fn read_backlog(&self) -> Backlog {
         let State { reads, metadata_cache, executor, .. } = &self.state;
         let queued_backlog = self.cx.replies.backlog();
-        let executor_backlog = executor.waiting();
+        let executor_backlog = executor.read_only_backlog();
         Backlog {
             requests: reads.waiting()
                 + metadata_cache.readers.len()
@@ -108,9 +110,11 @@ impl Core<'_> {
                 return true;
             }
             ReadRequest::VirtualNodes => {
-                self.cx.node_reply(&NodeReply::VirtualNodes(self.cx.cluster_state.virtual_nodes()))
+                self.cx.encode_node_reply(&NodeReply::VirtualNodes(self.cx.cluster_state.virtual_nodes()))
             }
-            ReadRequest::Policy => self.cx.node_reply(&NodeReply::Policy(self.cx.cluster_state.policy())),
+            ReadRequest::Policy => {
+                self.cx.encode_node_reply(&NodeReply::Policy(self.cx.cluster_state.policy()))
+            }
             ReadRequest::Access(sender, query) => self.answer_access(&sender, &query),
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             ReadRequest::Metadata => {
@@ -158,7 +162,7 @@ impl Core<'_> {
         while self.may_repeat_query()
             && let Some((id, query)) = self.state.waiting_queries.take_released()
         {
-            if self.is_fetching_state() || self.state.verdict.is_outvoted(&self.cx) {
+            if self.is_fetching_state() || self.state.verdict.is_outvoted_and_replaceable(&self.cx) {
                 self.cx.reject_request(id, Rejection::Busy);
             } else {
                 self.cx.replies.push(id, ReadRequest::State(query));
@@ -178,8 +182,11 @@ impl Core<'_> {
     }
 
     /// Returns what this node's driver lets a query do besides answering at once.
-    pub(super) fn query_services(&self) -> QueryServices {
-        QueryServices { may_wait: self.cx.driver.allows_waiting_queries, runs_jobs: self.cx.driver.runs_jobs }
+    pub(super) fn query_capabilities(&self) -> QueryCapabilities {
+        QueryCapabilities {
+            may_wait: self.cx.driver.allows_waiting_queries,
+            runs_jobs: self.cx.driver.runs_jobs,
+        }
     }
 
     pub(super) fn query_context(&self) -> QueryContext {
@@ -209,12 +216,12 @@ impl Core<'_> {
             ReadOnlyCall::Grows(submitted) => return self.admit_unless_growing(id, submitted),
         };
         let context = query.within(self.query_context());
-        let reply = match self.host.query(&query.bytes, &context, self.query_services()) {
+        let reply = match self.host.query(&query.bytes, &context, self.query_capabilities()) {
             QueryOutcome::Answer(answer) => Reply::Answer { applied: context.index, answer },
-            QueryOutcome::Waits(watched_prefix) => {
+            QueryOutcome::WaitsForKey(watched_prefix) => {
                 return self.hold_query(id, query, watched_prefix);
             }
-            QueryOutcome::Later(frozen_copy) => return self.begin_frozen_query(id, frozen_copy),
+            QueryOutcome::Deferred(frozen_copy) => return self.begin_frozen_query(id, frozen_copy),
             QueryOutcome::Panicked(panic) => self.reject_panicked_query(panic.message),
         };
         self.send_answer(id, reply);
@@ -223,7 +230,7 @@ impl Core<'_> {
     /// A query cannot change the state, so its panic fails only the query.
     fn reject_panicked_query(&mut self, reason: String) -> Reply {
         self.cx.emit_event(Event::QueryPanicked { reason: reason.clone() });
-        self.cx.reject(Rejection::QueryPanicked(reason))
+        self.cx.rejection_reply(Rejection::QueryPanicked(reason))
     }
 
     /// Starts a background job that answers a query from a frozen copy of the state.
@@ -231,7 +238,7 @@ impl Core<'_> {
         let job = self.state.executor.allocate_frozen_job_id();
         // The node gets this result if the job does not run the query.
         let not_run_result = JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun };
-        let is_admitted = self.state.executor.begin_frozen(job, id, self.cx.applied);
+        let is_admitted = self.state.executor.try_register_frozen_query(job, id, self.cx.applied);
         if !is_admitted {
             // Dropping a copy takes as long as making it, and runs the application's code. So a job drops it.
             self.cx.jobs.background.push_back(Work::on_copy(not_run_result.clone(), move || {
@@ -253,7 +260,7 @@ impl Core<'_> {
 
     /// Replies to a query on a frozen copy.
     pub(super) fn end_frozen_query(&mut self, job: JobId, outcome: FrozenOutcome) {
-        let Some(FrozenQuery { id, applied }) = self.state.executor.end_frozen(job) else { return };
+        let Some(FrozenQuery { id, applied }) = self.state.executor.remove_frozen_query(job) else { return };
         let reply = match outcome {
             FrozenOutcome::Answer(answer) => {
                 self.cx.database.record_success(DatabaseReader::Query);
@@ -263,9 +270,9 @@ impl Core<'_> {
             FrozenOutcome::Failed(reason) => {
                 self.cx.database.record_failure(self.cx.now, DatabaseReader::Query);
                 self.cx.emit_event(Event::QueryFailed { reason });
-                self.cx.reject(Rejection::Busy)
+                self.cx.rejection_reply(Rejection::Busy)
             }
-            FrozenOutcome::NotRun => self.cx.reject(Rejection::Busy),
+            FrozenOutcome::NotRun => self.cx.rejection_reply(Rejection::Busy),
         };
         self.send_answer(id, reply);
     }
@@ -295,7 +302,7 @@ impl Core<'_> {
                 | ReadRequest::Metadata
                 | ReadRequest::MetadataChanges { .. }
                 | ReadRequest::Status
-                | ReadRequest::Entries { .. } => self.cx.reject(Rejection::Halted),
+                | ReadRequest::Entries { .. } => self.cx.rejection_reply(Rejection::Halted),
             };
             self.cx.reply(id, reply);
         }

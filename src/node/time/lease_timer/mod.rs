@@ -130,7 +130,7 @@ impl LeaseTimer {
         // Raft drops the entry while too much is uncommitted.
         let is_appended = cx.last_index() > previous_last_index;
         self.awaited_index = cx.last_index();
-        self.next_append_at = cx.now + if is_appended { RESOLUTION } else { cx.election_timeout() };
+        self.next_append_at = cx.now + if is_appended { RESOLUTION } else { cx.election_timeout_max() };
         if is_appended {
             self.must_announce_time = false;
         }

@@ -91,7 +91,7 @@ impl Registrations {
         if !matches!(rejection, Rejection::Unregistered(_)) || cx.config.partitioning.is_some() {
             return rejection;
         }
-        let timeout = cx.election_timeout() * REGISTRATION_TIMEOUT_FACTOR;
+        let timeout = cx.election_timeout_max() * REGISTRATION_TIMEOUT_FACTOR;
         let collection_time = self.collection_started_at.map(|began_at| cx.now.saturating_since(began_at));
         if collection_time.is_none_or(|collection_time| collection_time > timeout * REGISTRATION_RETRY_FACTOR)
         {
@@ -121,7 +121,7 @@ impl Registrations {
         if !is_needed || cx.now < self.next_raise_for_leases_at {
             return;
         }
-        let delay = cx.election_timeout();
+        let delay = cx.election_timeout_max();
         self.next_raise_for_leases_at = cx.now + delay;
         match try_to_raise(cx, LEASE_READS) {
             Err(rejection) if cx.now >= self.next_collection_at => {
@@ -201,7 +201,8 @@ fn initial_feature_level(cx: &Context) -> Option<u16> {
 
 fn is_within_bootstrap_window(cx: &Context) -> bool {
     cx.bootstrapped_at.is_some_and(|bootstrapped_at| {
-        cx.now < bootstrapped_at + BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout() * BOOTSTRAP_WINDOW_FACTOR)
+        cx.now
+            < bootstrapped_at + BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout_max() * BOOTSTRAP_WINDOW_FACTOR)
     })
 }
 
@@ -223,7 +224,7 @@ pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
     if !is_raising_first_level(cx) {
         return None;
     }
-    let until = cx.leadership_start?.at + cx.election_timeout() * REGISTRATION_TIMEOUT_FACTOR;
+    let until = cx.leadership_start?.at + cx.election_timeout_max() * REGISTRATION_TIMEOUT_FACTOR;
     (cx.now < until).then_some(until)
 }
 
@@ -310,7 +311,7 @@ fn own_registration(cx: &Context) -> Registration {
     Registration {
         known: cx.metadata().node(node).map(|record| record.epoch),
         features: cx.supported_feature_level(),
-        ..Registration::new(node, cx.own_member_record().token, cx.boot, cx.config.address.clone())
+        ..Registration::new(node, cx.own_listing().token, cx.boot, cx.config.address.clone())
     }
 }
 

@@ -255,7 +255,7 @@ impl BinaryVersions {
         binary.last_ignored_at = Some(cx.now);
         if binary.next_request_at <= cx.now {
             // The node may have been restarted with another binary, whose introduction was lost.
-            binary.next_request_at = cx.now + cx.election_timeout();
+            binary.next_request_at = cx.now + cx.election_timeout_max();
             self.request_introduction(cx, from);
         }
         if is_new_problem && cx.raft.is_some() {
@@ -419,7 +419,7 @@ impl BinaryVersions {
             last_rules.is_none() || matches!(self.rules_after(cx, last_rules), NextVersion::Ready(_));
         let is_new_leader = cx
             .leadership_start
-            .is_some_and(|start| cx.now < start.at + cx.election_timeout() * VERSION_WAIT_FACTOR);
+            .is_some_and(|start| cx.now < start.at + cx.election_timeout_max() * VERSION_WAIT_FACTOR);
         let may_activate = cx.metadata().feature_level() >= MACHINE_VERSIONS || is_raising_first_level(cx);
         has_next_version && may_activate && is_new_leader
     }
@@ -450,9 +450,9 @@ impl Part for BinaryVersions {
         }
         let is_urgent = self.is_choosing_first_version(cx);
         self.next_check_at =
-            cx.now + if is_urgent { cx.config.timing.heartbeat_interval } else { cx.election_timeout() };
+            cx.now + if is_urgent { cx.config.timing.heartbeat_interval } else { cx.election_timeout_max() };
         // A node that is being added may not support the next version, so wait until the membership is settled.
-        if !cx.raft.as_ref().is_some_and(Raft::may_change) || !cx.has_applied_decisions() {
+        if !cx.raft.as_ref().is_some_and(Raft::may_change) || !cx.has_applied_voting_decisions() {
             return;
         }
         match self.next_rules(cx) {

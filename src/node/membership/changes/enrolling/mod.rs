@@ -52,7 +52,7 @@ pub(in crate::node) fn answer_enrollment(
         EnrollmentRequest::Change(Change::Certify(_, certificate))
             if certificate.len() > CERTIFICATE_BYTES_MAX =>
         {
-            return cx.reject(Rejection::Forbidden);
+            return cx.rejection_reply(Rejection::Forbidden);
         }
         EnrollmentRequest::Uncertified => {
             let admissions = cx.cluster_state.enrollment().admissions.iter();
@@ -64,9 +64,11 @@ pub(in crate::node) fn answer_enrollment(
             ))
         }
         EnrollmentRequest::Preview(joiner) if cx.leader().is_some() => preview(cx, &joiner),
-        EnrollmentRequest::Preview(_) => return cx.reject(cx.not_leader()),
-        _ if !cx.is_leader() => return cx.reject(cx.not_leader()),
-        _ if !cx.has_applied_decisions() || is_raising_first_level(cx) => Ok(EnrollmentResponse::Pending),
+        EnrollmentRequest::Preview(_) => return cx.rejection_reply(cx.not_leader_rejection()),
+        _ if !cx.is_leader() => return cx.rejection_reply(cx.not_leader_rejection()),
+        _ if !cx.has_applied_voting_decisions() || is_raising_first_level(cx) => {
+            Ok(EnrollmentResponse::Pending)
+        }
         _ if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
         EnrollmentRequest::Tokens => {
             let now = cx.cluster_time().elapsed();
@@ -81,7 +83,7 @@ pub(in crate::node) fn answer_enrollment(
             admit_joiner(cx, active_members, joiner)
         }
     };
-    cx.node_reply(&NodeReply::Enrollment(&response.unwrap_or_else(EnrollmentResponse::Refused)))
+    cx.encode_node_reply(&NodeReply::Enrollment(&response.unwrap_or_else(EnrollmentResponse::Refused)))
 }
 
 /// Checks that a joining node may apply. Returns its ID if it has been admitted before.
@@ -158,7 +160,7 @@ fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, Joi
     // The listing alone does not show who votes: a standby that has replaced a voter is still listed as a standby.
     let replaced_member = replaced_members.last().map(|node| ReplacedMember {
         node: *node,
-        votes: cx.is_voter(*node) || cx.member_record(*node).is_none_or(|member_record| member_record.votes),
+        votes: cx.is_voter(*node) || cx.listing_of(*node).is_none_or(|member_record| member_record.votes),
         rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
     });
     Ok(EnrollmentResponse::Preview(replaced_member))
@@ -252,7 +254,7 @@ fn append_change(cx: &mut Context, change: Change) -> Result<EnrollmentResponse,
 ///
 /// `steady_members` has the members that have answered throughout the last [`retirement_delay`].
 pub(super) fn review_enrollment(cx: &mut Context, steady_members: &BTreeSet<NodeId>) {
-    if !is_enrolling(cx) || !cx.has_applied_decisions() {
+    if !is_enrolling(cx) || !cx.has_applied_voting_decisions() {
         return;
     }
     let now = cx.cluster_time().elapsed();

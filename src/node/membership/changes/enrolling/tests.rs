@@ -472,7 +472,7 @@ fn admission_of_a_removed_node_is_prolonged_only_for_its_successor() {
 #[test]
 fn successor_inherits_the_vote_of_a_promoted_standby() {
     let mut node = leader_with_admission(ADMISSION_UPDATES);
-    let mut listing = node.core.cx.own_member_record();
+    let mut listing = node.core.cx.own_listing();
     listing.votes = false;
     crate::node::membership::join::append_member_record(&mut node.core.cx, id(2), listing);
     commit(&mut node);
