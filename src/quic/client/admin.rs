@@ -114,7 +114,7 @@ impl Client {
         if is_already_leader {
             return Ok(target);
         }
-        let operation_client = self.begin_operation().await?;
+        let operation_client = self.begin_compound_operation().await?;
         let leader = match operation_client.call(|| Request::HandOver { to: target }).await? {
             // The leader has stepped down without hearing of a successor.
             Reply::HandedOver { leader: None } => operation_client.members().await?.leader,
@@ -142,7 +142,7 @@ impl Client {
         make_request: impl Fn() -> Request + Sync,
         is_in_effect: &(dyn Fn(&Members) -> bool + Sync),
     ) -> Result<Members, ClientError> {
-        let operation_client = self.begin_operation().await?;
+        let operation_client = self.begin_compound_operation().await?;
         let deadline = Instant::now() + self.request_timeout();
         loop {
             let members_before = operation_client.members().await?;
@@ -180,11 +180,11 @@ impl Client {
     /// Fails like [`Client::raise_feature_level_to`].
     pub async fn raise_feature_level(&self) -> Result<(), ClientError> {
         self.fail_if_reached(Stage::Stopping).await?;
-        if self.shared.has_transactions_level.load(Ordering::Relaxed) {
+        if self.shared.supports_transactions.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.raise_feature_level_to(TRANSACTIONS).await?;
-        self.shared.has_transactions_level.store(true, Ordering::Relaxed);
+        self.shared.supports_transactions.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -205,7 +205,7 @@ impl Client {
     /// Like [`Client::raise_feature_level`], but ignores the cached level, which is too high if the cluster was
     /// restored from an older backup.
     pub(super) async fn raise_feature_level_uncached(&self) -> Result<(), ClientError> {
-        self.shared.has_transactions_level.store(false, Ordering::Relaxed);
+        self.shared.supports_transactions.store(false, Ordering::Relaxed);
         self.raise_feature_level().await
     }
 

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use super::connections::Connections;
 use super::lifecycle::Lifecycle;
 use super::simulated::SimulatedTransport;
-use super::{Client, ClientConfig, LOCAL_REQUESTS_MAX, LocalNode, Shared, TIMEOUT_MAX, Transport};
+use super::{Client, ClientConfig, LOCAL_REQUESTS_MAX, LocalNode, REQUEST_TIMEOUT_MAX, Shared, Transport};
 use crate::base::id::PeerName;
 use crate::base::primitives::lock;
 use crate::base::rng::Seed;
@@ -72,7 +72,7 @@ impl Client {
         let backoff_rng = seed.stream("client backoff", stream_index);
         let shared = Shared {
             local_node: OnceLock::new(),
-            has_transactions_level: AtomicBool::new(false),
+            supports_transactions: AtomicBool::new(false),
             has_store: AtomicBool::new(false),
             #[cfg(feature = "config-base")]
             tasks: Mutex::default(),
@@ -85,8 +85,13 @@ impl Client {
             rng: Mutex::new(backoff_rng),
             lifecycle: Lifecycle::default(),
         };
-        let request_timeout = config.timeout.min(TIMEOUT_MAX);
-        Client { shared: Arc::new(shared), namespace: Namespace::default(), request_timeout, operation: None }
+        let request_timeout = config.timeout.min(REQUEST_TIMEOUT_MAX);
+        Client {
+            shared: Arc::new(shared),
+            namespace: Namespace::default(),
+            request_timeout,
+            compound_operation: None,
+        }
     }
 
     /// Returns a client that adds `prefix`, such as `shop/`, to all of its keys.
@@ -107,7 +112,7 @@ impl Client {
     /// Both clients share their connections, and shut down together.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Client {
-        Client { request_timeout: timeout.min(TIMEOUT_MAX), ..self.clone() }
+        Client { request_timeout: timeout.min(REQUEST_TIMEOUT_MAX), ..self.clone() }
     }
 
     /// Makes the client's new connections accept only nodes of the cluster with this [`Lineage`], or of a later generation of it.

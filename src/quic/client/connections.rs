@@ -282,7 +282,7 @@ impl Connections {
         }
         // If a dial with the current certificate has failed while this caller waited, the caller shares its error.
         if let Some(failed_dial) = node_connection.failed_dial()
-            && failed_dial.generation == self.certificate_generation.get()
+            && failed_dial.certificate_generation == self.certificate_generation.get()
             && failed_dial.ended_at > requested_at
         {
             return Err(failed_dial.error.into());
@@ -290,7 +290,7 @@ impl Connections {
         let dialer = Dialer {
             endpoint: self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED_REASON.to_owned()))?,
             address: address.clone(),
-            cluster: self.cluster_name.clone(),
+            cluster_name: self.cluster_name.clone(),
             expectations: lock(&self.expectations).clone(),
         };
         let failed_dials = Arc::clone(&self.failed_dials);

@@ -202,7 +202,7 @@ impl Link {
             let may_dial = pending_dial.is_none() && !has_just_connected;
             if may_dial && lock(&self.state).channel.has_queued() {
                 // This is `None` if the node is connected already.
-                pending_dial = client.dial(&address, StreamKind::Exchanges(direction));
+                pending_dial = client.dial_if_needed(&address, StreamKind::Exchanges(direction));
             }
             while pending_dial.is_none() {
                 let Some((exchange_number, request)) = lock(&self.state).channel.next_exchange(client.now())
@@ -262,7 +262,7 @@ async fn wait_or_forever<F: Future>(future: Option<F>) -> F::Output {
 
 /// Sleeps until a time of the client's clock. Never completes without one.
 async fn sleep_until_or_forever(client: &Client, deadline: Option<time::Instant>) {
-    wait_or_forever(deadline.map(|deadline| sleep_until(client.wake_at(deadline)))).await;
+    wait_or_forever(deadline.map(|deadline| sleep_until(client.to_tokio_instant(deadline)))).await;
 }
 
 impl PendingOutcome {

@@ -27,10 +27,10 @@ pub struct GroupPositions {
 impl GroupPositions {
     /// Creates a handle for a group and a topic. This sends no request.
     #[must_use]
-    pub fn new(partitions: Arc<PartitionManager>, group: &str, topic: impl Into<String>) -> GroupPositions {
+    pub fn new(manager: Arc<PartitionManager>, group: &str, topic: impl Into<String>) -> GroupPositions {
         let topic = topic.into();
-        let keys = GroupKeys::new(&partitions.client().namespace.name(group), &topic);
-        GroupPositions { manager: partitions, topic, keys }
+        let keys = GroupKeys::new(&manager.client().namespace.name(group), &topic);
+        GroupPositions { manager, topic, keys }
     }
 
     /// Returns the name and the topic of each group that has stored positions, and that the client may read.
@@ -39,7 +39,7 @@ impl GroupPositions {
     ///
     /// Fails if the cluster cannot be reached or has no key-value store.
     pub async fn list(client: &Client) -> Result<Vec<(String, String)>, ClientError> {
-        let prefix = name_prefix(client);
+        let prefix = group_name_prefix(client);
         // First try all groups of the client's namespace. If that is denied, list those of each of its grants.
         let namespace_grant = Grant::new(Access::Read, Resource::Group, prefix.clone());
         let denial = match GroupPositions::list_within(client, &namespace_grant).await {
@@ -64,7 +64,7 @@ impl GroupPositions {
 
     /// Returns the name and the topic of each group that a grant matches.
     async fn list_within(client: &Client, grant: &Grant) -> Result<Vec<(String, String)>, ClientError> {
-        let prefix = name_prefix(client);
+        let prefix = group_name_prefix(client);
         let mut groups = Vec::new();
         let mut range = Range::prefix(system::groups_prefix("position", grant));
         loop {
@@ -119,7 +119,7 @@ impl GroupPositions {
     ///
     /// Fails like [`Client::transact`]. Some of the positions may have been stored, so retry the call.
     pub async fn store(&self, positions: &[RecordPosition]) -> Result<(), ClientError> {
-        let client = self.unprefixed_client().begin_operation().await?;
+        let client = self.unprefixed_client().begin_compound_operation().await?;
         for chunk in positions.chunks(POSITIONS_PER_TRANSACTION) {
             let writes = chunk.iter().map(|position| self.keys.store(position));
             client.transact(&writes.fold(self.keys.fence(), Transaction::then)).await?;
@@ -132,12 +132,12 @@ impl GroupPositions {
     /// # Errors
     ///
     /// Fails like [`Consumer::next`], including when the offset is out of range.
-    pub async fn find(&self, partition: u32, at: StartAt) -> Result<RecordPosition, ConsumeFailure> {
-        let mut consumer = Consumer::new(self.manager.clone(), &self.topic, partition, at);
+    pub async fn find(&self, partition: u32, start_at: StartAt) -> Result<RecordPosition, ConsumeFailure> {
+        let mut consumer = Consumer::new(self.manager.clone(), &self.topic, partition, start_at);
         loop {
             consumer.probe().await?;
             if let Some(position) = consumer.position() {
-                return Ok(if let StartAt::Offset(offset) = at {
+                return Ok(if let StartAt::Offset(offset) = start_at {
                     position.before(offset)
                 } else {
                     position.clone()
@@ -154,7 +154,7 @@ impl GroupPositions {
     ///
     /// Fails like [`GroupPositions::store`].
     pub async fn delete(&self) -> Result<bool, ClientError> {
-        let client = self.unprefixed_client().begin_operation().await?;
+        let client = self.unprefixed_client().begin_compound_operation().await?;
         let entries = client.range(self.keys.positions()).await?;
         for chunk in entries.chunks(POSITIONS_PER_TRANSACTION) {
             let deletions = chunk.iter().map(|(key, _)| Operation::delete(key.clone()));
@@ -174,7 +174,8 @@ impl GroupPositions {
         for partition in 0..self.manager.partitions(&self.topic)? {
             end_positions.push((self.keys.position(partition), self.find(partition, StartAt::Latest).await?));
         }
-        let client = self.unprefixed_client().begin_operation().await.map_err(PartitionError::from)?;
+        let client =
+            self.unprefixed_client().begin_compound_operation().await.map_err(PartitionError::from)?;
         for chunk in end_positions.chunks(OPERATIONS_MAX) {
             let mut transaction = Transaction::new();
             for (key, end_position) in chunk {
@@ -192,6 +193,6 @@ impl GroupPositions {
 }
 
 /// Returns the prefix that a client adds to the names of groups.
-fn name_prefix(client: &Client) -> String {
+fn group_name_prefix(client: &Client) -> String {
     client.namespace.name("")
 }

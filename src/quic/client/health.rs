@@ -210,20 +210,20 @@ impl Client {
         }
         let mut reports = requests.join_all().await;
         reports.sort_by_key(|(member, _)| member.node);
-        let has_leader = is_from_leader(&member_list);
+        let is_list_from_leader = is_from_leader(&member_list);
         // The metadata is read last, so that its ISRs are at least as recent as the members' answers.
-        let metadata = if has_leader { self.metadata_unless_down().await? } else { None };
+        let metadata = if is_list_from_leader { self.metadata_unless_down().await? } else { None };
         let leader = if metadata.is_some() { member_list.leader } else { None };
         let mut members = Vec::new();
         let mut pending_joins = Vec::new();
         let mut ready_members = ReadyMembers::new();
-        let mut is_list_current = false;
+        let mut has_leader_confirmed_voters = false;
         let mut health_receipt_times = Vec::new();
         for (member, view) in reports {
             health_receipt_times.push(view.health_received_at);
             if Some(member.node) == member_list.leader {
                 pending_joins = view.pending_joins;
-                is_list_current = view.voters == Some(voters_of(&member_list));
+                has_leader_confirmed_voters = view.voters == Some(voters_of(&member_list));
             }
             if member.not_ready.is_none() {
                 ready_members.insert(member.node, view.connected_nodes);
@@ -237,7 +237,9 @@ impl Client {
         // A leader lists a committed membership change only once it has applied it, so `member_list` may be stale. Reading the
         // metadata has waited until the change is applied, so a second list would show it.
         let may_stop_some_member = members.iter().any(|member| member.stop_obstacle.is_none());
-        if may_stop_some_member && !is_list_current && !confirms_voters(&self.members().await?, &member_list)
+        if may_stop_some_member
+            && !has_leader_confirmed_voters
+            && !confirms_voters(&self.members().await?, &member_list)
         {
             for member in &mut members {
                 member.stop_obstacle = Some(StopObstacle::MembershipChanges);
@@ -397,17 +399,15 @@ fn spare_node_count(ready_members: &ReadyMembers, member_list: &Members, metadat
 }
 
 fn examine_partitions(metadata: &Metadata) -> PartitionFindings {
-    let rack_layout = Racks::of(metadata);
+    let racks = Racks::of(metadata);
     let mut under_replicated = 0;
     let mut crowded = Vec::new();
     for (_, topic) in metadata.topics() {
         for (partition, partition_state) in (0..).zip(&topic.partitions) {
-            if rack_layout.is_under_replicated(partition_state, topic.spec.replicas) {
+            if racks.is_under_replicated(partition_state, topic.spec.replicas) {
                 under_replicated += 1;
             }
-            if let Some(Crowding { rack, replicas }) =
-                rack_layout.crowding(partition_state.original_replicas())
-            {
+            if let Some(Crowding { rack, replicas }) = racks.crowding(partition_state.original_replicas()) {
                 let topic = topic.spec.name.clone();
                 crowded.push(CrowdedPartition { topic, partition, rack: rack.to_owned(), replicas });
             }

@@ -102,7 +102,7 @@ pub(super) struct RequestOutcome {
     /// The route of the last attempt; `None` if none was sent.
     pub(super) route: Option<Route>,
     /// The cluster that has answered, if it has an ID.
-    pub(super) cluster: Option<ClusterId>,
+    pub(super) cluster_id: Option<ClusterId>,
     pub(super) result: Result<Answer, Unanswered>,
 }
 
@@ -137,8 +137,8 @@ enum State {
     BackingOff { until: Instant, metadata_view: PartitionView },
     /// Waits for metadata from after this time, because the local copy lacks the partition.
     Refreshing { since: Instant },
-    /// Has its result. `cluster` is the cluster ID in the answer, if there is one.
-    Ended { cluster: Option<ClusterId>, result: Result<Answer, Unanswered> },
+    /// Has its result. `cluster_id` is the one in the answer, if there is one.
+    Ended { cluster_id: Option<ClusterId>, result: Result<Answer, Unanswered> },
 }
 
 /// A batch, before its first attempt.
@@ -314,8 +314,8 @@ impl LeaderRequest {
             && batch_bytes > UNPROBED_BATCH_BYTES_MAX
             && target.manager.supports_batch_fencing();
         self.state = if needs_probe && let Some(acks) = acks {
-            let dry_run = Question::Admits(acks, saturating_u32(batch_bytes));
-            State::Probing(send_question(dry_run, None))
+            let probe = Question::Admits(acks, saturating_u32(batch_bytes));
+            State::Probing(send_question(probe, None))
         } else {
             State::Waiting(send_question(self.question.clone().after(predecessor), self.payload.clone()))
         };
@@ -325,7 +325,7 @@ impl LeaderRequest {
 
     /// Ends the request without an answer.
     fn fail(&mut self, unanswered: Unanswered) {
-        self.state = State::Ended { cluster: None, result: Err(unanswered) };
+        self.state = State::Ended { cluster_id: None, result: Err(unanswered) };
     }
 
     /// Schedules the next attempt.
@@ -344,7 +344,7 @@ impl LeaderRequest {
 
     /// Handles the outcome of an attempt or of a probe.
     fn on_outcome(&mut self, target: &TargetPartition, outcome: Outcome) {
-        let (cluster, mut reply) = outcome;
+        let (cluster_id, mut reply) = outcome;
         if matches!(self.state, State::Probing(_)) {
             reply = match reply {
                 // The leader would accept the batch.
@@ -359,9 +359,10 @@ impl LeaderRequest {
             };
         }
         if matches!(reply, Err(Failure::Refused(_)))
-            && let Some(denial) = target.manager.client().denial()
+            && let Some(denial) = target.manager.client().certificate_denial()
         {
-            self.state = State::Ended { cluster, result: Err(self.call.error_after_client_failure(denial)) };
+            self.state =
+                State::Ended { cluster_id, result: Err(self.call.error_after_client_failure(denial)) };
             return;
         }
         let has_reply = reply.is_ok();
@@ -370,7 +371,7 @@ impl LeaderRequest {
             None => None,
         };
         match final_result {
-            Some(result) => self.state = State::Ended { cluster, result },
+            Some(result) => self.state = State::Ended { cluster_id, result },
             None => {
                 // A reply that does not end the request is a temporary refusal.
                 if has_reply {
@@ -383,35 +384,35 @@ impl LeaderRequest {
 
     /// Waits until the request has ended. This is cancel safe.
     ///
-    /// The request must be a read. It may take `read_timeout` from now, and from the last records that its node has sent. After that
+    /// The request must be a read. It may take `wait_timeout` from now, and from the last records that its node has sent. After that
     /// it fails, but stays in progress, so that a later call can still get the answer.
     pub(super) async fn wait(
         &mut self,
         target: &TargetPartition,
-        read_timeout: Duration,
+        wait_timeout: Duration,
     ) -> Result<(), Unanswered> {
-        self.call.extend(target.manager.client().now() + read_timeout);
+        self.call.extend(target.manager.client().now() + wait_timeout);
         while self.result().is_none() {
-            self.advance(target, Some(read_timeout)).await?;
+            self.advance(target, Some(wait_timeout)).await?;
         }
         Ok(())
     }
 
     /// Waits for the next event of the request, such as an answer or the end of a backoff. This is cancel safe.
     ///
-    /// `read_timeout` is that of [`wait`](Self::wait), and `None` for a batch. Only a request that has one can fail here.
+    /// `wait_timeout` is that of [`wait`](Self::wait), and `None` for a batch. Only a request that has one can fail here.
     pub(super) async fn advance(
         &mut self,
         target: &TargetPartition,
-        read_timeout: Option<Duration>,
+        wait_timeout: Option<Duration>,
     ) -> Result<(), Unanswered> {
         let client = target.manager.client();
-        let deadline = client.wake_at(self.call.deadline());
+        let deadline = client.to_tokio_instant(self.call.deadline());
         let pending_outcome = match &mut self.state {
             State::Ended { .. } => return Ok(()),
             State::Waiting(pending_outcome) | State::Probing(pending_outcome) => pending_outcome,
             State::Refreshing { since } => {
-                match timeout_at(deadline, Box::pin(target.manager.refresh_after_miss(*since))).await {
+                match timeout_at(deadline, Box::pin(target.manager.refresh_with_retries(*since))).await {
                     Ok(Ok(())) => self.attempt(target, None),
                     Ok(Err(error)) => {
                         let unanswered = self.call.error_after_client_failure(error);
@@ -450,11 +451,11 @@ impl LeaderRequest {
         // not apply to a deletion, which waits for its replicas.
         let is_deletion = matches!(self.question, Question::Delete(_));
         if !is_deletion
-            && let Some(read_timeout) = read_timeout
+            && let Some(wait_timeout) = wait_timeout
             && let Some(route) = &self.route
             && let Some(last_progress_at) = target.manager.exchanges().last_progress_at(&route.address)
         {
-            self.call.extend(client.now() + read_timeout - last_progress_at.elapsed());
+            self.call.extend(client.now() + wait_timeout - last_progress_at.elapsed());
         }
         let has_same_leader = target.route().ok() == self.route;
         if has_same_leader && client.now() < self.call.deadline() {
@@ -462,7 +463,7 @@ impl LeaderRequest {
         }
         let reason = if has_same_leader { "no answer in time" } else { LEADER_CHANGED_REASON };
         // A read that has timed out stays in progress for a later call.
-        let is_read = read_timeout.is_some();
+        let is_read = wait_timeout.is_some();
         if is_read
             && self.call.deadline() <= client.now()
             && let Some(route) = &self.route
@@ -512,7 +513,7 @@ impl LeaderRequest {
         {
             self.on_outcome(target, outcome);
         }
-        let failure_reason = self.call.failure_without_effect()?;
+        let last_failure = self.call.failure_without_effect()?;
         match &self.state {
             State::Waiting(pending_outcome) => {
                 let is_unsent = pending_outcome.keep_last_records(kept_count);
@@ -524,7 +525,7 @@ impl LeaderRequest {
             State::Probing(_) | State::BackingOff { .. } | State::Refreshing { .. } => {}
         }
         self.payload.as_mut()?.keep_last(kept_count);
-        Some(if self.has_backed_off() { failure_reason } else { "the batch was not sent in time".to_owned() })
+        Some(if self.has_backed_off() { last_failure } else { "the batch was not sent in time".to_owned() })
     }
 
     /// Returns the result, once the request has ended.
@@ -534,14 +535,14 @@ impl LeaderRequest {
 
     /// Returns a copy of the outcome, once the request has ended.
     pub(super) fn outcome(&self) -> Option<RequestOutcome> {
-        let State::Ended { cluster, result } = &self.state else { return None };
-        Some(RequestOutcome { route: self.route.clone(), cluster: *cluster, result: result.clone() })
+        let State::Ended { cluster_id, result } = &self.state else { return None };
+        Some(RequestOutcome { route: self.route.clone(), cluster_id: *cluster_id, result: result.clone() })
     }
 
     /// Takes the result of a request that has ended.
     pub(super) fn into_outcome(self) -> RequestOutcome {
-        let State::Ended { cluster, result } = self.state else { unreachable!("the request has ended") };
-        RequestOutcome { route: self.route, cluster, result }
+        let State::Ended { cluster_id, result } = self.state else { unreachable!("the request has ended") };
+        RequestOutcome { route: self.route, cluster_id, result }
     }
 }
 
@@ -550,6 +551,6 @@ fn withdraw_attempt(pending_outcome: &mut PendingOutcome, reason: &str) -> Outco
     let was_never_sent = pending_outcome.withdraw();
     let reason = reason.to_owned();
     let failure = if was_never_sent { Failure::NotSent(reason) } else { Failure::Lost(reason) };
-    let cluster = None;
-    (cluster, Err(failure))
+    let cluster_id = None;
+    (cluster_id, Err(failure))
 }

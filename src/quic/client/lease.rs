@@ -83,7 +83,7 @@ pub struct Lease {
 struct Shared {
     renewal_task: AbortHandle,
     /// Number of queue entries that were created with this lease.
-    entry_count: AtomicU64,
+    queue_entry_count: AtomicU64,
     /// Runtime of the renewal task. Guards are released on it, whichever thread drops them.
     runtime: Handle,
 }
@@ -118,7 +118,7 @@ impl Client {
         let renewal_stopped = Signal::new(false);
         let runtime = Handle::current();
         let renewal_task = self.spawn(&runtime, renew(session.clone(), renewal_stopped.set_on_drop(true)));
-        let shared = Shared { renewal_task, entry_count: AtomicU64::new(0), runtime };
+        let shared = Shared { renewal_task, queue_entry_count: AtomicU64::new(0), runtime };
         let session = session.with_end_on_drop();
         Ok(Lease {
             session,
@@ -135,7 +135,7 @@ async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
     let client = session.client();
     // A slow renewal is not cancelled when the next one is sent, because the next one may be just as slow.
     let mut renewals_in_flight = Vec::new();
-    let mut next_renewal_at = client.now();
+    let mut resend_at = client.now();
     while let Some(valid_until) = session.lease_time().until()
         && client.now() < valid_until
     {
@@ -143,15 +143,15 @@ async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
         let lease_time = session.lease_time();
         if client.now() < lease_time.due() {
             renewals_in_flight.clear();
-            sleep_until(client.wake_at(lease_time.due())).await;
+            sleep_until(client.to_tokio_instant(lease_time.due())).await;
             continue;
         }
-        if renewals_in_flight.is_empty() || next_renewal_at <= client.now() {
+        if renewals_in_flight.is_empty() || resend_at <= client.now() {
             renewals_in_flight.push(Box::pin(session.renew_lease()));
             let renewal_timeout = lease_time.patience();
-            next_renewal_at = client.now() + renewal_timeout;
+            resend_at = client.now() + renewal_timeout;
         }
-        let wake_at = client.wake_at(valid_until.min(next_renewal_at));
+        let wake_at = client.to_tokio_instant(valid_until.min(resend_at));
         match timeout_at(wake_at, take_first_ready(&mut renewals_in_flight)).await {
             Ok(Ok(())) => {}
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
@@ -207,8 +207,8 @@ impl Lease {
     }
 
     /// Returns a number for a queue entry that is unique within this lease.
-    pub(super) fn next_entry_number(&self) -> u64 {
-        self.shared.entry_count.fetch_add(1, Ordering::Relaxed)
+    pub(super) fn next_queue_entry_number(&self) -> u64 {
+        self.shared.queue_entry_count.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns the runtime on which the lease is renewed.
@@ -243,12 +243,12 @@ impl Lease {
         tokio::select! {
             biased;
             () = self.session.client().reached(Stage::Draining) => {}
-            () = self.expired() => {}
+            () = self.lost_ignoring_shutdown() => {}
         }
     }
 
     /// Waits until the lease is lost or ended, but does not count a shutdown in progress as a loss.
-    pub(super) async fn expired(&self) {
+    pub(super) async fn lost_ignoring_shutdown(&self) {
         while let Some(remaining) = self.remaining_ignoring_shutdown() {
             tokio::select! {
                 biased;

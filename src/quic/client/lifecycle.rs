@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 /// Time in which the application can drop the guards and leases that were reported as lost.
-const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+const LEASE_DROP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after which writes and releases are no longer retried. It covers a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which the last attempts of writes and releases are abandoned.
@@ -50,9 +50,9 @@ pub(super) struct Lifecycle {
     stage_rank: AtomicU8,
     stage_advanced: Notify,
     /// The writes, records and releases that have not ended.
-    pub(super) writes: PendingCounter,
+    pub(super) pending_writes: PendingCounter,
     /// The leases that the application has not dropped.
-    pub(super) leases: PendingCounter,
+    pub(super) held_leases: PendingCounter,
 }
 
 impl Lifecycle {
@@ -64,7 +64,7 @@ impl Lifecycle {
         wait_until(&self.stage_advanced, || self.has_reached(stage)).await;
     }
 
-    pub(super) fn advance(&self, stage: Stage) {
+    pub(super) fn advance_to(&self, stage: Stage) {
         self.stage_rank.fetch_max(stage.rank(), SeqCst);
         self.stage_advanced.notify_waiters();
     }
@@ -72,8 +72,8 @@ impl Lifecycle {
     /// Counts a new write, unless the shutdown has begun.
     pub(super) fn admit_write(&self) -> Option<PendingGuard> {
         // In this order, a shutdown either waits for the write or is seen by it.
-        let write = self.writes.begin();
-        if self.has_reached(Stage::Draining) { None } else { Some(write) }
+        let write_guard = self.pending_writes.begin();
+        if self.has_reached(Stage::Draining) { None } else { Some(write_guard) }
     }
 
     /// Runs `work` until the client is closed. Returns `None` if that happens first.
@@ -88,11 +88,11 @@ impl Lifecycle {
     /// Refuses new writes, and waits for the others.
     pub(super) async fn drain(&self) {
         let began_at = Instant::now();
-        self.advance(Stage::Draining);
-        let _ = timeout_at(began_at + RELEASE_TIMEOUT, self.leases.wait_for_zero()).await;
-        let _ = timeout_at(began_at + RETRY_TIMEOUT, self.writes.wait_for_zero()).await;
-        self.advance(Stage::Stopping);
-        let _ = timeout_at(began_at + DRAIN_TIMEOUT, self.writes.wait_for_zero()).await;
+        self.advance_to(Stage::Draining);
+        let _ = timeout_at(began_at + LEASE_DROP_TIMEOUT, self.held_leases.wait_for_zero()).await;
+        let _ = timeout_at(began_at + RETRY_TIMEOUT, self.pending_writes.wait_for_zero()).await;
+        self.advance_to(Stage::Stopping);
+        let _ = timeout_at(began_at + DRAIN_TIMEOUT, self.pending_writes.wait_for_zero()).await;
     }
 }
 

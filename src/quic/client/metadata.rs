@@ -42,9 +42,9 @@ impl Client {
     /// Fails like [`Client::query`].
     pub async fn metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
         match self.call(|| Request::Metadata).await? {
-            Reply::Metadata { applied, state } => {
-                let metadata =
-                    codec::decode_state(&state).map_err(|error| ClientError::Answer(error.to_string()))?;
+            Reply::Metadata { applied, state: encoded_metadata } => {
+                let metadata = codec::decode_state(&encoded_metadata)
+                    .map_err(|error| ClientError::Answer(error.to_string()))?;
                 Ok((applied, metadata))
             }
             other => Err(ClientError::unexpected(&other)),

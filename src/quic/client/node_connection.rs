@@ -74,7 +74,7 @@ pub(super) struct NodeConnection {
 struct LastDial {
     ended_at: Instant,
     /// Generation of the client's certificate.
-    generation: u64,
+    certificate_generation: u64,
     /// `None` if the dial has succeeded.
     error: Option<DialError>,
 }
@@ -84,7 +84,7 @@ struct LastDial {
 pub(super) struct FailedDial {
     pub(super) ended_at: Instant,
     /// Generation of the client's certificate.
-    pub(super) generation: u64,
+    pub(super) certificate_generation: u64,
     pub(super) error: DialError,
 }
 
@@ -97,8 +97,14 @@ pub(super) struct CertificateRefusal {
 
 impl FailedDial {
     /// Returns the refusal, if the node had refused this generation of the certificate by `not_after`.
-    pub(super) fn refusal(self, generation: u64, not_after: Instant) -> Option<CertificateRefusal> {
-        let is_refused = self.error.is_refused && self.generation == generation && self.ended_at <= not_after;
+    pub(super) fn refusal(
+        self,
+        certificate_generation: u64,
+        not_after: Instant,
+    ) -> Option<CertificateRefusal> {
+        let is_refused = self.error.is_refused
+            && self.certificate_generation == certificate_generation
+            && self.ended_at <= not_after;
         is_refused
             .then_some(CertificateRefusal { redial_at: self.ended_at + REDIAL_DELAY, error: self.error })
     }
@@ -107,13 +113,13 @@ impl FailedDial {
 impl NodeConnection {
     /// Returns the last dial if it has failed.
     pub(super) fn failed_dial(&self) -> Option<FailedDial> {
-        let LastDial { ended_at, generation, error } = self.last_dial.as_ref()?;
+        let LastDial { ended_at, certificate_generation, error } = self.last_dial.as_ref()?;
         let error = match error {
             Some(error) => error.clone(),
             // The dial has succeeded, but the node may have refused the connection since.
             None => self.main_stream.as_ref()?.refusal()?,
         };
-        Some(FailedDial { ended_at: *ended_at, generation: *generation, error })
+        Some(FailedDial { ended_at: *ended_at, certificate_generation: *certificate_generation, error })
     }
 
     /// Returns a stream of the connection of `main_stream` for this kind of request.
@@ -166,7 +172,7 @@ impl From<DialError> for Failure {
 pub(super) struct Dialer {
     pub(super) endpoint: Endpoint,
     pub(super) address: PeerName,
-    pub(super) cluster: ClusterName,
+    pub(super) cluster_name: ClusterName,
     pub(super) expectations: Expectations,
 }
 
@@ -176,15 +182,18 @@ impl Dialer {
         self,
         slot: &mut OwnedMutexGuard<NodeConnection>,
     ) -> Result<RequestStream, DialError> {
-        let generation = self.endpoint.generation.get();
+        let certificate_generation = self.endpoint.generation.get();
         // A node can refuse the certificate after the handshake, so only a reply disproves an earlier refusal.
         let was_refused = slot.failed_dial().is_some_and(|failed_dial| failed_dial.error.is_refused);
         let confirmation = if was_refused { Confirmation::FirstReply } else { Confirmation::Handshake };
         let (node, stream) = match self.connect(confirmation).await {
             Ok(node_and_stream) => node_and_stream,
             Err(error) => {
-                slot.last_dial =
-                    Some(LastDial { ended_at: Instant::now(), generation, error: Some(error.clone()) });
+                slot.last_dial = Some(LastDial {
+                    ended_at: Instant::now(),
+                    certificate_generation,
+                    error: Some(error.clone()),
+                });
                 return Err(error);
             }
         };
@@ -197,16 +206,16 @@ impl Dialer {
     /// The previous connection closes when its requests have been answered.
     fn install(self, slot: &mut OwnedMutexGuard<NodeConnection>, node: NodeId, stream: RequestStream) {
         let connection = stream.connection().clone();
-        let generation = stream.certificate_generation();
+        let certificate_generation = stream.certificate_generation();
         let weak_slot = Arc::downgrade(OwnedMutexGuard::mutex(slot));
         stream.spawn(async move {
-            rotation::wait_until_outdated(&self.endpoint, generation, &connection).await;
+            rotation::wait_until_outdated(&self.endpoint, certificate_generation, &connection).await;
             self.replace_connection(weak_slot).await;
         });
         **slot = NodeConnection {
             node: Some(node),
             main_stream: Some(stream),
-            last_dial: Some(LastDial { ended_at: Instant::now(), generation, error: None }),
+            last_dial: Some(LastDial { ended_at: Instant::now(), certificate_generation, error: None }),
             ..NodeConnection::default()
         };
     }
@@ -225,10 +234,11 @@ impl Dialer {
     }
 
     async fn connect(&self, confirmation: Confirmation) -> Result<(NodeId, RequestStream), DialError> {
-        let Dialer { endpoint, address, cluster, expectations } = self;
-        let generation = endpoint.generation.get();
-        let connection = expectations.dial(endpoint, address, cluster).await?;
-        let identity = identify(&connection, cluster).map_err(|close_reason| close_reason.to_string())?;
+        let Dialer { endpoint, address, cluster_name, expectations } = self;
+        let certificate_generation = endpoint.generation.get();
+        let connection = expectations.dial(endpoint, address, cluster_name).await?;
+        let identity =
+            identify(&connection, cluster_name).map_err(|close_reason| close_reason.to_string())?;
         let Caller::Node(node) = identity.caller else {
             let close_reason = CloseReason::NotANode(identity.to_string());
             close_reason.close(&connection);
@@ -238,7 +248,7 @@ impl Dialer {
             .trust
             .admit(&connection)
             .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
-        let stream = RequestStream::open(connection, trusted_peer, generation).await?;
+        let stream = RequestStream::open(connection, trusted_peer, certificate_generation).await?;
         if confirmation == Confirmation::FirstReply || expectations.lineage.is_some() {
             // This sends the first request, which asks for the node's lineage.
             expectations.check_node(&stream).await?;

@@ -9,16 +9,16 @@ use crate::client::ClientError;
 use crate::node::Rejection;
 
 /// A call that consists of several requests.
-pub(super) struct Operation {
+pub(super) struct CompoundOperation {
     /// Makes a shutdown wait for the call.
-    _write: PendingGuard,
+    _write_guard: PendingGuard,
     /// Whether one of its writes has succeeded, or has an unknown outcome.
-    may_have_changed: AtomicBool,
+    may_have_taken_effect: AtomicBool,
 }
 
-impl Operation {
-    pub(super) fn new(write: PendingGuard) -> Operation {
-        Operation { _write: write, may_have_changed: AtomicBool::new(false) }
+impl CompoundOperation {
+    pub(super) fn new(write_guard: PendingGuard) -> CompoundOperation {
+        CompoundOperation { _write_guard: write_guard, may_have_taken_effect: AtomicBool::new(false) }
     }
 
     /// Records the result of one request, and returns what it means for the whole call.
@@ -28,14 +28,14 @@ impl Operation {
         result: Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         if !is_read && matches!(result, Ok(_) | Err(ClientError::Unknown(_))) {
-            self.may_have_changed.store(true, Relaxed);
+            self.may_have_taken_effect.store(true, Relaxed);
         }
         match result {
-            Err(ClientError::Closed) if self.may_have_changed.load(Relaxed) => {
+            Err(ClientError::Closed) if self.may_have_taken_effect.load(Relaxed) => {
                 Err(ClientError::Unknown("the client was closed before the change was confirmed".to_owned()))
             }
             Err(ClientError::Unavailable(reason) | ClientError::Rejected(Rejection::Denied(reason)))
-                if self.may_have_changed.load(Relaxed) =>
+                if self.may_have_taken_effect.load(Relaxed) =>
             {
                 Err(ClientError::Unknown(reason))
             }

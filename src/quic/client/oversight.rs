@@ -55,7 +55,7 @@ pub struct SessionPlace {
 }
 
 /// The keys of the holders of each lock or election that was read, by the prefix of its queue.
-type Holders = SortedMap<String, Vec<Bytes>>;
+type HolderKeysByQueue = SortedMap<String, Vec<Bytes>>;
 
 /// A position in the ephemeral keys, which are ordered by their sessions.
 #[derive(Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -96,7 +96,7 @@ impl Client {
         selector: SessionSelector,
         release: Release,
     ) -> Result<Vec<LogIndex>, AccessError> {
-        let client = self.begin_operation().await?;
+        let client = self.begin_compound_operation().await?;
         let ids: Vec<LogIndex> =
             client.read_session_table(selector).await?.iter().map(|session| session.id).collect();
         for chunk in ids.chunks(SESSIONS_PER_PAGE) {
@@ -111,12 +111,12 @@ impl Client {
     }
 
     /// Waits until an ended session has left the table. Sessions that were ended together leave in the order of their IDs.
-    async fn wait_for_release(&self, session: LogIndex) -> Result<(), ClientError> {
+    async fn wait_for_release(&self, session_id: LogIndex) -> Result<(), ClientError> {
         let deadline = self.now() + self.request_timeout();
-        while !self.read_session_table(SessionSelector::Id(session)).await?.is_empty() {
+        while !self.read_session_table(SessionSelector::Id(session_id)).await?.is_empty() {
             if self.now() >= deadline {
                 return Err(ClientError::Unknown(format!(
-                    "session {session} is ended, but still has its keys"
+                    "session {session_id} is ended, but still has its keys"
                 )));
             }
             sleep(POLL_INTERVAL).await;
@@ -128,14 +128,15 @@ impl Client {
         let mut sessions = Vec::new();
         let mut next_id = Some(LogIndex::default());
         let mut first_applied_index = None;
-        while let Some(first_id) = next_id {
-            let (applied, answer) = self.query_access(AccessQuery::Sessions(selector, first_id)).await?;
+        while let Some(page_start_id) = next_id {
+            let (applied_index, answer) =
+                self.query_access(AccessQuery::Sessions(selector, page_start_id)).await?;
             let AccessAnswer::Sessions(page) = answer else { return Err(ClientError::unexpected(&answer)) };
             // A session's ID is a log index. Paging stops at the index of the first answer, so that it ends even if a client
             // keeps opening sessions.
-            let newest_id = *first_applied_index.get_or_insert(applied);
+            let id_max = *first_applied_index.get_or_insert(applied_index);
             next_id = match page.next {
-                Some(id) if id <= newest_id => Some(id),
+                Some(id) if id <= id_max => Some(id),
                 Some(_) | None => None,
             };
             sessions.extend(page.rows.into_iter().map(|row| SessionStatus {
@@ -155,7 +156,7 @@ impl Client {
     /// Reads the ephemeral keys page by page, and adds them to `sessions`, which must be sorted by ID.
     async fn read_ephemeral_keys(&self, mut sessions: &mut [SessionStatus]) -> Result<(), ClientError> {
         let mut cursor = KeyCursor::default();
-        let mut holders = Holders::new();
+        let mut holder_cache = HolderKeysByQueue::new();
         while let Some(first_session) = sessions.first()
             && let Some(last_session) = sessions.last()
         {
@@ -168,9 +169,9 @@ impl Client {
             // A key followed by a zero byte is its immediate successor.
             let successor_key = [last_key, &[0][..]].concat();
             cursor = KeyCursor { session: *last_id, key: successor_key.into() };
-            for (id, key) in page {
-                if let Ok(index) = sessions.binary_search_by_key(&id, |session| session.id) {
-                    self.add_key(&mut sessions[index], key, &mut holders).await?;
+            for (session_id, key) in page {
+                if let Ok(index) = sessions.binary_search_by_key(&session_id, |session| session.id) {
+                    self.add_key(&mut sessions[index], key, &mut holder_cache).await?;
                 }
             }
             let finished_count = sessions.partition_point(|session| session.id < cursor.session);
@@ -184,17 +185,17 @@ impl Client {
         &self,
         session: &mut SessionStatus,
         key: Bytes,
-        holders: &mut Holders,
+        holder_cache: &mut HolderKeysByQueue,
     ) -> Result<(), ClientError> {
         if key == system::description(session.id) {
             session.description = self.get(key).await?;
         } else if let Some((queue, name)) = Queue::of_key(&key) {
             let prefix = queue.prefix(name);
             let has_holders = matches!(queue, Queue::Lock | Queue::Election);
-            if has_holders && !holders.contains_key(&prefix) {
-                holders.insert(prefix.clone(), self.holder_keys(queue, name).await?);
+            if has_holders && !holder_cache.contains_key(&prefix) {
+                holder_cache.insert(prefix.clone(), self.holder_keys(queue, name).await?);
             }
-            let is_waiting = has_holders && !holders[&prefix].contains(&key);
+            let is_waiting = has_holders && !holder_cache[&prefix].contains(&key);
             session.places.push(SessionPlace { queue, name: name.to_owned(), is_waiting });
         } else {
             session.keys.push(key);

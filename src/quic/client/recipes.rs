@@ -170,7 +170,7 @@ impl LockGuard {
         let lease = self.key_guard.lease.clone();
         // Waiting for the other participants can take much longer than the lease lasts.
         let lease_expiry = async {
-            lease.expired().await;
+            lease.lost_ignoring_shutdown().await;
             if lease.session().client().has_reached(Stage::Closed) {
                 // `remove_entry` reports a closed client itself.
                 core::future::pending().await
@@ -334,7 +334,7 @@ impl Lease {
         value: Option<Bytes>,
     ) -> Result<LockGuard, ClientError> {
         let session = self.session();
-        let entry_number = self.next_entry_number();
+        let entry_number = self.next_queue_entry_number();
         session.client().fail_if_reached(Stage::Draining).await?;
         let place =
             Place::new(queue, &session.client().prefixed_name(name), rule, session.id(), entry_number);

@@ -108,7 +108,7 @@ impl Drop for SessionGuard {
 impl ClientSession {
     /// Returns the session with a guard that ends it.
     pub(super) fn with_end_on_drop(self) -> ClientSession {
-        let _lease_guard = self.client.shared.lifecycle.leases.begin();
+        let _lease_guard = self.client.shared.lifecycle.held_leases.begin();
         let end_on_drop = SessionGuard { session: self.clone(), runtime: Handle::current(), _lease_guard };
         ClientSession { end_on_drop: Some(Arc::new(end_on_drop)), ..self }
     }

@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, yield_now};
 
 use super::lifecycle::{PendingGuard, Stage};
-use super::operation::Operation;
+use super::operation::CompoundOperation;
 use super::{Client, Shared, Transport};
 use crate::client::{ClientError, Namespace};
 use crate::quic::connection::closing::ClosedEndpoint;
@@ -50,7 +50,7 @@ impl Client {
     }
 
     fn close_now(&self) -> Option<ClosedEndpoint> {
-        self.shared.lifecycle.advance(Stage::Closed);
+        self.shared.lifecycle.advance_to(Stage::Closed);
         self.shared.reloader.end();
         #[cfg(feature = "config-base")]
         crate::base::primitives::lock(&self.shared.tasks).abort_all();
@@ -86,17 +86,17 @@ impl Client {
     }
 
     /// Admits a write of several requests, and returns the client that sends them. Drop it when the call ends.
-    pub(super) async fn begin_operation(&self) -> Result<Client, ClientError> {
-        if self.operation.is_some() {
+    pub(super) async fn begin_compound_operation(&self) -> Result<Client, ClientError> {
+        if self.compound_operation.is_some() {
             return Ok(self.clone());
         }
-        let operation = Operation::new(self.begin_write().await?);
-        Ok(Client { operation: Some(Arc::new(operation)), ..self.clone() })
+        let operation = CompoundOperation::new(self.begin_write().await?);
+        Ok(Client { compound_operation: Some(Arc::new(operation)), ..self.clone() })
     }
 
     /// Counts a write that releases something, and that a draining client therefore still sends.
     pub(super) fn begin_release(&self) -> PendingGuard {
-        self.shared.lifecycle.writes.begin()
+        self.shared.lifecycle.pending_writes.begin()
     }
 
     /// Runs `work` until the client is closed.
@@ -148,7 +148,7 @@ impl WeakClient {
             shared,
             namespace: Namespace::default(),
             request_timeout: super::DEFAULT_TIMEOUT,
-            operation: None,
+            compound_operation: None,
         })
     }
 }

@@ -143,7 +143,7 @@ impl Client {
         {
             return Err(TokenError::OtherAuthority(node));
         }
-        let client = self.begin_operation().await?;
+        let client = self.begin_compound_operation().await?;
         for (node, join) in &uncertified_joins {
             let root =
                 authority.root_for(join.authority, &credentials).ok_or(TokenError::OtherAuthority(*node))?;
@@ -179,7 +179,7 @@ impl Client {
     /// Fails like [`Client::change_members`]. It is safe to retry.
     pub async fn cancel_join(&self, node: NodeId) -> Result<Members, ClientError> {
         let pending_join = self.pending_joins().await?.into_iter().find(|join| join.node == node);
-        let client = self.begin_operation().await?;
+        let client = self.begin_compound_operation().await?;
         // Only a member can be removed, so a node that is none yet is first added as a learner.
         if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) =
             pending_join
@@ -256,7 +256,7 @@ impl Client {
         enrollment: EnrollmentRequest,
     ) -> Result<EnrollmentResponse, TokenError> {
         let is_change = matches!(enrollment, EnrollmentRequest::Change(_));
-        let client = if is_change { self.begin_operation().await? } else { self.clone() };
+        let client = if is_change { self.begin_compound_operation().await? } else { self.clone() };
         let request = Request::from(NodeRequest::Enroll(enrollment));
         let deadline = Instant::now() + self.request_timeout();
         while Instant::now() < deadline {

@@ -12,7 +12,7 @@ use super::RequestKind;
 use super::lifecycle::Stage;
 use super::session::RETRY_DELAY;
 use super::watch::EMPTY_ANSWER_INTERVAL;
-use super::{LONG_POLL_MAX, expect_committed};
+use super::{LONG_POLL_DURATION_MAX, expect_committed};
 use crate::application::kv::Answer;
 use crate::application::typed::encoding::{
     self, CommandResult, Messages, Mode, QueryResult, check_round_trip, decode_command_result,
@@ -142,7 +142,8 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn watch_query(&self, query: Bytes) -> Result<Answered, ClientError> {
-        self.query_with_timeout(LONG_POLL_MAX + self.request_timeout(), query, RequestKind::LongPoll).await
+        self.query_with_timeout(LONG_POLL_DURATION_MAX + self.request_timeout(), query, RequestKind::LongPoll)
+            .await
     }
 
     /// Waits until the node in this process has applied the log up to `index`, such as that of a [`Committed`] write.

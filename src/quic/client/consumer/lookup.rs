@@ -268,7 +268,7 @@ impl Consumer {
         let Some(expected_cluster_id) = self.position().and_then(RecordPosition::cluster) else {
             return false;
         };
-        match outcome.cluster {
+        match outcome.cluster_id {
             Some(cluster_id) => cluster_id != expected_cluster_id,
             // A cluster gets its ID at the feature level of exchanges. The position has an ID, so a cluster below that level
             // is another one.

@@ -397,7 +397,7 @@ impl Consumer {
         // A reader with a position detects a recreated topic itself.
         let expected_partition = if self.position().is_none() { self.partition_id } else { None };
         let validated_offset = if self.is_checked() { self.reader.offset() } else { None };
-        let RequestOutcome { route, cluster: cluster_id, result } =
+        let RequestOutcome { route, cluster_id, result } =
             self.fetcher.fetch(&self.target, expected_partition, question, validated_offset).await?;
         let (route, mut answer) = match (route, result) {
             (Some(route), Ok(answer)) => (route, Ok(answer)),

@@ -180,11 +180,11 @@ impl SessionDriver<'_> {
                     shutdown_guard = Some(client.begin_release());
                     next_input = Some(GroupInput::Leave);
                 }
-                () = self.lease.expired() => {
+                () = self.lease.lost_ignoring_shutdown() => {
                     return Err(ClientError::Unknown("the lease of the member was lost".to_owned()).into());
                 }
                 () = shared.task_wakeup.notified() => {}
-                () = sleep_until(client.wake_at(wake_at)) => {}
+                () = sleep_until(client.to_tokio_instant(wake_at)) => {}
             }
         }
     }

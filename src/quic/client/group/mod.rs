@@ -257,7 +257,10 @@ impl GroupConsumer {
     #[must_use]
     pub fn owns(&self, records: &GroupRecords) -> bool {
         let partition_number = records.position.partition().number;
-        self.shared.state().group().is_some_and(|group| group.reads(partition_number, records.token))
+        self.shared
+            .state()
+            .group_if_lease_valid()
+            .is_some_and(|group| group.reads(partition_number, records.token))
     }
 
     /// Returns the lag of each partition that the member has read, by partition number.
@@ -366,7 +369,11 @@ impl GroupConsumer {
     /// Returns the numbers of the partitions that this member owns.
     #[must_use]
     pub fn partitions(&self) -> Vec<u32> {
-        self.shared.state().group().map(|group| group.partitions().collect()).unwrap_or_default()
+        self.shared
+            .state()
+            .group_if_lease_valid()
+            .map(|group| group.partitions().collect())
+            .unwrap_or_default()
     }
 
     /// Subscribes to this member's future events, such as assigned and revoked partitions.
@@ -424,7 +431,7 @@ fn poll_records(
     if let Some(failure) = state.unreported_failure.take() {
         return Poll::Ready(Err(failure));
     }
-    let Some(group) = state.group() else { return Poll::Pending };
+    let Some(group) = state.group_if_lease_valid() else { return Poll::Pending };
     let records = group.take_at_most(shared.options.records_max);
     if records.is_none() {
         let must_wait = at_end == AtEnd::Wait || !group.is_at_end();

@@ -64,7 +64,7 @@ impl State {
     }
 
     /// Returns the member's protocol state, unless the lease may have expired.
-    pub(super) fn group(&mut self) -> Option<&mut Group> {
+    pub(super) fn group_if_lease_valid(&mut self) -> Option<&mut Group> {
         let member = self.member.as_mut()?;
         let is_lease_valid = member.lease.remaining().is_some();
         is_lease_valid.then_some(&mut member.group)

@@ -41,7 +41,7 @@ pub(super) struct MetadataFollower {
     /// Virtual nodes of the cluster's ring. It is set once the number is final, and to `None` if each client decides.
     pub(super) virtual_nodes: Arc<OnceLock<Option<u32>>>,
     /// The index of the local copy, for tasks that wait for it.
-    pub(super) applied_index: Signal<LogIndex>,
+    pub(super) applied_index_signal: Signal<LogIndex>,
     pub(super) events: Arc<Events<MetadataEvent>>,
 }
 
@@ -56,7 +56,7 @@ impl MetadataFollower {
             if self.fetch_ring_size().await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
-            let applied_index = self.applied_index.get();
+            let applied_index = self.applied_index_signal.get();
             match self.client.watch_metadata(applied_index).await {
                 Ok(Some(followed)) => self.apply_commands(followed),
                 // The node no longer has the commands, so a full copy is needed.
@@ -99,7 +99,7 @@ impl MetadataFollower {
             }
         }
         local_copy.applied_index = local_copy.applied_index.max(applied);
-        self.applied_index.set(local_copy.applied_index);
+        self.applied_index_signal.set(local_copy.applied_index);
     }
 
     /// Replaces the local copy with a full one, if that is newer.
@@ -110,7 +110,7 @@ impl MetadataFollower {
                 self.events.send(MetadataEvent::FetchedAnew(applied_index));
             }
             *local_copy = MetadataCopy { applied_index, metadata };
-            self.applied_index.set(applied_index);
+            self.applied_index_signal.set(applied_index);
         }
     }
 }

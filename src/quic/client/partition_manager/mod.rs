@@ -52,7 +52,7 @@ pub use self::follower::MetadataEvent;
 use crate::base::features::{EXCHANGES, FENCING};
 
 /// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
-const ATTEMPTS_MAX: u32 = 5;
+const PROPOSAL_ATTEMPTS_MAX: u32 = 5;
 /// Reason for the timeout of a call that needs current metadata.
 pub(super) const NO_METADATA_REASON: &str = "the metadata has not arrived in time";
 
@@ -124,7 +124,7 @@ impl NewTopic {
 }
 
 impl TopicChanges {
-    fn are_applied_to(&self, spec: &TopicSpec) -> bool {
+    fn are_reflected_in(&self, spec: &TopicSpec) -> bool {
         self.min_in_sync.is_none_or(|min_in_sync| min_in_sync == spec.min_in_sync)
             && self.recovery.is_none_or(|recovery| recovery == spec.recovery)
             && self.retention.is_none_or(|retention| retention == spec.retention)
@@ -235,13 +235,13 @@ pub struct PartitionManager {
     settings: PartitionSettings,
     local_copy: Arc<RwLock<MetadataCopy>>,
     /// Log index that `local_copy` corresponds to.
-    applied_index: Signal<LogIndex>,
+    applied_index_signal: Signal<LogIndex>,
     events: Arc<Events<MetadataEvent>>,
     follower_task: JoinHandle<()>,
     /// A clone of the follower in `follower_task`, through which a refresh updates the copy.
     follower: MetadataFollower,
     /// Time at which the last successful refresh began; `None` before the first. A refresh in progress holds the lock.
-    last_refresh_at: tokio::sync::Mutex<Option<Instant>>,
+    last_refresh_began_at: tokio::sync::Mutex<Option<Instant>>,
     /// Batches the requests of all producers and consumers into one *exchange* for each node and direction.
     exchanges: Exchanges,
     /// The memory for records that consumers have read, and that the application has not taken yet.
@@ -265,12 +265,12 @@ impl PartitionManager {
     pub async fn open(client: Client, settings: PartitionSettings) -> Result<PartitionManager, ClientError> {
         let (applied_index, metadata) = client.metadata().await?;
         let local_copy = Arc::new(RwLock::new(MetadataCopy { applied_index, metadata }));
-        let applied_index = Signal::new(applied_index);
+        let applied_index_signal = Signal::new(applied_index);
         let events = Arc::new(Events::new());
         let follower = MetadataFollower {
             client: client.clone(),
             local_copy: local_copy.clone(),
-            applied_index: applied_index.clone(),
+            applied_index_signal: applied_index_signal.clone(),
             events: events.clone(),
             virtual_nodes: Arc::default(),
         };
@@ -291,11 +291,11 @@ impl PartitionManager {
             client,
             settings,
             local_copy,
-            applied_index,
+            applied_index_signal,
             events,
             follower_task,
             follower,
-            last_refresh_at: tokio::sync::Mutex::default(),
+            last_refresh_began_at: tokio::sync::Mutex::default(),
             exchanges,
             budget: Budget::default(),
             decoders: RwLock::default(),
@@ -330,18 +330,18 @@ impl PartitionManager {
         let min_in_sync = topic.min_in_sync.unwrap_or(default_min_in_sync.min(replicas));
         let NewTopic { name, partitions: partition_count, recovery, retention, .. } = topic;
         let spec = TopicSpec { name, replicas, min_in_sync, recovery, retention };
-        let plan_command = |metadata: &Metadata| {
+        let build_command = |metadata: &Metadata| {
             let first_partition = 0;
             let assignments =
                 planning::assign(metadata, &spec.name, (first_partition, partition_count), replicas)?;
             Ok(Command::CreateTopic { spec: spec.clone(), assignments })
         };
-        let client = self.client.begin_operation().await?;
-        let mut creation_result = self.propose_planned(&client, plan_command).await;
+        let client = self.client.begin_compound_operation().await?;
+        let mut creation_result = self.propose_assignment(&client, build_command).await;
         if matches!(creation_result, Err(PartitionError::Assign(_))) {
             // The local copy may lack nodes that have just become active.
             self.refresh().await?;
-            creation_result = self.propose_planned(&client, plan_command).await;
+            creation_result = self.propose_assignment(&client, build_command).await;
         }
         let outcome = match creation_result {
             // The topic may exist already, even if there are too few active nodes for a new one.
@@ -360,7 +360,7 @@ impl PartitionManager {
         }
     }
 
-    /// Adds `count` partitions to a topic.
+    /// Adds `added_count` partitions to a topic.
     ///
     /// This changes the partition to which a key hashes. Existing records are not moved, and other clients hash with the old
     /// count until their copy of the metadata has caught up.
@@ -369,22 +369,22 @@ impl PartitionManager {
     ///
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::PartitionCountStale`] if a
     /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
-    pub async fn add_partitions(&self, name: &str, count: u32) -> Result<(), PartitionError> {
+    pub async fn add_partitions(&self, name: &str, added_count: u32) -> Result<(), PartitionError> {
         let client = self.begin_change_and_refresh().await?;
         let topic_unknown = || PartitionError::TopicUnknown(name.to_owned());
         let partition_count_of =
             |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
         let old_count = saturating_u32(self.with_metadata(partition_count_of).ok_or_else(topic_unknown)?);
-        let plan_command = |metadata: &Metadata| {
+        let build_command = |metadata: &Metadata| {
             let (topic, topic_record) = metadata.topic_named(name).ok_or_else(topic_unknown)?;
             let assignments =
-                planning::assign(metadata, name, (old_count, count), topic_record.spec.replicas)?;
+                planning::assign(metadata, name, (old_count, added_count), topic_record.spec.replicas)?;
             Ok(Command::AddPartitions { topic, from: old_count, assignments })
         };
-        match self.propose_planned(&client, plan_command).await {
+        match self.propose_assignment(&client, build_command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::PartitionCountStale { current }))
-                if current == old_count.saturating_add(count) =>
+                if current == old_count.saturating_add(added_count) =>
             {
                 Ok(())
             }
@@ -408,7 +408,7 @@ impl PartitionManager {
         let TopicChanges { min_in_sync, recovery, retention } = changes;
         let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
         let is_applied = |metadata: &Metadata| {
-            metadata.topic(topic).is_some_and(|topic_record| changes.are_applied_to(&topic_record.spec))
+            metadata.topic(topic).is_some_and(|topic_record| changes.are_reflected_in(&topic_record.spec))
         };
         match self.propose(&client, command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
@@ -454,9 +454,9 @@ impl PartitionManager {
         // A plan is submitted in parts. The answer to the first part assigns the ID that the others name.
         let mut plan_id = None;
         // The simulator can override the number of changes in a part.
-        let part_length = Knob::PlanPart.or(PLAN_PART);
-        for (part_index, part_changes) in changes.chunks(part_length).enumerate() {
-            let first_index = part_index * part_length;
+        let part_length_max = Knob::PlanPart.or(PLAN_PART);
+        for (part_index, part_changes) in changes.chunks(part_length_max).enumerate() {
+            let first_index = part_index * part_length_max;
             let is_last = first_index + part_changes.len() == changes.len();
             let last_plan = self.with_metadata(|metadata| metadata.last_plan());
             let part = match plan_id {
@@ -499,7 +499,7 @@ impl PartitionManager {
         // The version of a node's record is the log index of its last change.
         let current_version =
             || self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..PROPOSAL_ATTEMPTS_MAX {
             let version = current_version().ok_or(PartitionError::NodeUnknown(node))?;
             let command = Command::SetDraining { node, seen: version, is_draining };
             match self.propose(&client, command).await {
@@ -603,17 +603,17 @@ impl PartitionManager {
 
     /// Computes the replica moves that would rebalance the cluster, without starting them.
     ///
-    /// The plan includes the nodes in `more` as if they had joined.
+    /// The plan includes the nodes in `hypothetical_nodes` as if they had joined.
     ///
     /// # Errors
     ///
-    /// Fails if `more` contains a node that already exists.
-    pub fn plan(&self, more: Vec<PlanNode>) -> Result<Plan, PlanError> {
+    /// Fails if `hypothetical_nodes` contains a node that already exists.
+    pub fn plan(&self, hypothetical_nodes: Vec<PlanNode>) -> Result<Plan, PlanError> {
         self.with_metadata(|metadata| {
             // Only the controller knows which nodes have been down for too long.
             let is_given_up = |_| false;
             let mut nodes = planning::nodes(metadata, is_given_up);
-            nodes.extend(more);
+            nodes.extend(hypothetical_nodes);
             planning::rebalance(metadata, &nodes)
         })
     }
@@ -691,7 +691,7 @@ impl PartitionManager {
 
     /// Waits until a condition holds, which is checked after each change of the metadata.
     pub(super) async fn wait_until(&self, condition: impl Fn() -> bool) {
-        self.applied_index.wait_for(|_| condition().then_some(())).await;
+        self.applied_index_signal.wait_for(|_| condition().then_some(())).await;
     }
 
     /// Returns a share of this manager's memory, for one reader of this many partitions.
@@ -713,9 +713,9 @@ impl PartitionManager {
     }
 
     /// Refreshes a copy that lacks a topic or a partition. It retries through an outage, so the caller needs a deadline.
-    pub(super) async fn refresh_after_miss(&self, called_at: Instant) -> Result<(), ClientError> {
+    pub(super) async fn refresh_with_retries(&self, since: Instant) -> Result<(), ClientError> {
         loop {
-            match self.refresh_since(called_at).await {
+            match self.refresh_since(since).await {
                 Err(error @ ClientError::Unavailable(_)) if error.denial().is_none() => {
                     sleep(RETRY_DELAY).await
                 }
@@ -724,19 +724,19 @@ impl PartitionManager {
         }
     }
 
-    /// Refreshes the local copy, unless another refresh has begun after `called_at` and succeeded.
-    async fn refresh_since(&self, called_at: Instant) -> Result<(), ClientError> {
-        let Ok(mut last_refresh_at) =
-            timeout(self.client.request_timeout(), self.last_refresh_at.lock()).await
+    /// Refreshes the local copy, unless another refresh has begun after `since` and succeeded.
+    async fn refresh_since(&self, since: Instant) -> Result<(), ClientError> {
+        let Ok(mut last_refresh_began_at) =
+            timeout(self.client.request_timeout(), self.last_refresh_began_at.lock()).await
         else {
             return Err(ClientError::Unavailable(NO_METADATA_REASON.to_owned()));
         };
-        let is_refreshed = last_refresh_at.is_some_and(|began_at| began_at > called_at);
+        let is_refreshed = last_refresh_began_at.is_some_and(|began_at| began_at > since);
         if !is_refreshed {
             let began_at = Instant::now();
             let (applied_index, metadata) = self.client.metadata().await?;
             self.follower.replace(applied_index, metadata);
-            *last_refresh_at = Some(began_at);
+            *last_refresh_began_at = Some(began_at);
         }
         Ok(())
     }
@@ -745,7 +745,7 @@ impl PartitionManager {
     ///
     /// Refreshing only after a refusal would not do: a refusal cannot tell a stale copy from a command that was sent twice.
     async fn begin_change_and_refresh(&self) -> Result<Client, ClientError> {
-        let client = self.client.begin_operation().await?;
+        let client = self.client.begin_compound_operation().await?;
         self.refresh().await?;
         Ok(client)
     }
@@ -773,14 +773,15 @@ impl PartitionManager {
         let result = client.propose_metadata(command).await?;
         let command_index = result.at.index;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
-        let copy_caught_up =
-            self.applied_index.wait_for(|applied_index| (applied_index >= command_index).then_some(()));
+        let copy_caught_up = self
+            .applied_index_signal
+            .wait_for(|applied_index| (applied_index >= command_index).then_some(()));
         // A timeout is no error: the command has been executed, and only the local copy lags.
         let _ = timeout_at(deadline, self.client.unless_closed(copy_caught_up)).await;
         match result.answer {
             // An earlier attempt of this very command can cause these refusals. The caller needs a current copy to tell.
             Err(refusal @ (Refusal::TopicExists(_) | Refusal::TopicVersionStale { .. }))
-                if self.applied_index.get() < command_index =>
+                if self.applied_index_signal.get() < command_index =>
             {
                 let reason = format!("{NO_METADATA_REASON}; the last answer was: {refusal}");
                 Err(ClientError::Unknown(reason).into())
@@ -791,19 +792,19 @@ impl PartitionManager {
 
     /// Executes a command that is planned on the local copy. Plans again if nodes have come or gone, or the
     /// replication factor has changed.
-    async fn propose_planned(
+    async fn propose_assignment(
         &self,
         client: &Client,
-        plan_command: impl Fn(&Metadata) -> Result<Command, PartitionError>,
+        build_command: impl Fn(&Metadata) -> Result<Command, PartitionError>,
     ) -> Result<Outcome, PartitionError> {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let command = self.with_metadata(&plan_command)?;
+            let command = self.with_metadata(&build_command)?;
             match self.propose(client, command).await {
                 Err(PartitionError::Refused(
                     Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_) | Refusal::Assignment { .. },
-                )) if attempt < ATTEMPTS_MAX => {}
+                )) if attempt < PROPOSAL_ATTEMPTS_MAX => {}
                 result => return result,
             }
         }

@@ -272,7 +272,7 @@ impl Producer {
             if let Ok(partition) = self.select_partition(partition, content) {
                 return Ok((partition, metadata_guard));
             }
-            self.manager.refresh_after_miss(called_at).await?;
+            self.manager.refresh_with_retries(called_at).await?;
             Ok::<_, PartitionError>((self.select_partition(partition, content)?, metadata_guard))
         };
         match timeout_at(deadline, selection).await {

@@ -100,10 +100,10 @@ impl Writer {
             if can_send_batch && self.is_open_batch_full() {
                 self.send_batch_now();
             } else if let Some(oldest) = self.in_flight.front_mut() {
-                let read_timeout = None;
+                let wait_timeout = None;
                 tokio::select! {
                     biased;
-                    _ = oldest.request.advance(&self.target, read_timeout) => self.on_progress(),
+                    _ = oldest.request.advance(&self.target, wait_timeout) => self.on_progress(),
                     () = sleep_until_or_forever(first_expiry_at) => self.expire_records(),
                     Some(queued) = queue.recv(), if can_send_batch => self.push(queued),
                     () = sleep_until_or_forever(linger_deadline) => self.send_batch_now(),

@@ -146,9 +146,9 @@ async fn leadership_transfer_fails_if_another_voter_takes_over() {
 #[tokio::test(start_paused = true)]
 async fn closed_operation_is_unknown_once_a_nested_one_has_written() {
     let client = Cluster::default().replies([done(&())]).client();
-    let idle = client.begin_operation().await.unwrap();
-    let outer = client.begin_operation().await.unwrap();
-    outer.begin_operation().await.unwrap().propose(Bytes::from("command")).await.unwrap();
+    let idle = client.begin_compound_operation().await.unwrap();
+    let outer = client.begin_compound_operation().await.unwrap();
+    outer.begin_compound_operation().await.unwrap().propose(Bytes::from("command")).await.unwrap();
     client.close();
     assert_eq!(idle.members().await, Err(ClientError::Closed));
     assert_matches!(outer.members().await, Err(ClientError::Unknown(_)));
