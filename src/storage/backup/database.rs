@@ -62,7 +62,7 @@ pub(super) fn export(
     last_index: LogIndex,
     mut write_part: impl FnMut(Bytes) -> io::Result<()>,
 ) -> Result<(), BackupError> {
-    let mut archive = database.archive(last_index).map_err(DatabaseError::from)?;
+    let mut archive = database.archive_stopped_node(last_index).map_err(DatabaseError::from)?;
     while let Some(part) = archive.next_part(PART_BYTES).map_err(DatabaseError::from)? {
         write_part(part)?;
     }

@@ -267,13 +267,13 @@ impl<R: Read> Backup<R> {
         if !self.reader.format.has_database
             && let Some(database) = &database
         {
-            database.reset()?;
+            database.reset_and_import()?;
         }
         let mut restorer = database.map(|database| database.restorer());
         let durable = self.durable();
         let import_database_part = |part: &[u8]| {
             let restorer = restorer.as_mut().ok_or(BackupError::NeedsDatabase)?;
-            Ok(restorer.put(part, |index| Ok(durable.version_at(index)?))?)
+            Ok(restorer.restore_part(part, |index| Ok(durable.version_at(index)?))?)
         };
         let (logs, copies) =
             self.read_remaining_frames(|batch| Ok(storage.write(batch)?), import_database_part)?;

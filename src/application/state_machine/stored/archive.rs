@@ -15,7 +15,9 @@ use super::engine::{Engine, catch_failure};
 use super::error::DatabaseError;
 use super::handle::DatabaseHandle;
 use super::import::ImportPhase;
-use super::journal::{self, Header, Phase, Record, Revision, length_of, seal, unseal};
+use super::journal::{
+    self, Header, Phase, Record, Revision, decode_checksummed, encode_checksummed, len_u64,
+};
 use super::messages::{FileChunk, Rows};
 use super::readers::{DatabaseReader, Reader};
 use super::source::{hash_rows, read_file, read_rows};
@@ -52,9 +54,9 @@ enum Part {
 pub(crate) struct Archive {
     reader: Arc<Reader>,
     /// The revision of the node's snapshot, if its log does not lead to the rows. It is taken for the first part.
-    anchor: Option<Revision>,
+    anchor_snapshot: Option<Revision>,
     /// Number of calls before the next record to be read. They were read already, or the backup does not need them.
-    passed_call_count: u64,
+    cursor_call_count: u64,
     next_stage: Stage,
 }
 
@@ -70,18 +72,18 @@ enum Stage {
 }
 
 impl Archive {
-    /// Reads the next part, with about `chunk_bytes` bytes of rows. Returns `None` at the end.
-    pub(crate) fn next_part(&mut self, chunk_bytes: usize) -> Result<Option<Bytes>, CallError> {
-        Ok(catch_failure(|| self.read_part(chunk_bytes))?.map(|part| seal(&part).into()))
+    /// Reads the next part, with about `target_bytes` bytes of rows. Returns `None` at the end.
+    pub(crate) fn next_part(&mut self, target_bytes: usize) -> Result<Option<Bytes>, CallError> {
+        Ok(catch_failure(|| self.read_part(target_bytes))?.map(|part| encode_checksummed(&part).into()))
     }
 
     /// Returns whether the node has taken the view away. An error of `next_part` then does not mean that the database failed.
     pub(crate) fn is_dropped(&self) -> bool {
-        self.reader.is_dropped()
+        self.reader.is_revoked()
     }
 
-    fn read_part(&mut self, chunk_bytes: usize) -> DatabaseResult<Option<Part>> {
-        if let Some(snapshot) = self.anchor.take() {
+    fn read_part(&mut self, target_bytes: usize) -> DatabaseResult<Option<Part>> {
+        if let Some(snapshot) = self.anchor_snapshot.take() {
             return Ok(Some(Part::Anchor { snapshot, version: self.reader.version, time: self.reader.time }));
         }
         Ok(Some(match self.next_stage.clone() {
@@ -89,21 +91,21 @@ impl Archive {
                 self.next_stage = Stage::Rows(None);
                 Part::Head(self.reader.revision)
             }
-            Stage::Rows(_) if self.passed_call_count < self.reader.revision.call_count => {
+            Stage::Rows(_) if self.cursor_call_count < self.reader.revision.call_count => {
                 Part::Record(self.read_next_record()?)
             }
             Stage::Rows(after_key) => {
-                let chunk = read_rows(&self.reader, after_key, chunk_bytes)?;
-                self.next_stage = if chunk.is_last { Stage::End } else { Stage::Rows(chunk.end()) };
+                let chunk = read_rows(&self.reader, after_key, target_bytes)?;
+                self.next_stage = if chunk.is_last { Stage::End } else { Stage::Rows(chunk.last_key()) };
                 Part::Rows { rows: chunk.rows, is_last: chunk.is_last }
             }
             Stage::File(offset) => {
                 // A restore needs the records in the file, too, so check that all of them are intact.
-                while self.passed_call_count < self.reader.revision.call_count {
+                while self.cursor_call_count < self.reader.revision.call_count {
                     self.read_next_record()?;
                 }
-                let chunk = read_file(&self.reader, BACKUP_FILE_ID, offset, chunk_bytes)?;
-                let end_offset = offset + length_of(&chunk.bytes);
+                let chunk = read_file(&self.reader, BACKUP_FILE_ID, offset, target_bytes)?;
+                let end_offset = offset + len_u64(&chunk.bytes);
                 self.next_stage =
                     if end_offset < chunk.file.length { Stage::File(end_offset) } else { Stage::End };
                 Part::File(chunk)
@@ -112,20 +114,20 @@ impl Archive {
         }))
     }
 
-    fn open(engine: &mut Engine, passed_call_count: u64) -> DatabaseResult<Archive> {
+    fn open(engine: &mut Engine, cursor_call_count: u64) -> DatabaseResult<Archive> {
         let next_stage =
             if engine.settings.copy_method == CopyMethod::File { Stage::File(0) } else { Stage::Head };
         Ok(Archive {
             reader: engine.open_reader(DatabaseReader::Backup)?,
-            anchor: None,
-            passed_call_count,
+            anchor_snapshot: None,
+            cursor_call_count,
             next_stage,
         })
     }
 
     fn read_next_record(&mut self) -> DatabaseResult<Record> {
-        let record = self.record_after(self.passed_call_count)?.ok_or(CORRUPT_JOURNAL_MESSAGE)?;
-        self.passed_call_count = record.end.call_count;
+        let record = self.record_after(self.cursor_call_count)?.ok_or(CORRUPT_JOURNAL_MESSAGE)?;
+        self.cursor_call_count = record.end.call_count;
         Ok(record)
     }
 
@@ -136,19 +138,19 @@ impl Archive {
     /// Skips the records that end at or before a log index, by bisection.
     ///
     /// A corrupt record is harmless if an intact one after it is skipped, too, since the backup then needs neither.
-    fn skip_to(&mut self, index: LogIndex) -> DatabaseResult<()> {
-        let mut search_end = self.reader.revision.call_count;
+    fn skip_records_through(&mut self, index: LogIndex) -> DatabaseResult<()> {
+        let mut search_end_call_count = self.reader.revision.call_count;
         let mut is_last_skipped_intact = true;
-        while self.passed_call_count < search_end {
-            let middle = self.passed_call_count.midpoint(search_end);
-            match self.record_after(middle)? {
-                Some(record) if record.end.index > index => search_end = middle,
+        while self.cursor_call_count < search_end_call_count {
+            let middle_call_count = self.cursor_call_count.midpoint(search_end_call_count);
+            match self.record_after(middle_call_count)? {
+                Some(record) if record.end.index > index => search_end_call_count = middle_call_count,
                 Some(record) => {
-                    self.passed_call_count = record.end.call_count;
+                    self.cursor_call_count = record.end.call_count;
                     is_last_skipped_intact = true;
                 }
                 None => {
-                    self.passed_call_count = middle + 1;
+                    self.cursor_call_count = middle_call_count + 1;
                     is_last_skipped_intact = false;
                 }
             }
@@ -169,12 +171,12 @@ pub(crate) struct Restorer {
 impl Restorer {
     /// Stores the next part. The parts replace everything, even a later state. `version_at` returns the active version at an
     /// index of the backup's log.
-    pub(crate) fn put(
+    pub(crate) fn restore_part(
         &mut self,
         part: &[u8],
         version_at: impl FnOnce(LogIndex) -> DatabaseResult<u16>,
     ) -> Result<(), DatabaseError> {
-        let part = unseal(part);
+        let part = decode_checksummed(part);
         let is_file = matches!(part, Some(Part::File(_)));
         let result = self.handle.run_guarded(|engine| {
             match part.ok_or("the backup has an unknown format")? {
@@ -195,12 +197,12 @@ impl Restorer {
                     }
                 }
                 Part::Record(record) => {
-                    let sealed = seal(&record);
+                    let encoded = encode_checksummed(&record);
                     engine.header.base_call_count =
                         engine.header.base_call_count.min(record.start.call_count);
-                    engine.header.journal_bytes += length_of(&sealed);
+                    engine.header.journal_bytes += len_u64(&encoded);
                     engine
-                        .commit_with_journal(vec![(record.end.call_count, Some(sealed))], SyncMode::IfDue)?;
+                        .commit_with_journal(vec![(record.end.call_count, Some(encoded))], SyncMode::IfDue)?;
                 }
                 Part::Rows { rows, is_last } => {
                     let phase = if is_last { Phase::Complete } else { engine.header.phase.clone() };
@@ -251,12 +253,12 @@ impl Engine {
 
 impl DatabaseHandle {
     /// Opens an archive for the backup of a stopped node, whose snapshot has been restored and whose log ends at `last_index`.
-    pub(crate) fn archive(&self, last_index: LogIndex) -> Result<Archive, CallError> {
+    pub(crate) fn archive_stopped_node(&self, last_index: LogIndex) -> Result<Archive, CallError> {
         self.run_guarded(|engine| match engine.find_gap(last_index)? {
             None => Archive::open(engine, engine.position.revision().call_count),
             // The log does not lead to the rows, so the backup gets an anchor instead of records.
             Some(_gap) => Ok(Archive {
-                anchor: Some(engine.position.revision()),
+                anchor_snapshot: Some(engine.position.revision()),
                 ..Archive::open(engine, engine.header.head.call_count)?
             }),
         })
@@ -272,7 +274,7 @@ impl DatabaseHandle {
             Archive::open(engine, engine.header.base_call_count).map(Some)
         };
         let Some(mut archive) = self.commit_and_read(open_archive)? else { return Ok(None) };
-        catch_failure(|| archive.skip_to(snapshot_index))?;
+        catch_failure(|| archive.skip_records_through(snapshot_index))?;
         Ok(Some(archive))
     }
 
@@ -287,7 +289,7 @@ impl DatabaseHandle {
 
     /// Lets the [importer](super::import) get the snapshot and all calls from now on.
     pub(crate) fn begin_import(&self) {
-        self.lock().import_phase = ImportPhase::Unused;
+        self.lock().import_phase = ImportPhase::Started;
     }
 
     /// Gives the importer's state a revision, as if one call at this index had produced it.
@@ -311,7 +313,7 @@ impl DatabaseHandle {
     }
 
     /// Replaces the rows and the journal by the initial data and the importer's state, for the backup of a state in memory.
-    pub(crate) fn reset(&self) -> Result<(), DatabaseError> {
+    pub(crate) fn reset_and_import(&self) -> Result<(), DatabaseError> {
         let is_import = self.lock().import_phase == ImportPhase::Loaded;
         let result = self.run_guarded(|engine| {
             engine.discard_spool()?;

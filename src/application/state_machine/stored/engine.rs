@@ -13,8 +13,8 @@ use super::error::DatabaseError;
 use super::import::{AnyDatabase, ImportPhase, Importer, STATE_IN_MEMORY_ERROR};
 use super::incoming::IncomingTransfer;
 use super::journal::{
-    self, ANCHOR_RECORD, Anchor, Call, CallKind, FORMAT, HEADER_RECORD, Header, Phase, Record, Revision,
-    StateGap, length_of, seal, unseal,
+    self, ANCHOR_RECORD, Anchor, Call, CallKind, FORMAT_VERSION, HEADER_RECORD, Header, Phase, Record,
+    Revision, StateGap, decode_checksummed, encode_checksummed, len_u64,
 };
 use super::position::ReplayPosition;
 use super::readers::{Allowance, DatabaseReader, Reader, Readers};
@@ -129,7 +129,7 @@ impl Engine {
     /// Reads the progress of a database that has just been opened. A new one gets its initial data.
     pub(super) fn load(&mut self) -> DatabaseResult<()> {
         let view = self.committed_view()?;
-        let Some((_, sealed_header)) = view.journal(HEADER_RECORD)? else {
+        let Some((_, encoded_header)) = view.journal(HEADER_RECORD)? else {
             let has_rows = has_rows(&**view)?;
             drop(view);
             if has_rows {
@@ -138,13 +138,15 @@ impl Engine {
             self.initialize()?;
             return self.commit_with_journal(Vec::new(), SyncMode::IfDue);
         };
-        if let Some((format, _)) = journal::verify_checksum(&sealed_header)
-            && format != FORMAT
+        if let Some((format, _)) = journal::verify_checksum(&encoded_header)
+            && format != FORMAT_VERSION
         {
             return Err(DatabaseError::Format(format).into());
         }
-        self.header = unseal(&sealed_header).unwrap_or(Header { phase: Phase::Corrupt, ..Header::default() });
-        let anchor: Option<Anchor> = view.journal(ANCHOR_RECORD)?.and_then(|(_, record)| unseal(&record));
+        self.header = decode_checksummed(&encoded_header)
+            .unwrap_or(Header { phase: Phase::Corrupt, ..Header::default() });
+        let anchor: Option<Anchor> =
+            view.journal(ANCHOR_RECORD)?.and_then(|(_, record)| decode_checksummed(&record));
         let last_record = journal::record_after(&**view, self.header.head.call_count.saturating_sub(1))?;
         if let Some(last_call) = last_record.as_ref().and_then(|record| record.calls.last()) {
             self.head_time = last_call.time;
@@ -198,7 +200,7 @@ impl Engine {
             return Err(failure.clone());
         }
         catch_failure(|| work(self)).map_err(|mut failure| {
-            let is_disk_full = self.space.release_ballast();
+            let is_disk_full = self.space.release_ballast_if_needed();
             if is_disk_full {
                 failure = CallError::new(format!(
                     "{failure} (the disk is full: restart the node, and delete data or add space)"
@@ -238,7 +240,7 @@ impl Engine {
             version: self.head_version(),
             time: self.head_time,
         };
-        self.commit_with_journal(vec![(ANCHOR_RECORD, Some(seal(&anchor)))], SyncMode::Force)
+        self.commit_with_journal(vec![(ANCHOR_RECORD, Some(encode_checksummed(&anchor)))], SyncMode::Force)
     }
 
     /// Returns whether the anchor names the node's snapshot.
@@ -249,7 +251,7 @@ impl Engine {
 
     /// Checks that the database contains the node's revision, and no call after the `last_index` of its log.
     pub(super) fn find_gap(&mut self, last_index: LogIndex) -> DatabaseResult<Option<StateGap>> {
-        let view = self.view()?;
+        let view = self.commit_and_view()?;
         let header = &self.header;
         let revision = self.position.revision();
         Ok(Some(match header.phase {
@@ -278,7 +280,7 @@ impl Engine {
 
     /// Returns the state machine that stands in for the database while the backup of a state in memory is loaded, and
     /// records that the backup has used it.
-    pub(super) fn active_importer(&mut self) -> Result<&mut dyn Importer, RestoreError> {
+    pub(super) fn use_importer(&mut self) -> Result<&mut dyn Importer, RestoreError> {
         if self.import_phase != ImportPhase::Off
             && let Some(importer) = &mut self.importer
         {
@@ -291,7 +293,7 @@ impl Engine {
     /// Makes the node's next call, or looks it up in the journal. Returns its answer.
     pub(super) fn execute_or_replay(&mut self, call: Call) -> DatabaseResult<Bytes> {
         if self.import_phase != ImportPhase::Off {
-            return self.active_importer()?.execute(&call);
+            return self.use_importer()?.execute(&call);
         }
         if !self.position.is_usable() {
             return Err("the database does not have the state that the command follows".into());
@@ -317,7 +319,7 @@ impl Engine {
     /// Reads the calls that follow the node's revision from the journal, unless some from the last read remain.
     fn read_journaled_calls(&mut self) -> DatabaseResult<()> {
         if self.position.next_journaled_call().is_none() {
-            let view = self.view()?;
+            let view = self.commit_and_view()?;
             let calls = journal::calls_after(&**view, &self.header, self.position.revision())?;
             // If the journal lacks the revision, no call follows it, and the replay reports the mismatch.
             self.position.set_journaled_calls(calls.unwrap_or_default());
@@ -328,7 +330,7 @@ impl Engine {
     /// Returns the next deadline. During a replay, only a timer that is the next call has one.
     pub(super) fn next_deadline(&mut self) -> DatabaseResult<Option<Duration>> {
         if self.import_phase != ImportPhase::Off {
-            return Ok(self.active_importer()?.next_deadline());
+            return Ok(self.use_importer()?.next_deadline());
         }
         if !self.position.is_usable() {
             return Ok(None);
@@ -350,7 +352,7 @@ impl Engine {
         self.header.head = previous_head.after_call(&call);
         self.recorded_version = Some(call.version);
         self.head_time = call.time;
-        self.space.record_write(call.length());
+        self.space.record_write(call.approximate_bytes());
         let transaction = self.transaction.get_or_insert_with(|| OpenTransaction::new(previous_head));
         transaction.push(call);
         // Commit early if space is short: the pages that a deletion frees are not reusable in the same transaction, and the
@@ -369,14 +371,14 @@ impl Engine {
             }
             return Ok(());
         };
-        let has_dropped_readers = self.drop_readers_over_allowance();
+        let has_revoked_readers = self.revoke_readers_over_allowance();
         // Some engines reuse the pages of a view only after a sync.
-        let sync = if has_dropped_readers { SyncMode::Force } else { sync };
+        let sync = if has_revoked_readers { SyncMode::Force } else { sync };
         let mut changes = self.trim_journal()?;
-        let record = seal(&Record { start, end: self.header.head, calls });
-        self.header.journal_bytes += length_of(&record);
-        self.header.rows_bytes += length_of(&record);
-        self.readers.written_bytes += length_of(&record);
+        let record = encode_checksummed(&Record { start, end: self.header.head, calls });
+        self.header.journal_bytes += len_u64(&record);
+        self.header.rows_bytes += len_u64(&record);
+        self.readers.written_bytes += len_u64(&record);
         self.unsynced_bytes += calls_bytes;
         changes.push((self.header.head.call_count, Some(record)));
         self.commit_with_journal(changes, sync)
@@ -392,7 +394,7 @@ impl Engine {
         let must_sync = sync == SyncMode::Force
             || self.space.needs_sync()
             || self.unsynced_bytes >= Knob::UnsyncedBytes.or(UNSYNCED_BYTES_MAX);
-        changes.push((HEADER_RECORD, Some(seal(&self.header))));
+        changes.push((HEADER_RECORD, Some(encode_checksummed(&self.header))));
         self.views.clear_cache();
         if must_sync {
             self.views.record_sync();
@@ -402,44 +404,48 @@ impl Engine {
         if must_sync {
             self.database()?.sync_commits()?;
             self.unsynced_bytes = 0;
-            self.space.unsynced_bytes = 0;
+            self.space.unsynced_cost_bytes = 0;
         }
-        self.space.release_ballast();
+        self.space.release_ballast_if_needed();
         Ok(())
     }
 
     fn allowance(&self) -> Allowance {
         Allowance {
-            bytes: self.settings.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_ALLOWANCE_BYTES_MIN))),
-            lost_space_bytes: self.space.lost_space_allowance(),
+            bytes: self
+                .settings
+                .journal_target_bytes
+                .max(to_u64(Knob::ReaderBytes.or(READER_ALLOWANCE_BYTES_MIN))),
+            lost_space_bytes_max: self.space.lost_space_allowance(),
         }
     }
 
     /// Takes the views of the readers that retain too much. Returns whether there were any.
-    pub(super) fn drop_readers_over_allowance(&mut self) -> bool {
-        let has_dropped_readers = self.readers.enforce_allowance(self.allowance(), self.space.usable_bytes());
-        if has_dropped_readers {
-            self.transfer_source.on_readers_dropped();
+    pub(super) fn revoke_readers_over_allowance(&mut self) -> bool {
+        let has_revoked_readers = self.readers.enforce_allowance(self.allowance(), self.space.usable_bytes());
+        if has_revoked_readers {
+            self.transfer_source.on_readers_revoked();
         }
-        has_dropped_readers
+        has_revoked_readers
     }
 
     /// Returns the deletions of the oldest records, if the journal is too long and no restart or receiver needs them.
     pub(super) fn trim_journal(&mut self) -> DatabaseResult<Vec<JournalChange>> {
-        let target_bytes = if self.space.must_trim_journal() { 0 } else { self.settings.journal_bytes };
+        let target_bytes =
+            if self.space.must_trim_journal() { 0 } else { self.settings.journal_target_bytes };
         // One trim deletes only about `TRIMMED_BYTES_MAX`, even if the journal stays above its target.
         let journal_bytes_max = target_bytes.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
         let mut deletions = Vec::new();
         self.transfer_source.receiver_blocking_trim = None;
         while self.header.journal_bytes > journal_bytes_max && deletions.len() < TRIMMED_RECORDS_MAX {
             let oldest = self.committed_view()?.journal(self.header.base_call_count + 1)?;
-            let Some((record_number, sealed_record)) = oldest else { break };
+            let Some((record_number, encoded_record)) = oldest else { break };
             // The last record stays, because it has the version of the rows.
             if record_number >= self.header.head.call_count {
                 break;
             }
             // A restart replays the records after the durable snapshot. A corrupt record is useless, so it is deleted.
-            let is_after_snapshot = unseal::<Record>(&sealed_record)
+            let is_after_snapshot = decode_checksummed::<Record>(&encoded_record)
                 .is_some_and(|record| record.end.index > self.durable_snapshot_index);
             if is_after_snapshot {
                 break;
@@ -449,7 +455,7 @@ impl Engine {
                 break;
             }
             self.header.base_call_count = record_number;
-            self.header.journal_bytes = self.header.journal_bytes.saturating_sub(length_of(&sealed_record));
+            self.header.journal_bytes = self.header.journal_bytes.saturating_sub(len_u64(&encoded_record));
             deletions.push((record_number, None));
         }
         #[cfg(feature = "knobs")]
@@ -463,8 +469,8 @@ impl Engine {
     fn retain_for_receivers(&mut self, oldest_record_number: u64) -> bool {
         let allowance = self.allowance();
         let retained_bytes = self.header.journal_bytes;
-        let space_allowance = if self.space.is_low() { allowance.lost_space_bytes } else { u64::MAX };
-        // A receiver that is still copying has a view, so `drop_readers_over_allowance` limits it instead.
+        let space_allowance = if self.space.is_low() { allowance.lost_space_bytes_max } else { u64::MAX };
+        // A receiver that is still copying has a view, so `revoke_readers_over_allowance` limits it instead.
         let is_over_allowance = |_: &NodeId, receiver: &mut Receiver| {
             let retained_bytes_max =
                 allowance.bytes.saturating_add(receiver.credit_bytes).min(space_allowance);
@@ -473,8 +479,8 @@ impl Engine {
                 && retained_bytes > retained_bytes_max
         };
         for (node, receiver) in self.transfer_source.receivers.extract_if(.., is_over_allowance) {
-            if receiver.is_waiting {
-                self.readers.record_dropped(DatabaseReader::Transfer(node));
+            if receiver.is_behind {
+                self.readers.record_revocation(DatabaseReader::Transfer(node));
             }
         }
         self.transfer_source.receiver_blocking_trim = self
@@ -487,7 +493,7 @@ impl Engine {
     }
 
     /// Returns a view of the head.
-    pub(super) fn view(&mut self) -> DatabaseResult<Arc<OpenView>> {
+    pub(super) fn commit_and_view(&mut self) -> DatabaseResult<Arc<OpenView>> {
         self.commit(SyncMode::IfDue)?;
         self.committed_view()
     }

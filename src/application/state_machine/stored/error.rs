@@ -1,6 +1,6 @@
 //! The reasons why a node cannot use a database.
 
-use super::journal::{FORMAT, StateGap};
+use super::journal::{FORMAT_VERSION, StateGap};
 use crate::application::state_machine::panics::CallError;
 
 /// The reason why a node cannot use a [`Database`](super::Database).
@@ -17,7 +17,7 @@ pub enum DatabaseError {
     NotEmpty,
     /// The journal has this format, which a later release has written. Nothing was changed.
     #[error(
-        "the database's journal has format {0}, but this build reads format {FORMAT}; use the build that wrote it"
+        "the database's journal has format {0}, but this build reads format {FORMAT_VERSION}; use the build that wrote it"
     )]
     Format(u8),
     /// The database does not match the data directory, and there is no other voter that could lead meanwhile. Nothing was

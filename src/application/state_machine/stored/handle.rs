@@ -10,7 +10,7 @@ use super::database::{CopyMethod, DatabaseResult};
 use super::engine::{Engine, catch_failure};
 use super::error::DatabaseError;
 use super::incoming::IncomingTransfer;
-use super::journal::{Phase, StateGap, length_of, seal};
+use super::journal::{Phase, StateGap, encode_checksummed, len_u64};
 use super::messages::{Fragment, Request};
 use super::readers::{DatabaseReader, Retention};
 use super::source::{RowDigest, ServeOptions, hash_rows};
@@ -22,7 +22,7 @@ use crate::base::primitives::lock;
 use crate::base::time::Instant;
 
 /// Shortest time between two ticks. Rounds that come sooner do not count for the timeouts of transfers.
-const TICK: Duration = Duration::from_millis(900);
+const TICK_INTERVAL: Duration = Duration::from_millis(900);
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Number of chunks of a spool that one round verifies or installs.
 const CHUNKS_PER_ROUND: usize = 16;
@@ -187,7 +187,7 @@ impl DatabaseHandle {
             if maintenance.is_first_write_durable || !engine.began_with_recovery {
                 engine.durable_snapshot_index = maintenance.checkpoint;
             }
-            engine.advance_clock(maintenance.now);
+            engine.run_timers(maintenance.now);
             engine.clean_up()?;
             if let Some(last_index) = maintenance.check_up_to_index {
                 engine.continue_transfer(last_index, maintenance.chunk, &mut round)?;
@@ -218,9 +218,9 @@ impl DatabaseHandle {
             && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&options.to)
         {
             receiver.fragmented_chunk =
-                Some(FragmentedChunk { receiver_state: request.receiver_state, whole: chunk });
+                Some(FragmentedChunk { receiver_state: request.receiver_state, whole_chunk: chunk });
         }
-        Ok(seal(&fragment).into())
+        Ok(encode_checksummed(&fragment).into())
     }
 
     /// Returns the function that hashes the present rows, on any thread.
@@ -230,7 +230,7 @@ impl DatabaseHandle {
         Box::new(move || {
             let reader = reader?;
             let digest = catch_failure(|| hash_rows(&reader));
-            if reader.is_dropped() {
+            if reader.is_revoked() {
                 return Ok(None);
             }
             let digest = digest?;
@@ -241,9 +241,9 @@ impl DatabaseHandle {
 }
 
 impl Engine {
-    fn advance_clock(&mut self, now: Instant) {
+    fn run_timers(&mut self, now: Instant) {
         self.readers.expire_queries(now, self.settings.query_timeout);
-        if now < self.last_tick_at + TICK {
+        if now < self.last_tick_at + TICK_INTERVAL {
             return;
         }
         self.last_tick_at = now;
@@ -257,12 +257,12 @@ impl Engine {
 
     /// Commits the open transaction, releases what is no longer needed, and measures the space.
     fn clean_up(&mut self) -> DatabaseResult<()> {
-        self.space.release_ballast();
+        self.space.release_ballast_if_needed();
         self.commit(SyncMode::forced_if(self.space.needs_sync()))?;
         // Some engines reuse the pages of a view only after a sync, and without space no write may follow.
         let is_out_of_space = self.space.is_full || self.incoming.missing_bytes.is_some();
-        let has_dropped_readers = self.drop_readers_over_allowance();
-        let must_sync = has_dropped_readers || (is_out_of_space && self.views.can_release_pages());
+        let has_revoked_readers = self.revoke_readers_over_allowance();
+        let must_sync = has_revoked_readers || (is_out_of_space && self.views.can_release_pages());
         // Do not trim a database that has not passed the check for a gap: it may belong to another cluster.
         let deletions = if self.position.is_usable() { self.trim_journal()? } else { Vec::new() };
         if must_sync || !deletions.is_empty() {
@@ -271,13 +271,13 @@ impl Engine {
         // The unused space in the files counts only while the disk is short of space, and is then measured afresh.
         self.space.reusable_bytes = 0;
         if self.space.must_trim_journal() {
-            self.measure_reusable()?;
+            self.measure_reusable_bytes()?;
         }
         Ok(())
     }
 
     /// Syncs the database, and measures the unused space in its files.
-    pub(super) fn measure_reusable(&mut self) -> DatabaseResult<()> {
+    pub(super) fn measure_reusable_bytes(&mut self) -> DatabaseResult<()> {
         self.commit(SyncMode::Force)?;
         self.views.clear_cache();
         self.space.reusable_bytes = self.database()?.reusable_bytes()?;
@@ -301,11 +301,11 @@ impl Engine {
         if report.gap.is_some() {
             if self.is_installing() || self.incoming.backoff_ticks_left > 0 {
                 // The transfer waits for this node. Report an empty chunk as progress, so that the node keeps its source.
-                report.stored = Some((0, TICK));
+                report.stored = Some((0, TICK_INTERVAL));
             } else if let Some((source, chunk)) = chunk {
                 let has_made_progress = self.receive(source, &chunk)?;
                 if has_made_progress {
-                    let chunk_bytes = length_of(&chunk);
+                    let chunk_bytes = len_u64(&chunk);
                     let transfer_nanos =
                         chunk_bytes.saturating_mul(NANOS_PER_SECOND) / self.settings.transfer_rate.max(1);
                     report.stored = Some((chunk_bytes, Duration::from_nanos(transfer_nanos)));
@@ -358,13 +358,13 @@ impl Engine {
             journal_bytes: self.header.journal_bytes,
             oldest_reader: largest_retention.map(|retention| retention.reader),
             retained_bytes: largest_retention.map_or(0, |retention| retention.bytes),
-            dropped_readers: self.readers.dropped_count,
+            dropped_readers: self.readers.revoked_count,
         };
         resources.is_full = self.space.update_is_full();
         resources.command_limit = self.space.command_limit();
         resources.window = self.space.cost_limit();
-        resources.reserve = self.space.reserve;
-        resources.dropped = self.readers.unreported_drop.take();
+        resources.reserve = self.space.reserve_bytes;
+        resources.dropped = self.readers.unreported_revocation.take();
         resources.missing_bytes = self.incoming.missing_bytes;
     }
 }

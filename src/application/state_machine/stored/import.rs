@@ -42,7 +42,7 @@ pub(super) enum ImportPhase {
     #[default]
     Off,
     /// Such a backup is being restored, but nothing in it has concerned this state machine so far. A wrapper may add it in a later version.
-    Unused,
+    Started,
     /// The importer has got a snapshot or a call.
     Loaded,
 }

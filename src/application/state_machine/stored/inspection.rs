@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Stored;
 use super::engine::Engine;
-use super::journal::{HEADER_RECORD, Header, Phase, Record, length_of, unseal};
+use super::journal::{HEADER_RECORD, Header, Phase, Record, decode_checksummed, len_u64};
 use super::transaction::SyncMode;
 use crate::application::state_machine::context::Context;
 use crate::base::id::LogIndex;
@@ -57,7 +57,7 @@ impl Stored {
     #[must_use]
     pub fn excess_journal_bytes(&self) -> Option<u64> {
         let mut engine = self.handle.lock();
-        if engine.header.journal_bytes <= engine.settings.journal_bytes {
+        if engine.header.journal_bytes <= engine.settings.journal_target_bytes {
             return Some(0);
         }
         if engine.has_hit_trim_limit {
@@ -66,17 +66,17 @@ impl Stored {
         let view = engine.committed_view().ok()?;
         let mut next_record_number = HEADER_RECORD + 1;
         let mut trimmable_bytes = 0;
-        let (_, sealed_header) = view.journal(HEADER_RECORD).ok()??;
-        let head_call_count = unseal::<Header>(&sealed_header)?.head.call_count;
+        let (_, encoded_header) = view.journal(HEADER_RECORD).ok()??;
+        let head_call_count = decode_checksummed::<Header>(&encoded_header)?.head.call_count;
         // The last committed record always stays.
         while let Some((number, record)) = view.journal(next_record_number).ok()?
             && number < head_call_count
-            && unseal::<Record>(&record)?.end.index <= engine.durable_snapshot_index
+            && decode_checksummed::<Record>(&record)?.end.index <= engine.durable_snapshot_index
         {
-            trimmable_bytes += length_of(&record);
+            trimmable_bytes += len_u64(&record);
             next_record_number = number + 1;
         }
-        Some(trimmable_bytes.saturating_sub(engine.settings.journal_bytes))
+        Some(trimmable_bytes.saturating_sub(engine.settings.journal_target_bytes))
     }
 
     /// Applies a command without the journal, as a database would that is not deterministic. Returns whether it could.

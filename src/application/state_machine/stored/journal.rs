@@ -23,7 +23,7 @@ use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::{saturating_u64, to_u64};
 
 /// Version of the format of records.
-pub(super) const FORMAT: u8 = 1;
+pub(super) const FORMAT_VERSION: u8 = 1;
 /// Number of the record that holds the header.
 pub(super) const HEADER_RECORD: u64 = 0;
 /// Number of the record that holds the anchor. Release 0.1.3 never reads it.
@@ -113,7 +113,7 @@ impl Call {
     }
 
     /// Returns its approximate length in a record.
-    pub(super) fn length(&self) -> usize {
+    pub(super) fn approximate_bytes(&self) -> usize {
         let command_bytes = if let CallKind::Command(command) = &self.kind { command.len() } else { 0 };
         command_bytes + self.answer.len() + CALL_OVERHEAD_BYTES
     }
@@ -186,11 +186,11 @@ pub(super) struct Record {
 }
 
 /// Encodes a value between a format byte and a checksum.
-pub(super) fn seal(value: &impl Serialize) -> Vec<u8> {
-    seal_as(FORMAT, value)
+pub(super) fn encode_checksummed(value: &impl Serialize) -> Vec<u8> {
+    encode_checksummed_as(FORMAT_VERSION, value)
 }
 
-pub(super) fn seal_as(format: u8, value: &impl Serialize) -> Vec<u8> {
+pub(super) fn encode_checksummed_as(format: u8, value: &impl Serialize) -> Vec<u8> {
     let mut bytes = vec![format];
     codec::encode_into(value, &mut bytes);
     bytes.extend(xxh3_64(&bytes).to_le_bytes());
@@ -204,12 +204,12 @@ pub(super) fn verify_checksum(bytes: &[u8]) -> Option<(u8, &[u8])> {
     (xxh3_64(content) == u64::from_le_bytes(*checksum)).then_some((*format, value))
 }
 
-/// Reverses [`seal`]. Returns `None` if the bytes are corrupt or of another format.
-pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    unseal_as(FORMAT, bytes)
+/// Reverses [`encode_checksummed`]. Returns `None` if the bytes are corrupt or of another format.
+pub(super) fn decode_checksummed<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    decode_checksummed_as(FORMAT_VERSION, bytes)
 }
 
-pub(super) fn unseal_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
+pub(super) fn decode_checksummed_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
     let (actual_format, value) = verify_checksum(bytes)?;
     if actual_format != format {
         return None;
@@ -220,7 +220,7 @@ pub(super) fn unseal_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option
 /// Reads the record that contains the call with the number `call_count + 1`. Returns `None` if it is missing or corrupt.
 pub(super) fn record_after(view: &dyn View, call_count: u64) -> DatabaseResult<Option<Record>> {
     let Some((_, bytes)) = view.journal(call_count.saturating_add(1))? else { return Ok(None) };
-    let Some(record) = unseal::<Record>(&bytes) else { return Ok(None) };
+    let Some(record) = decode_checksummed::<Record>(&bytes) else { return Ok(None) };
     let has_next_call = (record.start.call_count..record.end.call_count).contains(&call_count);
     Ok(has_next_call.then_some(record))
 }
@@ -240,29 +240,29 @@ pub(super) fn leads_to_head(
     Ok(false)
 }
 
-/// Returns the calls after `position`, up to the end of their record.
+/// Returns the calls after `revision`, up to the end of their record.
 ///
-/// The list is empty if `position` is the head. Returns `None` if the journal does not contain that revision.
+/// The list is empty if `revision` is the head. Returns `None` if the journal does not contain that revision.
 pub(super) fn calls_after(
     view: &dyn View,
     header: &Header,
-    position: Revision,
+    revision: Revision,
 ) -> DatabaseResult<Option<Vec<Call>>> {
     if header.phase != Phase::Complete {
         return Ok(None);
     }
-    if position.call_count >= header.head.call_count {
-        return Ok(if position == header.head { Some(Vec::new()) } else { None });
+    if revision.call_count >= header.head.call_count {
+        return Ok(if revision == header.head { Some(Vec::new()) } else { None });
     }
-    let Some(Record { start: record_start, mut calls, .. }) = record_after(view, position.call_count)? else {
+    let Some(Record { start: record_start, mut calls, .. }) = record_after(view, revision.call_count)? else {
         return Ok(None);
     };
-    let skipped_count = usize::try_from(position.call_count - record_start.call_count)?.min(calls.len());
+    let skipped_count = usize::try_from(revision.call_count - record_start.call_count)?.min(calls.len());
     let reached_revision =
         calls.drain(..skipped_count).fold(record_start, |revision, call| revision.after_call(&call));
-    Ok((reached_revision == position).then_some(calls))
+    Ok((reached_revision == revision).then_some(calls))
 }
 
-pub(super) fn length_of(bytes: &[u8]) -> u64 {
+pub(super) fn len_u64(bytes: &[u8]) -> u64 {
     to_u64(bytes.len())
 }

@@ -10,7 +10,7 @@ use super::database::{Database, DatabaseResult};
 use super::engine::Engine;
 use super::error::DatabaseError;
 use super::import::{AnyDatabase, Importer};
-use super::journal::{Call, CallKind, seal};
+use super::journal::{Call, CallKind, encode_checksummed};
 use super::readers::DatabaseReader;
 use super::{SNAPSHOT_MAGIC, Stored, revision_in_snapshot};
 use crate::application::access::Authorizer;
@@ -42,7 +42,7 @@ impl StateMachine for Stored {
     }
 
     fn raised(&mut self, context: &Context) {
-        let _ = self.call(context, CallKind::Raise);
+        let _ = self.execute(context, CallKind::Raise);
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -54,7 +54,7 @@ impl StateMachine for Stored {
     }
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        self.call(context, CallKind::Command(Bytes::copy_from_slice(command))).map_err(ApplyError::new)
+        self.execute(context, CallKind::Command(Bytes::copy_from_slice(command))).map_err(ApplyError::new)
     }
 
     fn next_deadline(&self) -> Option<Duration> {
@@ -63,15 +63,15 @@ impl StateMachine for Stored {
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        let _ = self.call(context, CallKind::Timer);
+        let _ = self.execute(context, CallKind::Timer);
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        let _ = self.call(context, CallKind::SessionEnd(session));
+        let _ = self.execute(context, CallKind::SessionEnd(session));
     }
 
     fn recovered(&mut self, context: &Context) {
-        let _ = self.call(context, CallKind::Recovery);
+        let _ = self.execute(context, CallKind::Recovery);
     }
 
     fn grows(&self, command: &[u8]) -> bool {
@@ -99,7 +99,7 @@ impl StateMachine for Stored {
 
     fn snapshot(&self) -> Bytes {
         assert!(self.is_registered_with_node.load(Ordering::Relaxed), "{NOT_FORWARDED_MESSAGE}");
-        [&SNAPSHOT_MAGIC[..], &seal(&self.handle.lock().position.revision())].concat().into()
+        [&SNAPSHOT_MAGIC[..], &encode_checksummed(&self.handle.lock().position.revision())].concat().into()
     }
 
     /// Returns `true`, so that nodes compare the rows on another thread.
@@ -118,7 +118,7 @@ impl StateMachine for Stored {
         let mut engine = self.handle.lock();
         match revision_in_snapshot(snapshot) {
             Some(revision) => engine.move_to_snapshot(revision, version),
-            None => engine.active_importer()?.restore(version, snapshot)?,
+            None => engine.use_importer()?.restore(version, snapshot)?,
         }
         Ok(())
     }
@@ -155,7 +155,7 @@ impl Stored {
     }
 
     /// Makes a call. The engine also stores its error for the node, so the methods that cannot return one may ignore it.
-    fn call(&self, context: &Context, kind: CallKind) -> Result<Bytes, CallError> {
+    fn execute(&self, context: &Context, kind: CallKind) -> Result<Bytes, CallError> {
         self.handle.run_guarded(|engine| engine.execute_or_replay(Call::new(context, kind)))
     }
 

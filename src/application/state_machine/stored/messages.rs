@@ -18,7 +18,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::database::CopyMethod;
-use super::journal::{Call, Revision, seal, seal_as, unseal, unseal_as};
+use super::journal::{
+    Call, Revision, decode_checksummed, decode_checksummed_as, encode_checksummed, encode_checksummed_as,
+};
 
 /// Format of a request that is followed by the receiver's [`CopyMethod`].
 const FORMAT_WITH_METHOD: u8 = 2;
@@ -56,15 +58,15 @@ pub(super) struct Request {
 impl Request {
     pub(super) fn encode(&self) -> Bytes {
         match self.method {
-            Some(method) => seal_as(FORMAT_WITH_METHOD, &(self, method)).into(),
-            None => seal(self).into(),
+            Some(method) => encode_checksummed_as(FORMAT_WITH_METHOD, &(self, method)).into(),
+            None => encode_checksummed(self).into(),
         }
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Request> {
-        match unseal_as(FORMAT_WITH_METHOD, bytes) {
+        match decode_checksummed_as(FORMAT_WITH_METHOD, bytes) {
             Some((request, method)) => Some(Request { method: Some(method), ..request }),
-            None => unseal(bytes),
+            None => decode_checksummed(bytes),
         }
     }
 }
@@ -101,7 +103,7 @@ pub(super) struct RowsChunk {
 
 impl RowsChunk {
     /// Returns the key after which the next chunk begins.
-    pub(super) fn end(&self) -> Option<Bytes> {
+    pub(super) fn last_key(&self) -> Option<Bytes> {
         let key = match self.rows.last() {
             Some((key, _)) => key,
             None => self.after_key.as_ref()?,
@@ -115,14 +117,14 @@ impl RowsChunk {
 pub(super) struct FileChunk {
     pub(super) revision: Revision,
     pub(super) version: u16,
-    pub(super) file: FileId,
+    pub(super) file: FileInfo,
     pub(super) offset: u64,
     pub(super) bytes: Bytes,
 }
 
 /// The file of one view. Two views of the same revision can differ in their bytes.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-pub(super) struct FileId {
+pub(super) struct FileInfo {
     /// Random number that the source has given to this copy.
     pub(super) id: u64,
     /// Length of the whole file in bytes.

@@ -76,7 +76,7 @@ pub(crate) use self::handle::{DatabaseHandle, Maintenance, Report, Resources, Ro
 #[cfg(feature = "storage")]
 pub(crate) use self::import::STATE_IN_MEMORY_ERROR;
 pub use self::journal::StateGap;
-use self::journal::{Revision, unseal};
+use self::journal::{Revision, decode_checksummed};
 pub use self::readers::DatabaseReader;
 pub(crate) use self::source::{RowDigest, ServeOptions};
 #[cfg(feature = "storage")]
@@ -142,7 +142,7 @@ impl Stored {
     /// a second when idle.
     #[must_use]
     pub fn journal_bytes(self, bytes: u64) -> Stored {
-        self.handle.lock().settings.journal_bytes = bytes;
+        self.handle.lock().settings.journal_target_bytes = bytes;
         self
     }
 
@@ -163,7 +163,7 @@ impl Stored {
     /// write more, as a bulk `UPDATE` does. A deletion that runs alone may write a quarter of it.
     #[must_use]
     pub fn reserve_bytes(self, bytes: u64) -> Stored {
-        self.handle.lock().space.reserve = bytes;
+        self.handle.lock().space.reserve_bytes = bytes;
         self
     }
 
@@ -197,7 +197,7 @@ impl Drop for Stored {
 }
 
 fn revision_in_snapshot(snapshot: &[u8]) -> Option<Revision> {
-    unseal(snapshot.strip_prefix(SNAPSHOT_MAGIC)?)
+    decode_checksummed(snapshot.strip_prefix(SNAPSHOT_MAGIC)?)
 }
 
 #[cfg(test)]

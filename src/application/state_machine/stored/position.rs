@@ -26,19 +26,19 @@ pub(super) struct ReplayPosition {
     is_usable: bool,
     /// Whether the database is known to belong to the same history as the node's log.
     is_trusted: bool,
-    on_mismatch: OnMismatch,
+    mismatch_policy: MismatchPolicy,
     /// Calls after `revision` that were read from the journal.
     journaled_calls: VecDeque<Call>,
 }
 
 /// What a replay does with a call that the journal does not have next.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum OnMismatch {
+pub(super) enum MismatchPolicy {
     Fail,
     /// A [forced recovery](super::survivor) skips it, and all later ones.
-    Skip,
+    SkipFromMismatch,
     /// A call has been skipped, so all further calls are skipped, too.
-    Skipping,
+    SkipAll,
 }
 
 impl ReplayPosition {
@@ -50,7 +50,7 @@ impl ReplayPosition {
             snapshot_version: FIRST_VERSION,
             is_usable: false,
             is_trusted: false,
-            on_mismatch: OnMismatch::Fail,
+            mismatch_policy: MismatchPolicy::Fail,
             journaled_calls: VecDeque::new(),
         }
     }
@@ -77,7 +77,7 @@ impl ReplayPosition {
 
     /// Returns whether a forced recovery skips all further calls.
     pub(super) fn is_skipping(&self) -> bool {
-        self.on_mismatch == OnMismatch::Skipping
+        self.mismatch_policy == MismatchPolicy::SkipAll
     }
 
     /// Returns the next call that was read from the journal.
@@ -142,8 +142,8 @@ impl ReplayPosition {
         self.revision = next_revision;
         match matching_answer {
             Some(answer) => Ok(answer),
-            None if self.on_mismatch == OnMismatch::Skip => {
-                self.on_mismatch = OnMismatch::Skipping;
+            None if self.mismatch_policy == MismatchPolicy::SkipFromMismatch => {
+                self.mismatch_policy = MismatchPolicy::SkipAll;
                 Ok(Bytes::new())
             }
             None => Err("the database belongs to another cluster; use the right one, or an empty one".into()),
@@ -152,11 +152,12 @@ impl ReplayPosition {
 
     /// Lets a forced recovery skip the calls that the journal lacks. With a `gap`, it skips every call.
     pub(super) fn allow_skipping(&mut self, gap: Option<StateGap>) {
-        self.on_mismatch = if gap.is_some() { OnMismatch::Skipping } else { OnMismatch::Skip };
+        self.mismatch_policy =
+            if gap.is_some() { MismatchPolicy::SkipAll } else { MismatchPolicy::SkipFromMismatch };
     }
 
     /// Makes a mismatch an error again. Returns how it was handled until now.
-    pub(super) fn stop_skipping(&mut self) -> OnMismatch {
-        core::mem::replace(&mut self.on_mismatch, OnMismatch::Fail)
+    pub(super) fn stop_skipping(&mut self) -> MismatchPolicy {
+        core::mem::replace(&mut self.mismatch_policy, MismatchPolicy::Fail)
     }
 }

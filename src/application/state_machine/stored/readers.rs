@@ -15,14 +15,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::database::{DatabaseResult, Deadline};
-use super::journal::{Revision, length_of};
+use super::journal::{Revision, len_u64};
 use super::views::OpenView;
 use crate::base::id::NodeId;
 use crate::base::primitives::{lock, to_u64};
 use crate::base::time::Instant;
 
 /// The error of a reader that was dropped.
-const DROPPED_MESSAGE: &str =
+const REVOKED_MESSAGE: &str =
     "too much was written while it was being read; read faster, write less, or free disk space";
 
 /// The purpose for which a node reads its [`Database`](super::Database).
@@ -49,7 +49,7 @@ pub(super) struct Allowance {
     /// Bytes of new journal records.
     pub(super) bytes: u64,
     /// Bytes by which the usable disk space may shrink.
-    pub(super) lost_space_bytes: u64,
+    pub(super) lost_space_bytes_max: u64,
 }
 
 /// The bytes that were written since a reader began.
@@ -96,10 +96,10 @@ impl Reader {
 
     /// Returns the view for one read, unless the reader was dropped.
     pub(super) fn view(&self) -> DatabaseResult<Arc<OpenView>> {
-        Ok(lock(&self.view).clone().ok_or(DROPPED_MESSAGE)?)
+        Ok(lock(&self.view).clone().ok_or(REVOKED_MESSAGE)?)
     }
 
-    pub(super) fn is_dropped(&self) -> bool {
+    pub(super) fn is_revoked(&self) -> bool {
         lock(&self.view).is_none()
     }
 
@@ -110,12 +110,12 @@ impl Reader {
         mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> DatabaseResult<()> {
         self.view()?.rows_as(self.version, after_key, &mut |key, value| {
-            self.read_bytes.fetch_add(length_of(key) + length_of(value), Ordering::Relaxed);
+            self.read_bytes.fetch_add(len_u64(key) + len_u64(value), Ordering::Relaxed);
             !self.deadline.has_passed() && visit(key, value)
         })?;
         // A reader that was dropped meanwhile has not seen all rows.
-        if self.is_dropped() {
-            return Err(DROPPED_MESSAGE.into());
+        if self.is_revoked() {
+            return Err(REVOKED_MESSAGE.into());
         }
         Ok(())
     }
@@ -171,9 +171,9 @@ pub(super) struct Readers {
     /// Bytes of the journal records that this process has written.
     pub(super) written_bytes: u64,
     /// Number of readers that this process has dropped because they retained too much.
-    pub(super) dropped_count: u64,
+    pub(super) revoked_count: u64,
     /// The last reader that was dropped, until a round of maintenance reports it.
-    pub(super) unreported_drop: Option<DatabaseReader>,
+    pub(super) unreported_revocation: Option<DatabaseReader>,
 }
 
 impl Readers {
@@ -198,7 +198,7 @@ impl Readers {
 
     /// Drops the readers that retain more than their allowance. Returns whether there were any.
     pub(super) fn enforce_allowance(&mut self, allowance: Allowance, usable_bytes: Option<u64>) -> bool {
-        let previous_dropped_count = self.dropped_count;
+        let previous_revoked_count = self.revoked_count;
         for registration in core::mem::take(&mut self.registrations) {
             let Some(reader) = registration.reader.upgrade() else { continue };
             let lost_space_bytes = match (registration.usable_bytes_at_start, usable_bytes) {
@@ -207,19 +207,19 @@ impl Readers {
             };
             let retained_bytes = self.written_bytes - registration.written_bytes_at_start;
             let is_within_allowance = retained_bytes <= allowance.bytes.saturating_add(reader.credit_bytes())
-                && lost_space_bytes <= allowance.lost_space_bytes;
-            if !is_within_allowance && !reader.is_dropped() {
+                && lost_space_bytes <= allowance.lost_space_bytes_max;
+            if !is_within_allowance && !reader.is_revoked() {
                 reader.revoke();
-                self.record_dropped(registration.purpose);
+                self.record_revocation(registration.purpose);
             }
             self.registrations.push(registration);
         }
-        self.dropped_count > previous_dropped_count
+        self.revoked_count > previous_revoked_count
     }
 
-    pub(super) fn record_dropped(&mut self, purpose: DatabaseReader) {
-        self.dropped_count += 1;
-        self.unreported_drop = Some(purpose);
+    pub(super) fn record_revocation(&mut self, purpose: DatabaseReader) {
+        self.revoked_count += 1;
+        self.unreported_revocation = Some(purpose);
     }
 
     /// Lets the deadlines of the queries pass that have run for `timeout`.

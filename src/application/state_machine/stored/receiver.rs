@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{CopyMethod, DatabaseResult, ReceivedFile};
 use super::engine::{Engine, catch_failure};
-use super::incoming::{OldRows, SizeEstimate};
-use super::journal::{Call, Phase, Revision, StateGap, length_of, unseal};
+use super::incoming::{OldRowsScan, SizeEstimate};
+use super::journal::{Call, Phase, Revision, StateGap, decode_checksummed, len_u64};
 use super::messages::{Chunk, FileChunk, Fragment, ReceiverState, Request, RowsChunk};
 use super::spool::{COPY_FILE, Spool, SpoolContent, Verification};
 use super::transaction::SyncMode;
@@ -40,9 +40,9 @@ impl Engine {
                 // Asking for no further calls lets the source release its view, and keep the calls for later.
                 needed_call_count = spool.revision.call_count;
             }
-            state_of_spool(spool)
+            receiver_state_of_spool(spool)
         } else {
-            self.state_of_database(gap)
+            self.receiver_state_of_database(gap)
         };
         let copy_method = self.settings.copy_method;
         let can_send_method = copy_method == CopyMethod::File || feature_level >= COPY_METHODS;
@@ -58,10 +58,10 @@ impl Engine {
     }
 
     /// Returns what a receiver without a spool reports. `Nothing` makes the source begin a copy.
-    fn state_of_database(&self, gap: Option<StateGap>) -> ReceiverState {
+    fn receiver_state_of_database(&self, gap: Option<StateGap>) -> ReceiverState {
         match &self.header.phase {
             Phase::Copying { after_key, .. } => ReceiverState::Rows(self.header.head, after_key.clone()),
-            Phase::Complete if self.incoming.wants_copy => ReceiverState::Nothing,
+            Phase::Complete if self.incoming.prefers_full_copy => ReceiverState::Nothing,
             // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
             Phase::Complete if matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
                 ReceiverState::Nothing
@@ -73,11 +73,13 @@ impl Engine {
 
     /// Stores a message from the source. Returns whether it has brought the transfer forward.
     pub(super) fn receive(&mut self, source: NodeId, message: &[u8]) -> DatabaseResult<bool> {
-        let Some(Fragment { checksum, offset, bytes }) = unseal(message) else { return Ok(false) };
-        let begins_another_chunk = checksum != self.incoming.checksum;
+        let Some(Fragment { checksum, offset, bytes }) = decode_checksummed(message) else {
+            return Ok(false);
+        };
+        let begins_another_chunk = checksum != self.incoming.chunk_checksum;
         if begins_another_chunk {
             self.incoming.partial_chunk.clear();
-            self.incoming.checksum = checksum;
+            self.incoming.chunk_checksum = checksum;
         }
         if offset != self.incoming.partial_chunk.len() {
             return Ok(false);
@@ -88,8 +90,8 @@ impl Engine {
             return Ok(!bytes.is_empty());
         }
         let chunk = core::mem::take(&mut self.incoming.partial_chunk);
-        let chunk_bytes = length_of(&chunk);
-        match unseal(&chunk) {
+        let chunk_bytes = len_u64(&chunk);
+        match decode_checksummed(&chunk) {
             Some(Chunk::Calls { start, calls }) => self.receive_calls(start, calls, chunk_bytes),
             // This variant has neither the version nor the cluster time. Assume the snapshot's version, and an unknown time.
             Some(Chunk::Rows(rows)) => self.receive_rows(
@@ -116,14 +118,14 @@ impl Engine {
         }
         if !self.check_space_or_back_off(chunk_bytes, self.space.reusable_bytes) {
             // A copy may fit although these calls do not, because later calls may delete what they write.
-            self.incoming.wants_copy = true;
+            self.incoming.prefers_full_copy = true;
             return Ok(false);
         }
         let missing_call_count =
             usize::try_from(self.position.revision().call_count.saturating_sub(start.call_count))?;
         for call in calls.into_iter().take(missing_call_count) {
             self.execute_at_head(call)?;
-            let is_synced = self.space.unsynced_bytes == 0;
+            let is_synced = self.space.unsynced_cost_bytes == 0;
             if is_synced && self.space.is_exhausted() {
                 break;
             }
@@ -154,7 +156,7 @@ impl Engine {
             .estimate
             .take_if(|estimate| estimate.revision == chunk.revision && estimate.after_key == chunk.after_key)
         {
-            let old_rows = self.measure_old_rows(estimate.old_rows, chunk_bytes);
+            let old_rows = self.scan_old_rows(estimate.old_rows, chunk_bytes);
             return self.continue_estimate(estimate.bytes + chunk_bytes, old_rows, chunk);
         }
         let Some(spool) = &mut self.incoming.spool else {
@@ -174,7 +176,7 @@ impl Engine {
         let spooled_bytes = spool.end.offset + chunk_bytes;
         if !self.space.can_spare(spooled_bytes) {
             self.discard_spool()?;
-            let old_rows = self.measure_old_rows(OldRows::default(), chunk_bytes);
+            let old_rows = self.scan_old_rows(OldRowsScan::default(), chunk_bytes);
             return self.continue_estimate(spooled_bytes, old_rows, chunk);
         }
         if spooled_bytes >= self.incoming.failed_attempt_bytes || chunk.is_last {
@@ -214,25 +216,25 @@ impl Engine {
     ///
     /// The size in the header can be far too low, because a short command can write large rows. The chunks in the spool have
     /// fitted without the space of the old rows, so the measurement only has to keep up with the chunks that follow them.
-    fn measure_old_rows(&mut self, measured: OldRows, chunk_bytes: u64) -> OldRows {
-        if measured.is_complete {
-            return measured;
+    fn scan_old_rows(&mut self, previous_scan: OldRowsScan, chunk_bytes: u64) -> OldRowsScan {
+        if previous_scan.is_complete {
+            return previous_scan;
         }
         let version = self.head_version();
-        let measured_bytes_max = measured.bytes + 2 * chunk_bytes;
-        let mut measured_bytes = measured.bytes;
+        let measured_bytes_max = previous_scan.bytes + 2 * chunk_bytes;
+        let mut measured_bytes = previous_scan.bytes;
         let mut after_key = None;
         // An unreadable row only ends the measurement, because the copy is about to replace it.
         let _ = catch_failure(|| {
-            self.committed_view()?.rows_as(version, measured.after_key.as_deref(), &mut |key, value| {
-                measured_bytes += length_of(key) + length_of(value);
+            self.committed_view()?.rows_as(version, previous_scan.after_key.as_deref(), &mut |key, value| {
+                measured_bytes += len_u64(key) + len_u64(value);
                 if measured_bytes >= measured_bytes_max {
                     after_key = Some(Bytes::copy_from_slice(key));
                 }
                 measured_bytes < measured_bytes_max
             })
         });
-        OldRows { bytes: measured_bytes, after_key, is_complete: measured_bytes < measured_bytes_max }
+        OldRowsScan { bytes: measured_bytes, after_key, is_complete: measured_bytes < measured_bytes_max }
     }
 
     /// Counts a chunk without storing it. Returns whether the copy, which has `new_rows_bytes` up to and including this
@@ -240,7 +242,7 @@ impl Engine {
     fn continue_estimate(
         &mut self,
         new_rows_bytes: u64,
-        old_rows: OldRows,
+        old_rows: OldRowsScan,
         chunk: &RowsChunk,
     ) -> DatabaseResult<bool> {
         let old_rows_bytes = self.header.rows_bytes.max(old_rows.bytes);
@@ -250,7 +252,7 @@ impl Engine {
         let lacks_space_without_reuse =
             self.space.shortfall(needed_bytes, old_rows_bytes + self.header.journal_bytes).is_some();
         if lacks_space_without_reuse && self.space.reusable_bytes == 0 {
-            self.measure_reusable()?;
+            self.measure_reusable_bytes()?;
         }
         let is_short_of_failed_attempt =
             new_rows_bytes < self.incoming.failed_attempt_bytes && !chunk.is_last;
@@ -267,7 +269,7 @@ impl Engine {
         self.incoming.in_place_revision = (fits && chunk.is_last).then_some(chunk.revision);
         self.incoming.estimate = (fits && !chunk.is_last).then(|| SizeEstimate {
             revision: chunk.revision,
-            after_key: chunk.end(),
+            after_key: chunk.last_key(),
             bytes: new_rows_bytes,
             old_rows,
         });
@@ -285,7 +287,7 @@ impl Engine {
         let is_next_chunk =
             matches!(&self.header.phase, Phase::Copying { after_key, .. } if *after_key == chunk.after_key);
         if chunk.after_key.is_none() {
-            self.incoming.wants_copy = false;
+            self.incoming.prefers_full_copy = false;
             self.begin_copy(chunk.revision, version, time, source)?;
             self.write_anchor()?;
         } else if self.header.head != chunk.revision || !is_next_chunk {
@@ -293,8 +295,11 @@ impl Engine {
         }
         // After a restart, the version comes from the anchor. If that was corrupt, take the version of this chunk.
         self.recorded_version.get_or_insert(version);
-        let phase =
-            if chunk.is_last { Phase::Complete } else { Phase::Copying { after_key: chunk.end(), source } };
+        let phase = if chunk.is_last {
+            Phase::Complete
+        } else {
+            Phase::Copying { after_key: chunk.last_key(), source }
+        };
         self.add_rows(&chunk.rows, phase)?;
         // Sync a finished copy: after a quorum loss, this node can recover from it even if its snapshot never arrives.
         self.commit(SyncMode::forced_if(chunk.is_last))?;
@@ -309,7 +314,8 @@ impl Engine {
             if self.space.shortfall(chunk.file.length, NOTHING_FREED).is_some() {
                 // A restore never deletes the old file to make space: the database may yet refuse the backup, and no node
                 // could then supply the old state.
-                let database_file_bytes = if source.is_some() { self.view()?.file_length()? } else { 0 };
+                let database_file_bytes =
+                    if source.is_some() { self.commit_and_view()?.file_length()? } else { 0 };
                 let fits_in_place = self.check_space_or_back_off(chunk.file.length, database_file_bytes);
                 if !fits_in_place {
                     return Ok(false);
@@ -328,7 +334,7 @@ impl Engine {
             )?;
             self.incoming.spool = Some(spool);
         }
-        if !self.check_space_or_back_off(length_of(&chunk.bytes), NOTHING_FREED) {
+        if !self.check_space_or_back_off(len_u64(&chunk.bytes), NOTHING_FREED) {
             self.discard_spool()?;
             return Ok(false);
         }
@@ -348,10 +354,10 @@ impl Engine {
         self.space.measure();
         self.incoming.missing_bytes = self.space.shortfall(bytes, freed_bytes);
         if self.incoming.missing_bytes.is_some() {
-            self.incoming.wants_copy = false;
-            self.incoming.backoff_ticks =
-                (2 * self.incoming.backoff_ticks).clamp(BACKOFF_TICKS_MIN, BACKOFF_TICKS_MAX);
-            self.incoming.backoff_ticks_left = self.incoming.backoff_ticks;
+            self.incoming.prefers_full_copy = false;
+            self.incoming.last_backoff_ticks =
+                (2 * self.incoming.last_backoff_ticks).clamp(BACKOFF_TICKS_MIN, BACKOFF_TICKS_MAX);
+            self.incoming.backoff_ticks_left = self.incoming.last_backoff_ticks;
         }
         self.incoming.missing_bytes.is_none()
     }
@@ -423,7 +429,7 @@ impl Engine {
         let directory = self.space.directory()?;
         let database = self.database.as_mut().ok_or("it is closed")?;
         database.install_file(&ReceivedFile::new(COPY_FILE, &|to| directory.rename(COPY_FILE, to)))?;
-        self.incoming.wants_copy = false;
+        self.incoming.prefers_full_copy = false;
         self.load()?;
         if self.header.head != expected_head || self.header.phase != Phase::Complete {
             return Err(
@@ -472,7 +478,7 @@ impl Engine {
 }
 
 /// Returns what a receiver with this spool reports.
-fn state_of_spool(spool: &Spool) -> ReceiverState {
+fn receiver_state_of_spool(spool: &Spool) -> ReceiverState {
     if spool.completed_for_snapshot.is_some() {
         return ReceiverState::Complete(spool.revision);
     }

@@ -17,7 +17,7 @@ pub(super) struct Settings {
     pub(super) lowest_version: u16,
     pub(super) copy_method: CopyMethod,
     /// Size beyond which the journal is trimmed.
-    pub(super) journal_bytes: u64,
+    pub(super) journal_target_bytes: u64,
     /// Maximum rate of a transfer to this node, in bytes per second.
     pub(super) transfer_rate: u64,
     pub(super) query_timeout: Duration,
@@ -29,7 +29,7 @@ impl Settings {
         Settings {
             lowest_version: *database.rules().versions().start(),
             copy_method: database.copy_method(),
-            journal_bytes: JOURNAL_BYTES,
+            journal_target_bytes: JOURNAL_BYTES,
             transfer_rate: TRANSFER_RATE,
             query_timeout: QUERY_TIMEOUT,
         }

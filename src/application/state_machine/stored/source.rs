@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{CopyMethod, DatabaseResult, View};
 use super::engine::Engine;
-use super::journal::{self, Call, Header, Revision, length_of, seal};
-use super::messages::{Chunk, FileChunk, FileId, Fragment, ReceiverState, Request, Rows, RowsChunk};
+use super::journal::{self, Call, Header, Revision, encode_checksummed, len_u64};
+use super::messages::{Chunk, FileChunk, FileInfo, Fragment, ReceiverState, Request, Rows, RowsChunk};
 use super::readers::{DatabaseReader, Reader};
 use super::transfer_source::{OutgoingCopy, Receiver};
 use super::views::OpenView;
@@ -16,7 +16,7 @@ use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 
 /// A file is read in multiples of this many bytes, so that no page of an engine is split.
-const FILE_UNIT_BYTES: usize = 64 * 1024;
+const FILE_READ_ALIGNMENT_BYTES: usize = 64 * 1024;
 
 /// What a node adds to a request that it serves.
 #[derive(Clone, Copy, Debug)]
@@ -55,11 +55,11 @@ impl Engine {
     /// Decides which chunk a receiver gets next, and retains the view and the journal that it needs. A receiver that gets
     /// nothing is forgotten. There must be no open transaction.
     pub(super) fn plan_read(&mut self, options: ServeOptions, request: &Request) -> DatabaseResult<ReadPlan> {
-        let known_receiver = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
+        let previous_entry = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
         if !self.position.is_usable() || request.receiver_state == ReceiverState::OutOfSpace {
             return Ok(ReadPlan::Nothing);
         }
-        let mut receiver = Receiver { idle_ticks: 0, is_waiting: true, ..known_receiver };
+        let mut receiver = Receiver { idle_ticks: 0, is_behind: true, ..previous_entry };
         if let Some(cached) = &receiver.fragmented_chunk {
             let wants_next_fragment = cached.receiver_state == request.receiver_state && request.offset > 0;
             if !wants_next_fragment {
@@ -67,7 +67,7 @@ impl Engine {
             }
         }
         let plan = match &receiver.fragmented_chunk {
-            Some(cached) => ReadPlan::Cached(cached.whole.clone()),
+            Some(cached) => ReadPlan::Cached(cached.whole_chunk.clone()),
             None => self.plan_next_chunk(&mut receiver, options, request)?,
         };
         if !matches!(plan, ReadPlan::Nothing) {
@@ -94,7 +94,7 @@ impl Engine {
             {
                 receiver.journal_needed_after = receiver_head.call_count;
                 receiver.copy = None;
-                receiver.is_waiting = receiver_head.call_count < request.needed_call_count;
+                receiver.is_behind = receiver_head.call_count < request.needed_call_count;
                 return Ok(ReadPlan::Calls { view, header: self.header.clone(), start: receiver_head });
             }
             if receiver_head.call_count > head.call_count && !options.is_latest {
@@ -142,7 +142,7 @@ impl ReadPlan {
     /// Returns the most bytes that one message carries, for chunks of about `target_bytes` bytes.
     pub(super) fn fragment_bytes_max(&self, target_bytes: usize) -> usize {
         let chunk_bytes = if matches!(self, ReadPlan::File { .. }) {
-            target_bytes.next_multiple_of(FILE_UNIT_BYTES)
+            target_bytes.next_multiple_of(FILE_READ_ALIGNMENT_BYTES)
         } else {
             target_bytes
         };
@@ -162,7 +162,7 @@ impl ReadPlan {
             ReadPlan::Rows { reader, after_key } => {
                 let rows = read_rows(&reader, after_key, target_bytes);
                 // A dropped reader fails although the database is sound, so its error is ignored.
-                if reader.is_dropped() {
+                if reader.is_revoked() {
                     Chunk::Nothing
                 } else if request.method.is_some() {
                     // Only a receiver that names its copy method can decode this variant.
@@ -173,22 +173,22 @@ impl ReadPlan {
             }
             ReadPlan::File { copy, offset } => {
                 let file_chunk = read_file(&copy.reader, copy.id, offset, target_bytes);
-                if copy.reader.is_dropped() { Chunk::Nothing } else { Chunk::File(file_chunk?) }
+                if copy.reader.is_revoked() { Chunk::Nothing } else { Chunk::File(file_chunk?) }
             }
         };
-        let bytes = Bytes::from(seal(&chunk));
+        let bytes = Bytes::from(encode_checksummed(&chunk));
         Ok(Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes })
     }
 }
 
-/// Reads about `chunk_bytes` bytes of the calls after `reached_revision`, without their answers. It stops at the revision
+/// Reads about `target_bytes` bytes of the calls after `reached_revision`, without their answers. It stops at the revision
 /// with `call_count_max` calls.
 fn read_calls(
     view: &dyn View,
     header: &Header,
     mut reached_revision: Revision,
     call_count_max: u64,
-    chunk_bytes: usize,
+    target_bytes: usize,
 ) -> DatabaseResult<Vec<Call>> {
     let mut calls = Vec::new();
     let mut calls_bytes = 0;
@@ -196,29 +196,29 @@ fn read_calls(
         && !next_calls.is_empty()
     {
         for mut call in next_calls {
-            if reached_revision.call_count >= call_count_max || calls_bytes >= chunk_bytes {
+            if reached_revision.call_count >= call_count_max || calls_bytes >= target_bytes {
                 return Ok(calls);
             }
             call.answer = Bytes::new();
             reached_revision = reached_revision.after_call(&call);
-            calls_bytes += call.length();
+            calls_bytes += call.approximate_bytes();
             calls.push(call);
         }
     }
     Ok(calls)
 }
 
-/// Reads about `chunk_bytes` bytes of rows after a key.
+/// Reads about `target_bytes` bytes of rows after a key.
 pub(super) fn read_rows(
     reader: &Reader,
     after_key: Option<Bytes>,
-    chunk_bytes: usize,
+    target_bytes: usize,
 ) -> DatabaseResult<RowsChunk> {
     let mut rows = Rows::new();
     let mut rows_bytes = 0;
     let mut is_last = true;
     reader.rows(after_key.as_deref(), |key, value| {
-        if rows_bytes >= chunk_bytes {
+        if rows_bytes >= target_bytes {
             is_last = false;
             return false;
         }
@@ -236,8 +236,8 @@ pub(super) fn read_file(
     offset: u64,
     target_bytes: usize,
 ) -> DatabaseResult<FileChunk> {
-    let chunk_bytes = to_u64(target_bytes.next_multiple_of(FILE_UNIT_BYTES));
-    let file = FileId { id, length: reader.file_length()?, chunk_bytes };
+    let chunk_bytes = to_u64(target_bytes.next_multiple_of(FILE_READ_ALIGNMENT_BYTES));
+    let file = FileInfo { id, length: reader.file_length()?, chunk_bytes };
     let remaining_bytes =
         file.length.checked_sub(offset).ok_or("the receiver is beyond the end of the file")?;
     let bytes = reader.read_file(offset, to_usize(remaining_bytes.min(chunk_bytes)))?;
@@ -256,7 +256,7 @@ pub(super) fn hash_rows(reader: &Reader) -> DatabaseResult<RowDigest> {
     reader.rows(None, |key, value| {
         digest.hash =
             xxh3_64([digest.hash, xxh3_64(key), xxh3_64(value)].map(u64::to_le_bytes).as_flattened());
-        digest.bytes += length_of(key) + length_of(value);
+        digest.bytes += len_u64(key) + len_u64(value);
         true
     })?;
     Ok(digest)

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::Directory;
-use super::journal::{Revision, length_of, seal, unseal};
-use super::messages::{FileId, RowsChunk};
+use super::journal::{Revision, decode_checksummed, encode_checksummed, len_u64};
+use super::messages::{FileInfo, RowsChunk};
 use crate::base::id::NodeId;
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_usize;
@@ -32,7 +32,7 @@ const LENGTH_PREFIX_BYTES: usize = 8;
 pub(super) enum SpoolContent {
     /// The rows up to and including this key. `None` before the first row.
     Rows(Option<Bytes>),
-    File(FileId),
+    File(FileInfo),
 }
 
 /// A position in the file, with a hash chain over the chunks before it.
@@ -44,7 +44,7 @@ pub(super) struct Cursor {
 
 impl Cursor {
     fn advance(&mut self, chunk: &[u8]) {
-        self.offset += length_of(chunk);
+        self.offset += len_u64(chunk);
         self.checksum = xxh3_64_with_seed(chunk, self.checksum);
     }
 }
@@ -112,7 +112,7 @@ impl Spool {
     /// Reads the progress of an earlier process.
     pub(super) fn load(directory: &dyn Directory) -> io::Result<Option<Spool>> {
         let Some(length) = directory.length(PROGRESS_FILE)? else { return Ok(None) };
-        Ok(unseal(&directory.read(PROGRESS_FILE, 0, to_usize(length))?))
+        Ok(decode_checksummed(&directory.read(PROGRESS_FILE, 0, to_usize(length))?))
     }
 
     pub(super) fn remove(directory: &dyn Directory) -> io::Result<()> {
@@ -125,9 +125,9 @@ impl Spool {
     }
 
     pub(super) fn append_rows(&mut self, directory: &dyn Directory, chunk: &RowsChunk) -> io::Result<()> {
-        let sealed = seal(chunk);
-        self.append(directory, &[&length_of(&sealed).to_le_bytes()[..], &sealed].concat())?;
-        self.content = SpoolContent::Rows(chunk.end());
+        let encoded = encode_checksummed(chunk);
+        self.append(directory, &[&len_u64(&encoded).to_le_bytes()[..], &encoded].concat())?;
+        self.content = SpoolContent::Rows(chunk.last_key());
         Ok(())
     }
 
@@ -148,7 +148,7 @@ impl Spool {
         self.unsaved_bytes = 0;
         directory.sync(COPY_FILE)?;
         directory.create(NEXT_PROGRESS_FILE)?;
-        directory.write(NEXT_PROGRESS_FILE, 0, &seal(self))?;
+        directory.write(NEXT_PROGRESS_FILE, 0, &encode_checksummed(self))?;
         directory.sync(NEXT_PROGRESS_FILE)?;
         directory.rename(NEXT_PROGRESS_FILE, PROGRESS_FILE)
     }
@@ -169,7 +169,7 @@ impl Spool {
     pub(super) fn read_next_rows(&mut self, directory: &dyn Directory) -> io::Result<Option<RowsChunk>> {
         let Some(chunk) = self.chunk_at(directory, self.installed.offset)? else { return Ok(None) };
         self.installed.advance(&chunk);
-        Ok(unseal(&chunk[LENGTH_PREFIX_BYTES..]))
+        Ok(decode_checksummed(&chunk[LENGTH_PREFIX_BYTES..]))
     }
 
     /// Returns `None` if no chunk fits between this offset and the end.

@@ -12,7 +12,7 @@ use super::database::DatabaseResult;
 use super::engine::Engine;
 use super::handle::DatabaseHandle;
 use super::journal::{self, Call, CallKind, Phase, Revision, StateGap};
-use super::position::OnMismatch;
+use super::position::MismatchPolicy;
 use crate::application::state_machine::context::Context;
 use crate::application::state_machine::panics::CallError;
 use crate::base::id::LogIndex;
@@ -25,7 +25,7 @@ impl Engine {
 
     /// Returns the last revision before the calls of the entry at `index`.
     fn revision_before(&mut self, index: LogIndex) -> DatabaseResult<Revision> {
-        let view = self.view()?;
+        let view = self.commit_and_view()?;
         let mut revision = self.header.head;
         while revision.index == index
             && let Some(record) = journal::record_after(&**view, revision.call_count - 1)?
@@ -90,12 +90,12 @@ impl DatabaseHandle {
     /// Returns the index of their last call. Returns `None`, and adopts nothing, if replaying the log has led to the rows.
     pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
         self.run_guarded(|engine| {
-            let on_mismatch = engine.position.stop_skipping();
+            let mismatch_policy = engine.position.stop_skipping();
             let rows_revision = engine.revision_before(context.index)?;
-            let has_log_led_to_rows = match on_mismatch {
-                OnMismatch::Fail => true,
-                OnMismatch::Skip => engine.position.revision() == rows_revision,
-                OnMismatch::Skipping => false,
+            let has_log_led_to_rows = match mismatch_policy {
+                MismatchPolicy::Fail => true,
+                MismatchPolicy::SkipFromMismatch => engine.position.revision() == rows_revision,
+                MismatchPolicy::SkipAll => false,
             };
             if has_log_led_to_rows {
                 return Ok(None);

@@ -13,10 +13,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use bytes::Bytes;
 
 use super::directory::Directory;
-use super::journal::{Call, CallKind, seal};
-use super::journal::{Phase, length_of};
+use super::journal::{Call, CallKind, encode_checksummed};
+use super::journal::{Phase, len_u64};
 use super::machine::NOT_FORWARDED_MESSAGE;
-use super::messages::{Chunk, FileChunk, FileId, Fragment, ReceiverState, Request, RowsChunk};
+use super::messages::{Chunk, FileChunk, FileInfo, Fragment, ReceiverState, Request, RowsChunk};
 use super::source::ReadPlan;
 use super::spool::{COPY_FILE, Spool, SpoolContent};
 use super::transaction::SyncMode;
@@ -100,7 +100,7 @@ impl View for Table {
     }
 }
 
-const FILE: FileId = FileId { id: 1, length: 1000, chunk_bytes: 4 };
+const FILE: FileInfo = FileInfo { id: 1, length: 1000, chunk_bytes: 4 };
 
 /// A directory in memory. If its free space is known, that is zero from the second measurement on.
 #[derive(Default)]
@@ -121,7 +121,7 @@ impl Directory for Disk {
     }
 
     fn length(&self, name: &str) -> io::Result<Option<u64>> {
-        Ok(self.files.borrow().get(name).map(|file| length_of(file)))
+        Ok(self.files.borrow().get(name).map(|file| len_u64(file)))
     }
 
     fn create(&self, name: &str) -> io::Result<()> {
@@ -213,7 +213,7 @@ fn binary_that_has_dropped_a_version_gets_rows_instead_of_its_commands() {
 
 #[test]
 fn receiver_of_rows_ignores_a_piece_of_a_file() {
-    let file = FileId { id: 1, length: 4, chunk_bytes: 4 };
+    let file = FileInfo { id: 1, length: 4, chunk_bytes: 4 };
     let chunk = FileChunk {
         revision: Revision::default(),
         version: 1,
@@ -221,8 +221,8 @@ fn receiver_of_rows_ignores_a_piece_of_a_file() {
         offset: 0,
         bytes: Bytes::from_static(b"file"),
     };
-    let bytes = Bytes::from(seal(&Chunk::File(chunk)));
-    let message = seal(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
+    let bytes = Bytes::from(encode_checksummed(&Chunk::File(chunk)));
+    let message = encode_checksummed(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
     let receiver = after(1..=1, &[b"first"]);
     assert_eq!(
         receiver.handle.run_guarded(|engine| engine.receive(NodeId::new(1).unwrap(), &message)),
@@ -394,8 +394,8 @@ fn behind() -> Stored {
 }
 
 fn receive(engine: &mut Engine, chunk: &Chunk) -> bool {
-    let bytes = Bytes::from(seal(chunk));
-    let message = seal(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
+    let bytes = Bytes::from(encode_checksummed(chunk));
+    let message = encode_checksummed(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
     engine.receive(NodeId::new(1).unwrap(), &message).unwrap()
 }
 
@@ -460,7 +460,7 @@ fn journal_of_an_incomplete_copy_does_not_lead_to_its_head() {
         let stored = after(1..=1, &[]);
         let mut engine = stored.handle.lock();
         assert!(receive(&mut engine, &Chunk::Rows(one_row(None, is_last))));
-        let view = engine.view().unwrap();
+        let view = engine.commit_and_view().unwrap();
         assert_eq!(journal::leads_to_head(&**view, &engine.header, LATER).unwrap(), is_last);
     }
 }
@@ -517,7 +517,7 @@ fn file_that_fits_only_in_place_of_the_database_waits_for_a_reader() {
     let stored = behind().reserve_bytes(0);
     let mut engine = stored.handle.lock();
     engine.space.directory = Some(Disk::with_free(0));
-    let _reader = engine.view().unwrap();
+    let _reader = engine.commit_and_view().unwrap();
     let chunk = FileChunk { revision: LATER, version: 1, file: FILE, offset: 0, bytes: "file".into() };
     assert!(!engine.receive_file(NodeId::new(1), &chunk).unwrap());
     assert!(engine.incoming.spool.is_none());
@@ -683,7 +683,7 @@ fn backlog_is_synced_in_parts_while_space_is_short() {
 fn full_database_is_synced_once_after_a_view_has_closed() {
     let table = Table::new(1..=1);
     let mut stored = Stored::open(table.clone()).unwrap();
-    let view = stored.handle.lock().view().unwrap();
+    let view = stored.handle.lock().commit_and_view().unwrap();
     drop(stored.apply(LogIndex::new(2), b"change"));
     stored.handle.lock().space.directory = Some(Disk::with_free(0));
     let syncs_of_round = || {

@@ -36,7 +36,7 @@ impl OpenTransaction {
     }
 
     pub(super) fn push(&mut self, call: Call) {
-        self.bytes += call.length();
+        self.bytes += call.approximate_bytes();
         self.calls.push(call);
     }
 

@@ -39,9 +39,9 @@ impl TransferSource {
     }
 
     /// Forgets the receivers that have lost their views.
-    pub(super) fn on_readers_dropped(&mut self) {
+    pub(super) fn on_readers_revoked(&mut self) {
         self.receivers
-            .retain(|_, receiver| receiver.copy.as_ref().is_none_or(|copy| !copy.reader.is_dropped()));
+            .retain(|_, receiver| receiver.copy.as_ref().is_none_or(|copy| !copy.reader.is_revoked()));
         self.cooldown_ticks = COPY_COOLDOWN_TICKS;
     }
 
@@ -61,7 +61,7 @@ pub(super) struct Receiver {
     /// What it has earned by its finished copy, in bytes.
     pub(super) credit_bytes: u64,
     /// Whether it still lacked something at its last request.
-    pub(super) is_waiting: bool,
+    pub(super) is_behind: bool,
     /// The chunk that it gets in fragments.
     pub(super) fragmented_chunk: Option<FragmentedChunk>,
     /// Number of ticks since its last request.
@@ -80,5 +80,5 @@ pub(super) struct FragmentedChunk {
     /// The state of the receiver that it continues.
     pub(super) receiver_state: ReceiverState,
     /// The whole chunk, as one fragment.
-    pub(super) whole: Fragment,
+    pub(super) whole_chunk: Fragment,
 }
