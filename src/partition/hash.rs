@@ -6,8 +6,11 @@
 //!   point = fmix64(node ^ (j · 0x9E3779B97F4A7C15)), for j from 0
 //!   place = fmix64(key); the first point at or after it owns the key, wrapping around the ring
 //!   score = fmix64(key ^ node); the node with the highest score owns the key
-//!   partition of a record's key = xxh3("K1" ‖ key) mod partitions
+//!   partition of a record = xxh3("K1" ‖ record key) mod number of partitions
 //! ```
+//!
+//! The *key* identifies a partition, and is unrelated to the key of a record. `point` and `place` are positions on a consistent
+//! hash ring, for a virtual node and for a key. `score` is the weight in rendezvous hashing.
 //!
 //! XXH3-64 with seed 0 has been frozen since xxHash 0.8.0; `fmix64` is the finalizer of MurmurHash3. All arithmetic
 //! wraps at 2^64. The result does not depend on the word size, the byte order, or the compiler version.
@@ -27,16 +30,16 @@ pub enum PlacementVersion {
     V1,
 }
 
-/// Maximum number of bytes that are hashed in addition to the name.
-const OVERHEAD_BYTES: usize = NAME_START + size_of::<u32>();
-
 /// Length of the tag with which the input of a hash begins.
 const TAG_BYTES: usize = 2;
-
 /// Position of the name in the input of a hash, after the tag and the name's length.
 const NAME_START: usize = TAG_BYTES + size_of::<u32>();
-/// Maximum length in bytes of a name that is hashed without a heap allocation. The input then fits into one cache line.
-const SHORT_NAME_BYTES_MAX: usize = 64 - OVERHEAD_BYTES;
+/// Length of the longest suffix, which is a partition number.
+const SUFFIX_BYTES_MAX: usize = size_of::<u32>();
+/// Size of the stack buffer for the input of a hash: one cache line.
+const BUFFER_BYTES: usize = 64;
+/// Maximum length of a name that is hashed in that buffer, without a heap allocation.
+const SHORT_NAME_BYTES_MAX: usize = BUFFER_BYTES - NAME_START - SUFFIX_BYTES_MAX;
 /// 2^64 divided by the golden ratio: multiples of it are far apart.
 const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 
@@ -50,14 +53,18 @@ pub fn key(topic: &str, partition: u32) -> u64 {
 /// Returns the hash of a node ID.
 #[must_use]
 pub fn node(id: &str) -> u64 {
-    hash_tagged(*b"N1", id.as_bytes(), [])
+    let no_suffix = [];
+    hash_tagged(*b"N1", id.as_bytes(), no_suffix)
 }
 
 /// Returns the partition for a record key in a topic with `partition_count` partitions, or 0 if `partition_count` is 0.
 #[must_use]
 pub fn partition_of(record_key: &[u8], partition_count: u32) -> u32 {
+    if partition_count == 0 {
+        return 0;
+    }
     let hash = xxh3_64(&[&b"K1"[..], record_key].concat());
-    u32::try_from(hash % u64::from(partition_count.max(1))).expect("less than a number of 32 bits")
+    u32::try_from(hash % u64::from(partition_count)).expect("less than a number of 32 bits")
 }
 
 /// Returns the position of a key on the ring.
@@ -66,7 +73,7 @@ pub fn place(key: u64) -> u64 {
     fmix64(key)
 }
 
-/// Returns the position of point `point_index` of a node on the ring.
+/// Returns the position on the ring of one of a node's points (virtual nodes).
 #[must_use]
 pub fn point(node_hash: u64, point_index: u32) -> u64 {
     fmix64(node_hash ^ u64::from(point_index).wrapping_mul(GOLDEN_RATIO))
@@ -98,7 +105,7 @@ fn hash_tagged<const SUFFIX_BYTES: usize>(
     if name.len() > SHORT_NAME_BYTES_MAX {
         return xxh3_64(&[&tag[..], &name_length, name, &suffix].concat());
     }
-    let mut input = [0; SHORT_NAME_BYTES_MAX + OVERHEAD_BYTES];
+    let mut input = [0; BUFFER_BYTES];
     input[..TAG_BYTES].copy_from_slice(&tag);
     input[TAG_BYTES..NAME_START].copy_from_slice(&name_length);
     let name_end = NAME_START + name.len();

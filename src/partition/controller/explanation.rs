@@ -20,27 +20,27 @@ pub struct Explanation {
     pub verdict: Verdict,
     /// Whether the node is a member of the Raft group.
     pub is_member: bool,
-    /// Time since its last heartbeat, if this leader has received one.
+    /// Time since the node's last heartbeat, if this controller has received one.
     pub heard: Option<Duration>,
     /// State of the node in SWIM. It may refer to a process other than the registered one.
     pub hint: Option<Hint>,
     /// How long this controller has seen the node fenced.
     pub fenced_for: Option<Duration>,
-    /// Number of recent fencings.
+    /// How often the node has flapped: the number of its recent fencings.
     pub flaps: u32,
-    /// How long the node must send heartbeats before it is unfenced, if it is fenced.
+    /// Hold time: how long the node must send heartbeats before it is unfenced. It matters only while the node is fenced.
     pub hold: Duration,
-    /// The configured [`replace_after`](super::Settings::replace_after).
+    /// How long a node may stay fenced before it is evacuated, as [configured](super::Settings::replace_after).
     pub replace_after: Duration,
     /// Whether the node is being evacuated: its replicas are reassigned to other nodes.
     pub is_given_up: bool,
-    /// Whether the [circuit breaker](super::Review::is_braking) is open.
+    /// Whether the [circuit breaker](super::Review::is_braking) is open, so that nodes are fenced one at a time.
     pub is_braking: bool,
     /// Number of replicas on the node.
     pub replicas: usize,
     /// Number of its replicas that are in sync.
     pub in_sync: usize,
-    /// Number of partitions that it leads.
+    /// Number of partitions that the node leads.
     pub leads: usize,
     /// The first 20 topics that have a replica on the node.
     pub topics: Vec<TopicId>,

@@ -1,4 +1,7 @@
-//! Compares a partition with what its topic asks for.
+//! Decides whether a partition has to move, by comparing its replicas with the placement goal.
+//!
+//! The goal is that each partition has as many replicas as its replication factor, spread over the racks, and none on a node that
+//! is being evacuated.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +13,13 @@ use crate::partition::metadata::{Metadata, Partition};
 use crate::partition::planner::Change;
 use crate::partition::spread::Racks;
 
-/// What the controller knows of the nodes beyond the metadata.
+/// The part of the placement goal that the metadata does not contain.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Goal {
-    /// Nodes that are being evacuated.
+    /// Nodes that must lose all their replicas, because they are draining or gone.
     pub(super) evacuating: BTreeSet<NodeId>,
-    /// Nodes whose replicas will not catch up soon: they have been fenced for longer than a move waits, or are full.
+    /// Nodes whose replicas will not catch up soon: their disks are full, or they have been fenced for at least
+    /// [`plan_patience`](super::Settings::plan_patience).
     pub(super) stuck: BTreeSet<NodeId>,
     /// Whether the operator has disabled all automatic moves but evacuations.
     pub(super) is_evacuation_only: bool,
@@ -33,7 +37,7 @@ impl Goal {
         Comparison { goal: self, metadata, racks: Racks::of(metadata) }
     }
 
-    /// Returns whether a replica would keep a move from completing.
+    /// Returns whether the replica on `node` is out of sync and will not catch up soon, so that a move could not complete.
     pub(super) fn is_stuck(&self, node: NodeId, partition: &Partition) -> bool {
         self.stuck.contains(&node) && !partition.in_sync.contains(&node)
     }
@@ -43,29 +47,34 @@ impl Comparison<'_> {
     /// Returns why the controller has to move a partition. A partition that is being reassigned is assessed by its target.
     pub(super) fn move_reason(&self, id: PartitionId, partition: &Partition) -> Option<MoveReason> {
         // Without a leader there is nothing to copy from.
-        partition.leader?;
+        let has_leader = partition.leader.is_some();
+        if !has_leader {
+            return None;
+        }
         if let Some(reason) = self.reason_to_move_from(id, partition.target()) {
             return Some(reason);
         }
+        // A reassignment that is stuck will not reach its target, so the original replicas count, too.
         let reassignment = partition.reassignment.as_deref()?;
         let is_stuck = reassignment.target.iter().any(|node| self.goal.is_stuck(*node, partition));
         if is_stuck { self.reason_to_move_from(id, &reassignment.original) } else { None }
     }
 
-    /// Returns whether the nodes have changed since a plan was made, so that the rest of this change would need a repair.
+    /// Returns whether a change of a plan would itself violate the goal, because the nodes have changed since it was planned.
+    /// A change whose reassignment is in progress is never outdated.
     pub(super) fn is_outdated(&self, change: &Change) -> bool {
         let Some(partition) = self.metadata.partition(change.partition) else { return false };
         let adds_evacuating_node = change
             .to
             .iter()
             .any(|node| !partition.replicas.contains(node) && self.goal.evacuating.contains(node));
-        let crowds_a_rack = self.reason_to_move_from(change.partition, &change.to)
-            == Some(MoveReason::TooFewRacks)
+        let reason_after_change = self.reason_to_move_from(change.partition, &change.to);
+        let worsens_rack_spread = reason_after_change == Some(MoveReason::TooFewRacks)
             && self.reason_to_move_from(change.partition, &partition.replicas).is_none();
-        partition.reassignment.is_none() && (crowds_a_rack || adds_evacuating_node)
+        partition.reassignment.is_none() && (worsens_rack_spread || adds_evacuating_node)
     }
 
-    /// Returns why a partition cannot stay on these replicas.
+    /// Returns why a partition cannot stay on these replicas, or `None` if they meet the goal.
     pub(super) fn reason_to_move_from(&self, id: PartitionId, replicas: &[NodeId]) -> Option<MoveReason> {
         if let Some(node) = replicas.iter().copied().find(|node| self.goal.evacuating.contains(node)) {
             let is_draining = self.metadata.node(node).is_some_and(|record| record.is_draining);

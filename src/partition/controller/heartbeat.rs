@@ -1,4 +1,4 @@
-//! What the controller knows of a node: its heartbeats, its speed, and its state in gossip.
+//! What the controller knows of a node: its heartbeats, its fitness to lead, and its state in SWIM.
 
 use core::time::Duration;
 
@@ -23,33 +23,33 @@ pub struct Heartbeat {
 pub struct NodeObservation {
     /// Whether the node is a member of the Raft group.
     pub is_member: bool,
-    /// Token of the node's disk, if the cluster's member directory lists one.
+    /// Identity of the node's disk, if the cluster's member directory lists one.
     pub token: Option<Token>,
-    /// State of the node in SWIM, if it is known there.
+    /// State of the node in SWIM, or `None` if SWIM does not know the node.
     pub hint: Option<Hint>,
 }
 
-/// How fast a node would serve as a leader.
+/// How well a node would serve as a partition leader. A node is *unfit* if it is degraded, for example by a full or slow disk.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct FitnessReport {
-    /// Time that a request would take.
+    /// Estimated latency of a request to the node.
     pub(crate) delay: Duration,
-    /// If the node is unfit, the delay below which another one should take over.
+    /// `None` if the node is fit. Otherwise a node whose `delay` is below this value should take over its leaderships.
     pub(crate) takeover_delay_max: Option<Duration>,
-    /// Whether it is fetching its state, and so applies no metadata.
+    /// Whether the node is fetching the state of its state machine from another node, and so applies no metadata.
     pub(crate) lacks_state: bool,
 }
 
-/// The state of a node according to SWIM.
+/// The state of a node according to SWIM. It is only a hint, because it may refer to an earlier process of the node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Hint {
     /// Lower 32 bits of the boot ID of the process that the state refers to.
     pub boot: u32,
-    /// State of that process.
+    /// Liveness of that process.
     pub life: Life,
 }
 
-/// The state of a process according to SWIM.
+/// The liveness of a process according to SWIM.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Life {
     /// The process responds to probes.

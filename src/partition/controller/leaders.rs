@@ -2,6 +2,8 @@
 //!
 //! A node with a full or slow disk, or with a state machine that is behind, still sends heartbeats and is not fenced. But as a
 //! leader it rejects or delays all records. So another replica takes over, if one is in sync, fit and much faster.
+//!
+//! The *preferred leader* of a partition is its first replica. A *failback* returns the leadership to that replica.
 
 use super::watch::Watch;
 use super::{Controller, FitnessReport, LeaderRebalance};
@@ -26,7 +28,8 @@ impl Controller {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
         for (node, Watch { fitness, unfit_periods, .. }) in &mut self.watches {
             *fitness = fitness_of(*node);
-            let has_stayed_fit = unfit_periods.ineligible_until + self.settings.calm <= now;
+            let backoff_reset_at = unfit_periods.ineligible_until + self.settings.calm;
+            let has_stayed_fit = backoff_reset_at <= now;
             if has_stayed_fit {
                 unfit_periods.count = 0;
             }
@@ -36,25 +39,28 @@ impl Controller {
             } else {
                 unfit_periods.since = None;
             }
+            // A node keeps its leaderships through a period that is shorter than the fence delay.
             let is_sustained =
                 unfit_periods.since.is_some_and(|since| since + self.settings.fence_delay <= now);
             if is_sustained {
-                if !unfit_periods.is_sustained {
+                let was_sustained = unfit_periods.is_sustained;
+                if !was_sustained {
                     unfit_periods.count = unfit_periods.count.saturating_add(1);
                 }
                 let backoff =
                     Backoff::new(failback_delay, failback_delay.saturating_mul(FAILBACK_FACTOR_MAX));
-                unfit_periods.ineligible_until =
-                    now + backoff.after_retries(unfit_periods.count.saturating_sub(1));
+                let earlier_period_count = unfit_periods.count.saturating_sub(1);
+                unfit_periods.ineligible_until = now + backoff.after_retries(earlier_period_count);
             }
             unfit_periods.is_sustained = is_sustained;
         }
     }
 
-    /// Records that all nodes but this one are fit to lead. The simulator calls it in place of their reports.
+    /// Records that all nodes but `unfit_node` are fit to lead. The simulator calls it in place of their reports.
     #[cfg(feature = "knobs")]
     #[doc(hidden)]
     pub fn set_unfit(&mut self, now: Instant, unfit_node: NodeId) {
+        // The exact delays do not matter: the fit nodes report a delay of zero, which qualifies them to take over.
         let delay = self.settings.silence_max;
         let unfit_report = FitnessReport { delay, takeover_delay_max: Some(delay / 2), lacks_state: false };
         self.record_fitness(now, &|node| {
@@ -84,6 +90,8 @@ impl Controller {
     pub(super) fn move_leaders(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
         let mut commands = Vec::new();
         let mut examined_count = 0;
+        // The simulator may lower the limit.
+        let examined_count_max = Knob::PartitionsPerStep.or(EXAMINED_PARTITIONS_MAX);
         for node in self.nodes_to_rebalance(now, metadata) {
             let mut rebalance = match self.rebalance {
                 Some(interrupted) if interrupted.node == node => interrupted,
@@ -95,9 +103,7 @@ impl Controller {
                 rebalance.leads_all_preferred = false;
             }
             for id in metadata.partitions_of_node_after(node, rebalance.last_examined) {
-                if examined_count >= Knob::PartitionsPerStep.or(EXAMINED_PARTITIONS_MAX)
-                    || commands.len() >= ELECTIONS_PER_REVIEW_MAX
-                {
+                if examined_count >= examined_count_max || commands.len() >= ELECTIONS_PER_REVIEW_MAX {
                     self.rebalance = Some(rebalance);
                     return commands;
                 }
@@ -111,15 +117,20 @@ impl Controller {
                 }
                 let is_leader = partition.leader == Some(node);
                 let is_preferred = partition.replicas.first() == Some(&node);
-                let election = if is_sustained_unfit && is_leader {
-                    self.replacement_leader(now, node, partition, metadata).map(Election::Designated)
-                } else if !is_sustained_unfit && !is_leader && is_preferred {
-                    let can_fail_back = may_fail_back(node, partition) && !is_draining(node, metadata);
-                    can_fail_back.then_some(Election::Preferred)
-                } else {
+                let must_hand_over = is_sustained_unfit && is_leader;
+                let awaits_failback = !is_sustained_unfit && !is_leader && is_preferred;
+                if !must_hand_over && !awaits_failback {
                     continue;
-                };
+                }
+                // The node is examined again in a later review, whether or not an election is possible now.
                 rebalance.leads_all_preferred = false;
+                let election = if must_hand_over {
+                    self.replacement_leader(now, node, partition, metadata).map(Election::Designated)
+                } else if may_fail_back(node, partition) && !is_draining(node, metadata) {
+                    Some(Election::Preferred)
+                } else {
+                    None
+                };
                 if let Some(election) = election {
                     commands.push(Command::ElectLeader { partition: id, epoch: partition.epoch, election });
                 }
@@ -135,14 +146,17 @@ impl Controller {
     /// Returns the nodes that must lose or regain leaderships, beginning with the one at which the last review stopped.
     fn nodes_to_rebalance(&self, now: Instant, metadata: &Metadata) -> Vec<NodeId> {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
-        let is_due = |(node, watch): &(&NodeId, &Watch)| {
-            let has_waited = watch.active_for(now).is_some_and(|active_for| active_for >= failback_delay);
+        let mut nodes = Vec::new();
+        for (&node, watch) in self.watches.iter() {
+            let is_past_failback_delay =
+                watch.active_for(now).is_some_and(|active_for| active_for >= failback_delay);
             // A draining node regains no leadership, but a reassignment to it must end before its replica can move on.
-            let has_returned = has_waited
-                && (is_fit_and_active(now, **node, watch, metadata) || is_draining(**node, metadata));
-            watch.unfit_periods.is_sustained || (has_returned && !watch.leads_all_preferred)
-        };
-        let mut nodes: Vec<NodeId> = self.watches.iter().filter(is_due).map(|(node, _)| *node).collect();
+            let is_due_for_failback = is_past_failback_delay
+                && (is_fit_and_active(now, node, watch, metadata) || is_draining(node, metadata));
+            if watch.unfit_periods.is_sustained || (is_due_for_failback && !watch.leads_all_preferred) {
+                nodes.push(node);
+            }
+        }
         if let Some(interrupted) = self.rebalance {
             let resume_position = nodes.partition_point(|node| *node < interrupted.node);
             nodes.rotate_left(resume_position);
@@ -176,17 +190,21 @@ fn is_draining(node: NodeId, metadata: &Metadata) -> bool {
     metadata.node(node).is_some_and(|record| record.is_draining)
 }
 
-/// Returns the command that completes a reassignment whose only target replica has joined the ISR by its election.
+/// Returns the command that completes a reassignment whose only target replica has joined the ISR by being elected.
 ///
-/// The metadata completes reassignments before it elects, so such a reassignment waits for another change, which may never come.
+/// On each change of a partition, the metadata checks for a complete reassignment first and elects a leader afterwards. So such
+/// a reassignment completes only with the next change. Starting it again with the same target is that change.
 fn completion_command(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Option<Command> {
     let target = &partition.reassignment.as_ref()?.target;
-    let is_ready = *target == partition.in_sync && metadata.topic(id.topic)?.spec.min_in_sync == 1;
-    is_ready.then(|| Command::StartReassignment {
-        partition: id,
-        epoch: partition.epoch,
-        target: target.clone(),
-    })
+    if *target != partition.in_sync {
+        return None;
+    }
+    // An election leaves a single replica in the ISR, which is a valid target only with a minimum ISR size of 1.
+    let topic = metadata.topic(id.topic)?;
+    if topic.spec.min_in_sync != 1 {
+        return None;
+    }
+    Some(Command::StartReassignment { partition: id, epoch: partition.epoch, target: target.clone() })
 }
 
 /// Returns whether a node is active, and has been fit for long enough to get a leadership.
@@ -197,8 +215,10 @@ fn is_fit_and_active(now: Instant, node: NodeId, watch: &Watch, metadata: &Metad
 
 /// Returns whether the preferred leader can take over.
 fn may_fail_back(preferred_leader: NodeId, partition: &Partition) -> bool {
-    // A designated leader may have records that a follower needs and the preferred one cannot read.
-    let is_current_leader_needed =
-        partition.why == Why::Elected && partition.in_sync.len() < partition.replicas.len();
+    // A leader that was elected on request may have records that a lagging follower needs, and that the preferred leader cannot
+    // read.
+    let was_elected_on_request = partition.why == Why::Elected;
+    let has_lagging_follower = partition.in_sync.len() < partition.replicas.len();
+    let is_current_leader_needed = was_elected_on_request && has_lagging_follower;
     partition.leader.is_some() && partition.in_sync.contains(&preferred_leader) && !is_current_leader_needed
 }

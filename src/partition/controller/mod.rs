@@ -43,13 +43,14 @@
 //!
 //! The controller compares each partition with its topic. A partition differs if it has a replica on a node that is being
 //! evacuated, has more or fewer replicas than its replication factor, or has more of them in one rack than it has to. The
-//! [planner](super::planner) computes the repairs, and one mover carries them out together with the changes of an operator's plan.
-//! The controller moves nothing only to even out the load.
+//! [planner](super::planner) computes *repairs*, which are the changes of replicas that remove these differences. The *mover*
+//! carries them out as reassignments, together with the changes of an operator's plan.
+//! The controller never moves a replica merely to even out the load.
 //!
 //! ```text
 //!   partitions ≠ topics ─► planner ─► repairs ──┐
 //!   operator ────────────► planner ─► plan ─────┼─► mover ─► start or cancel a reassignment
-//!   nodes ─► room, sizes, progress ─────────────┘
+//!   nodes ─► free space, sizes, progress ───────┘
 //! ```
 //!
 //! # Source files
@@ -61,11 +62,11 @@
 //! | `decision`, `verdict` | the decision about each node, and its reason |
 //! | `leaders` | moving leaderships back to preferred leaders, and away from unfit nodes |
 //! | `goal` | how a partition differs from what its topic asks for |
-//! | `reconcile` | noticing such differences, and deciding when to search |
+//! | `reconcile` | noticing such differences, and deciding when to search for repairs |
 //! | `search` | computing the repairs, in the controller or in the driver |
 //! | `submission` | submitting an evacuation as a plan |
 //! | `mover`, `status` | starting and canceling the reassignments of repairs and plans |
-//! | `disks` | the room of the nodes, the sizes of partitions, and the progress of copies |
+//! | `disks` | the free space of the nodes, the sizes of partitions, and the progress of copies |
 //! | `progress` | what the controller remembers of its repairs and the plan |
 //! | `moves` | the moves and their reasons, for operators |
 //! | `explanation` | the state of a node and the reasons for it, for operators |
@@ -139,13 +140,16 @@ pub struct Settings {
     /// Upper limit for the doubled `unfence_hold`.
     pub unfence_hold_max: Duration,
     /// Half-life of the count of recent fencings: the count is halved after this much time without a fencing.
+    ///
+    /// A node that has been fit to lead for this long also has its failback backoff reset.
     pub calm: Duration,
     /// How long a node may stay fenced before its replicas are reassigned to other nodes.
     ///
-    /// Zero disables this. The controller then also leaves the number of replicas and their racks to an operator's plan.
+    /// Zero disables the replacement. The controller then also stops correcting replica counts and rack spread.
     pub replace_after: Duration,
-    /// Timeout after which a copy that does not grow is canceled, a plan skips its blocked changes, and a plan that waits for
-    /// its next part is canceled.
+    /// Timeout for moves that make no progress.
+    ///
+    /// After this time a stalled copy is canceled, a plan skips its blocked changes, and a partly submitted plan is canceled.
     pub plan_patience: Duration,
     /// Limits on concurrent replica moves.
     pub limits: steps::Limits,
@@ -237,10 +241,10 @@ const STEADY_GAP_HEARTBEATS: u32 = 3;
 /// Time between two reviews above which this process counts as paused, in heartbeat intervals.
 const PAUSE_HEARTBEATS: u32 = 2;
 
-/// Share of the nodes that may appear to fail at once before the circuit breaker opens, in tenths.
-const FAILED_TENTHS_MAX: usize = 3;
+/// Percentage of the nodes that may appear to fail at once before the circuit breaker opens.
+const FAILED_PERCENT_MAX: usize = 30;
 
-/// Index of a [`PendingCommand`] that is not in the log yet.
+/// The `last_index` of a [`PendingCommand`] that is not in the Raft log yet. No entry has this index.
 const NOT_APPENDED: LogIndex = LogIndex::new(0);
 
 /// Subject of a command. For each subject, at most one command is in progress at a time.
@@ -256,7 +260,7 @@ enum Subject {
 struct PendingCommand {
     /// Time after which it may be proposed again.
     retry_at: Instant,
-    /// Index of the last log entry of the review that proposed it, or [`NOT_APPENDED`]. The command is at or before that index.
+    /// Upper bound on the command's index: the last index of the Raft log after the review that proposed it, or [`NOT_APPENDED`].
     last_index: LogIndex,
 }
 
@@ -292,7 +296,7 @@ pub struct Controller {
     watches: SortedMap<NodeId, Watch>,
     /// Commands in progress.
     pending_commands: SortedMap<Subject, PendingCommand>,
-    /// Times of recent fencings of nodes that seemed gone.
+    /// Times of the recent fencings of nodes that seemed to have failed, oldest first.
     recent_fencings: VecDeque<Instant>,
     /// Whether the circuit breaker is open.
     is_braking: bool,
@@ -336,7 +340,9 @@ impl Controller {
         watch.on_heartbeat(now, heartbeat, record, steady_gap_max);
     }
 
-    /// Handles the result of a command, proposed by this controller or by an operator.
+    /// Handles the result of an applied command, proposed by this controller or by an operator.
+    ///
+    /// `deltas` are the changes that the command has made to `metadata`.
     pub fn note(
         &mut self,
         now: Instant,
@@ -348,7 +354,7 @@ impl Controller {
         match result {
             // A rejected command may be proposed again when its timeout expires, not at once.
             Err(refusal) => {
-                // The rejection of an operator's command says nothing about the targets of a plan.
+                // Only the rejection of the controller's own reassignment makes the mover skip a partition.
                 let is_own_command =
                     subject_of(command).is_some_and(|subject| self.pending_commands.contains_key(&subject));
                 if is_own_command {
@@ -385,7 +391,9 @@ impl Controller {
         }
     }
 
-    /// Makes moves wait for the reports of the disks. The caller must deliver the [queries](Controller::take_disk_queries).
+    /// Makes each move wait until its nodes have reported their disk space.
+    ///
+    /// The caller must deliver the [queries](Controller::take_disk_queries).
     pub(crate) fn connect_disks(&mut self) {
         self.disks.is_connected = true;
     }
@@ -405,11 +413,12 @@ impl Controller {
         self.disks.handle_report(now, node, report, metadata);
     }
 
-    /// Records that the log contains all commands of the last review up to this index.
+    /// Records that the commands of the last review were appended to the Raft log, which now ends at `last_index`.
     pub(crate) fn record_appended(&mut self, last_index: LogIndex) {
-        for pending in self.pending_commands.values_mut().filter(|pending| pending.last_index == NOT_APPENDED)
-        {
-            pending.last_index = last_index;
+        for pending in self.pending_commands.values_mut() {
+            if pending.last_index == NOT_APPENDED {
+                pending.last_index = last_index;
+            }
         }
     }
 
@@ -418,13 +427,14 @@ impl Controller {
     /// To append them again would not help. It would make the log grow faster than slow disks can write it.
     pub(crate) fn postpone_retries(&mut self, now: Instant, applied_index: LogIndex) {
         let next_review = now + self.interval();
-        for pending in self.pending_commands.values_mut().filter(|pending| pending.last_index > applied_index)
-        {
-            pending.retry_at = pending.retry_at.max(next_review);
+        for pending in self.pending_commands.values_mut() {
+            if pending.last_index > applied_index {
+                pending.retry_at = pending.retry_at.max(next_review);
+            }
         }
     }
 
-    /// Tells the mover how far the metadata lags behind the log, before a review.
+    /// Records how far the metadata lags behind the Raft log. Call it before a review.
     pub(crate) fn record_indexes(&mut self, now: Instant, applied_index: LogIndex, commit_index: LogIndex) {
         self.moves.record_indexes(now, applied_index, commit_index);
     }
@@ -445,7 +455,7 @@ impl Controller {
             self.observing_since = now;
         }
         self.reviewed_at = now;
-        self.pending_commands.retain(|_, command| command.retry_at > now);
+        self.pending_commands.retain(|_, pending| pending.retry_at > now);
         self.update_watches(now, metadata);
         let mut commands = self.reconcile_nodes(now, metadata, observe);
         commands.extend(self.move_leaders(now, metadata));
@@ -457,7 +467,7 @@ impl Controller {
         Review { commands, is_braking: self.is_braking }
     }
 
-    /// Records since when each node has been in its current state.
+    /// Records since when each node has been in its current state, and forgets the unregistered nodes that are silent.
     fn update_watches(&mut self, now: Instant, metadata: &Metadata) {
         for (node, record) in metadata.nodes() {
             self.watches.entry(node).or_default().update_state(now, record);
@@ -493,7 +503,7 @@ impl Controller {
         commands
     }
 
-    /// Opens or closes the circuit breaker, and returns how many of the `failed_nodes`, which seem gone, may be fenced now.
+    /// Opens or closes the circuit breaker, and returns how many of the `failed_nodes` may be fenced now.
     ///
     /// While the breaker is open, one node is fenced per heartbeat interval, and only after the previous command was answered or has
     /// timed out. Otherwise a leader without a majority could collect many proposals, which might all be committed
@@ -505,17 +515,16 @@ impl Controller {
         failed_nodes: &[NodeId],
     ) -> usize {
         let fencing_window = self.settings.silence_max;
-        while self
-            .recent_fencings
-            .front()
-            .is_some_and(|fenced_at| now.saturating_since(*fenced_at) > fencing_window)
+        while let Some(fenced_at) = self.recent_fencings.front()
+            && now.saturating_since(*fenced_at) > fencing_window
         {
             self.recent_fencings.pop_front();
         }
         let active_count = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
         let recently_active_count = active_count + self.recent_fencings.len();
         let failed_count = failed_nodes.len() + self.recent_fencings.len();
-        let failed_count_max = (recently_active_count * FAILED_TENTHS_MAX / 10).max(1);
+        // A single failure never opens the breaker, however small the cluster is.
+        let failed_count_max = (recently_active_count * FAILED_PERCENT_MAX / 100).max(1);
         self.is_braking = failed_count > failed_count_max;
         if !self.is_braking {
             return failed_nodes.len();
@@ -529,7 +538,7 @@ impl Controller {
         if may_fence_one { 1 } else { 0 }
     }
 
-    /// Records a command as in progress. Returns false if there is one for the same subject already.
+    /// Records a command as in progress. Returns `false` if its subject already has a command in progress.
     fn try_track_command(&mut self, now: Instant, command: &Command) -> bool {
         let Some(subject) = subject_of(command) else { return true };
         if self.pending_commands.contains_key(&subject) {
@@ -541,6 +550,7 @@ impl Controller {
     }
 }
 
+/// Returns the subject of a command, or `None` for the commands that the controller never proposes.
 fn subject_of(command: &Command) -> Option<Subject> {
     match command {
         Command::RegisterNode(registration) => Some(Subject::Node(registration.node)),

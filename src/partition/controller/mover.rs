@@ -1,14 +1,16 @@
-//! The mover, which starts and cancels the reassignments for all changes: the controller's repairs, and those of a plan.
+//! The mover, which carries out the controller's repairs and the plan in progress.
 //!
-//! It derives their progress from the metadata in each heartbeat interval, and all of them share one set of limits.
+//! Both consist of *changes*. A change names the new replicas of one partition, and takes one or more *steps*, each of which is
+//! a reassignment. The mover derives their progress from the metadata in each heartbeat interval. It works through a plan in
+//! batches of changes, and applies one set of limits to all reassignments.
 //!
-//! - A reassignment starts only if its new replicas are on active nodes with [room](super::disks) for them.
-//! - One that waits for an inactive or full node counts against no limit, so it holds up no other.
-//! - It is canceled if a copy would fill its node, or has not grown for [`plan_patience`](super::Settings::plan_patience).
-//!   That also holds for one that an operator has started directly.
+//! - A reassignment starts only if its new replicas are on active nodes with [free space](super::disks) for them.
+//! - A reassignment that waits for an inactive or full node counts against no limit, so it delays no other.
+//! - A reassignment is canceled if a copy would fill a disk, or has not grown for
+//!   [`plan_patience`](super::Settings::plan_patience). This also applies to those that an operator has started directly.
 //! - A plan skips a change whose reassignment was canceled. It skips its blocked changes `plan_patience` after all others are done.
-//! - A plan leaves a partition alone once a repair of it has begun, and skips a change that the repairs would undo.
-//! - A partition loses replicas only after those that stay have responded.
+//! - A plan skips a partition whose repair has begun, and a change that the repairs would undo.
+//! - A partition loses replicas only after the nodes of its remaining replicas have responded to a disk query.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +27,7 @@ use crate::partition::planner::steps::{self, Step};
 
 /// Maximum number of reassignments that are started or canceled in one review.
 const REASSIGNMENTS_PER_REVIEW_MAX: usize = 64;
-/// Number of heartbeat intervals after which a copy that does not grow is canceled, if its source is damaged.
+/// Number of heartbeat intervals after which a stalled copy is canceled if its source, the leader's log, is damaged.
 const DAMAGE_TIMEOUT_HEARTBEATS: u32 = 5;
 /// Maximum number of moves in a [`MoveList`].
 const LISTED_MOVES_MAX: usize = 100;
@@ -39,13 +41,14 @@ impl Controller {
         }
         // A plan is ignored while parts of it have yet to be submitted.
         let plan = metadata.plan().filter(|plan| plan.is_complete || plan.is_cancelled);
+        // The mover tracks only as many reassignments as one disk query can list.
         let reassigning: Vec<_> = metadata.reassigning().take(QUERIED_MAX).collect();
         self.disks.track_copies(now, &reassigning, metadata);
         if plan.is_none() && reassigning.is_empty() && self.moves.repairs.is_empty() {
             self.disks.clear_reports();
             return Vec::new();
         }
-        // The rest of this function takes time for each change, so it runs only once per heartbeat interval.
+        // The rest of this function examines every change, so it runs only once per heartbeat interval.
         self.moves.next_check_at = now + self.settings.beat_interval;
         if let Some(plan) = plan
             && plan.is_cancelled
@@ -70,17 +73,16 @@ impl Controller {
                 statuses.insert(*id, repair_status);
             }
         }
-        let pending_partitions: BTreeSet<PartitionId> = statuses.keys().copied().collect();
-        for steps::Start { partition, target } in
-            self.select_steps_to_start(now, statuses, &reassigning, metadata)
-        {
-            let Some(partition_state) = metadata.partition(partition) else { continue };
-            if ready_repairs.contains(&partition) {
-                self.moves.exclude_from_plan(partition);
+        let unfinished_partitions: BTreeSet<PartitionId> = statuses.keys().copied().collect();
+        let starts = self.select_steps_to_start(now, statuses, &reassigning, metadata);
+        for steps::Start { partition: id, target } in starts {
+            let Some(partition) = metadata.partition(id) else { continue };
+            if ready_repairs.contains(&id) {
+                self.moves.exclude_from_plan(id);
             }
-            commands.push(Command::StartReassignment { partition, epoch: partition_state.epoch, target });
+            commands.push(Command::StartReassignment { partition: id, epoch: partition.epoch, target });
         }
-        self.disks.queue_queries(now, &pending_partitions, metadata, self.settings.beat_interval);
+        self.disks.queue_queries(now, &unfinished_partitions, metadata, self.settings.beat_interval);
         commands
     }
 
@@ -94,27 +96,30 @@ impl Controller {
         let mut commands = Vec::new();
         for (id, partition) in reassigning {
             let is_source_damaged = self.disks.is_leader_log_damaged(*id);
-            let mut timeout = self.settings.plan_patience;
+            let mut stall_timeout = self.settings.plan_patience;
             if is_source_damaged {
-                timeout = timeout.min(self.settings.beat_interval.saturating_mul(DAMAGE_TIMEOUT_HEARTBEATS));
+                let damage_timeout = self.settings.beat_interval.saturating_mul(DAMAGE_TIMEOUT_HEARTBEATS);
+                stall_timeout = stall_timeout.min(damage_timeout);
             }
-            let has_failed = |(node, advanced_at): &(NodeId, Instant)| {
+            let failed_copy = self.disks.copies_of(*id, partition).find(|(node, advanced_at)| {
                 let stalled_since = self.observing_since.max(*advanced_at);
                 self.disks.is_overcommitted(*node)
-                    || stalled_since + timeout <= self.moves.metadata_current_at(now)
-            };
-            let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
+                    || stalled_since + stall_timeout <= self.moves.metadata_current_at(now)
+            });
+            let Some((failed_node, _)) = failed_copy else { continue };
             // If the whole reassignment cannot be canceled safely, only the failed copy is dropped from it.
-            let cancel =
-                cancel_command(*id, metadata).or_else(|| drop_replica_command(*id, target, metadata));
-            let Some(cancel) = cancel else { continue };
+            let Some(command) =
+                cancel_command(*id, metadata).or_else(|| drop_replica_command(*id, failed_node, metadata))
+            else {
+                continue;
+            };
             if let Some(source) = partition.leader
                 && !is_source_damaged
             {
-                self.disks.back_off(source, target, now + self.settings.plan_patience, metadata);
+                self.disks.back_off(source, failed_node, now + self.settings.plan_patience, metadata);
             }
             self.moves.abandon(*id);
-            commands.push(cancel);
+            commands.push(command);
             if commands.len() == REASSIGNMENTS_PER_REVIEW_MAX {
                 break;
             }
@@ -128,14 +133,15 @@ impl Controller {
         self.moves.repairs.retain(|id, change| {
             let Some(partition) = metadata.partition(*id) else { return false };
             let Some(topic) = metadata.topic(id.topic) else { return false };
-            let replicas_min = change.from.len().min(usize::from(topic.spec.replicas));
+            // A repair may remove replicas only down to the replication factor.
+            let kept_count_min = change.from.len().min(usize::from(topic.spec.replicas));
             let keeps_enough_replicas =
-                change.to.len() >= replicas_min.max(usize::from(topic.spec.min_in_sync));
+                change.to.len() >= kept_count_min && change.to.len() >= usize::from(topic.spec.min_in_sync);
             comparison.move_reason(*id, partition).is_some() && keeps_enough_replicas
         });
     }
 
-    /// Returns the states of the changes that are left in the current part of a plan.
+    /// Returns the statuses of the unfinished changes in the current batch of a plan.
     fn plan_statuses(
         &self,
         plan: Option<&ActivePlan>,
@@ -146,7 +152,7 @@ impl Controller {
         statuses.filter(|(_, status)| *status != ChangeStatus::Finished).collect()
     }
 
-    /// Iterates over the changes in the current part of a plan that it does not skip.
+    /// Iterates over the changes in the current batch of a plan, except those that are skipped or outdated.
     fn unskipped_changes<'a>(
         &'a self,
         plan: Option<&'a ActivePlan>,
@@ -162,20 +168,21 @@ impl Controller {
         })
     }
 
-    /// Finishes the current part of a plan if nothing is left to do in it.
+    /// Finishes the current batch of a plan if its remaining changes, if any, are to be skipped. After the last batch, returns the
+    /// command that ends the plan.
     fn advance_plan(
         &mut self,
         now: Instant,
         plan: &ActivePlan,
         remaining_statuses: &SortedMap<PartitionId, ChangeStatus>,
     ) -> Option<Command> {
-        if remaining_statuses
-            .values()
-            .any(|status| matches!(status, ChangeStatus::UnderWay | ChangeStatus::Ready(_)))
-        {
+        let can_proceed =
+            |status: &ChangeStatus| matches!(status, ChangeStatus::UnderWay | ChangeStatus::Ready(_));
+        if remaining_statuses.values().any(can_proceed) {
             self.moves.blocked_since = None;
             return None;
         }
+        // The plan does not wait for these obstacles to clear.
         let is_skippable = |status: &ChangeStatus| {
             matches!(status, ChangeStatus::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
         };
@@ -189,7 +196,7 @@ impl Controller {
         None
     }
 
-    /// Selects as many of the reassignments that are ready as the limits and the disks allow, and reserves their room.
+    /// Selects as many of the reassignments that are ready as the limits and the disks allow, and reserves their disk space.
     fn select_steps_to_start(
         &mut self,
         now: Instant,
@@ -208,15 +215,16 @@ impl Controller {
                 targets.insert(id, Some(target));
             }
         }
-        let states: Vec<_> = targets.keys().map(|id| StepInput::of(*id, metadata)).collect();
+        // The steps borrow from these inputs.
+        let inputs: Vec<_> = targets.keys().map(|id| StepInput::of(*id, metadata)).collect();
         let mut candidate_steps = Vec::new();
-        for ((partition, target), state) in targets.into_iter().zip(&states) {
-            if let Some(state) = state {
-                candidate_steps.push(Step { partition, state: state.current_state(), target });
+        for ((id, target), input) in targets.into_iter().zip(&inputs) {
+            if let Some(input) = input {
+                candidate_steps.push(Step { partition: id, state: input.current_state(), target });
             }
         }
         let mut admitted_count = 0;
-        let schedule = steps::select(candidate_steps, self.settings.limits, &mut |id, new_replicas| {
+        let mut admit = |id: PartitionId, new_replicas: &[NodeId]| {
             let Some(leader) = metadata.partition(id).and_then(|partition| partition.leader) else {
                 return false;
             };
@@ -230,7 +238,8 @@ impl Controller {
                 self.disks.begin_copy(now, id, leader, *node);
             }
             true
-        });
+        };
+        let schedule = steps::select(candidate_steps, self.settings.limits, &mut admit);
         schedule.start
     }
 
@@ -242,7 +251,7 @@ impl Controller {
         if !commands.is_empty() {
             return commands;
         }
-        let Some(finish) = self.moves.finish_batch(now, plan) else { return Vec::new() };
+        let Some(finish_command) = self.moves.finish_batch(now, plan) else { return Vec::new() };
         let has_pending_partition_command =
             self.pending_commands.keys().any(|subject| matches!(subject, Subject::Partition(_)));
         if has_pending_partition_command {
@@ -251,7 +260,7 @@ impl Controller {
             self.moves.finished_change_count = 0;
             return Vec::new();
         }
-        vec![finish]
+        vec![finish_command]
     }
 
     /// Lists the moves that are in progress, and those that have yet to start.
@@ -272,8 +281,8 @@ impl Controller {
             listed_partitions.insert(id);
             moves.push(describe(id, &reassignment.original, &reassignment.target, progress));
         }
-        let planned_changes =
-            self.unskipped_changes(metadata.plan().filter(|plan| !plan.is_cancelled), metadata);
+        let uncancelled_plan = metadata.plan().filter(|plan| !plan.is_cancelled);
+        let planned_changes = self.unskipped_changes(uncancelled_plan, metadata);
         for change in self.moves.repairs.values().chain(planned_changes) {
             let progress = match change_status(change, metadata, &self.disks) {
                 ChangeStatus::Finished | ChangeStatus::UnderWay => continue,
@@ -290,28 +299,33 @@ impl Controller {
     }
 }
 
-/// Returns the command that cancels the reassignment of a partition.
+/// Returns the command that cancels the reassignment of a partition, unless that could lose committed records.
 fn cancel_command(id: PartitionId, metadata: &Metadata) -> Option<Command> {
     let partition = metadata.partition(id)?;
     let reassignment = partition.reassignment.as_deref()?;
-    // A reassignment continues if canceling it could lose records.
-    let cancel = Command::CancelReassignment { partition: id, epoch: partition.epoch };
-    let is_safe = partition.keeps_everything(&reassignment.original) && metadata.judge(&cancel).is_ok();
-    is_safe.then_some(cancel)
-}
-
-/// Returns the command that ends the copy to one node, but keeps all complete replicas and the other copies.
-fn drop_replica_command(id: PartitionId, failed_node: NodeId, metadata: &Metadata) -> Option<Command> {
-    let partition = metadata.partition(id)?;
-    let stays = |node: &NodeId| partition.target().contains(node) || partition.in_sync.contains(node);
-    let mut target = partition.replicas.clone();
-    target.retain(|node| *node != failed_node && stays(node));
-    let are_new_replicas_active =
-        partition.adding().all(|node| !target.contains(&node) || metadata.is_active(node));
-    let meets_min_in_sync = target.len() >= usize::from(metadata.topic(id.topic)?.spec.min_in_sync);
-    if !are_new_replicas_active || !meets_min_in_sync || !partition.keeps_everything(&target) {
+    if !partition.keeps_everything(&reassignment.original) {
         return None;
     }
-    let start = Command::StartReassignment { partition: id, epoch: partition.epoch, target };
-    metadata.judge(&start).is_ok().then_some(start)
+    if_valid(Command::CancelReassignment { partition: id, epoch: partition.epoch }, metadata)
+}
+
+/// Returns the command that ends the copy to `failed_node`, but keeps the ISR and the other copies, if that is safe.
+fn drop_replica_command(id: PartitionId, failed_node: NodeId, metadata: &Metadata) -> Option<Command> {
+    let partition = metadata.partition(id)?;
+    let is_needed = |node: &NodeId| partition.target().contains(node) || partition.in_sync.contains(node);
+    let mut target = partition.replicas.clone();
+    target.retain(|node| *node != failed_node && is_needed(node));
+    let adds_inactive_node =
+        partition.adding().any(|node| target.contains(&node) && !metadata.is_active(node));
+    let meets_min_in_sync = target.len() >= usize::from(metadata.topic(id.topic)?.spec.min_in_sync);
+    let keeps_committed_records = partition.keeps_everything(&target);
+    if adds_inactive_node || !meets_min_in_sync || !keeps_committed_records {
+        return None;
+    }
+    if_valid(Command::StartReassignment { partition: id, epoch: partition.epoch, target }, metadata)
+}
+
+/// Returns the command if it passes the validation that the Raft leader runs before it appends a command.
+fn if_valid(command: Command, metadata: &Metadata) -> Option<Command> {
+    metadata.judge(&command).is_ok().then_some(command)
 }

@@ -10,7 +10,7 @@ use crate::base::id::{NodeId, PartitionId};
 pub struct MoveList {
     /// The first 100 moves. Those in progress come first.
     pub moves: Vec<Move>,
-    /// Number of the other moves that the controller is working on. It takes up a few thousand at a time.
+    /// Number of moves that are not listed. It counts only those that the controller is working on, a few thousand at most.
     pub omitted: usize,
 }
 
@@ -58,7 +58,7 @@ pub enum MoveReason {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum MoveProgress {
-    /// It waits for its turn.
+    /// It has not started yet.
     #[error("waiting")]
     Waiting,
     /// Its new replicas are being copied. Both sizes are estimates, and 0 until the nodes have reported them.
@@ -66,7 +66,7 @@ pub enum MoveProgress {
     Copying {
         /// Bytes that the new replicas have.
         copied_bytes: u64,
-        /// Bytes that they need.
+        /// Bytes that the new replicas will have when they are complete.
         total_bytes: u64,
     },
     /// It cannot start or continue.
@@ -87,7 +87,7 @@ pub enum MoveObstacle {
     /// The move needs this node, which is not active. Start it.
     #[error("node {0} is not active")]
     Inactive(NodeId),
-    /// This node keeps its replica, and must be in sync first.
+    /// The move keeps the replica on this node, which must catch up first.
     #[error("node {0} is not in sync")]
     OutOfSync(NodeId),
     /// The disk of this node has no room for the partition. Add space or a node, or delete records.

@@ -1,4 +1,7 @@
 //! What the controller remembers of its repairs, and of its progress through a plan.
+//!
+//! A *repair* is a change of a partition's replicas that the controller has [computed](super::search) itself. A *plan* is a list
+//! of such changes in the metadata. The [mover](super::mover) carries out both.
 
 use std::collections::BTreeSet;
 
@@ -13,16 +16,15 @@ use crate::base::time::Instant;
 use crate::partition::metadata::{ActivePlan, Command, Metadata, PlanId, Refusal};
 use crate::partition::planner::Change;
 
-/// Number of changes of a plan that are processed in one heartbeat interval. The next ones follow when nothing is left
-/// to do for these.
+/// Number of changes of a plan that the mover works on at a time. The next batch begins when these are finished or skipped.
 const CHANGES_PER_BATCH: usize = 4096;
 
 /// The state of the search for repairs, and of the mover.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct MoverState {
-    /// The goal at the last review.
+    /// The placement goal at the last review.
     pub(super) goal: Goal,
-    /// The latest plan at the last review.
+    /// ID of the most recent plan, as of the last review.
     pub(super) last_plan: Option<PlanId>,
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
@@ -42,13 +44,13 @@ pub(super) struct MoverState {
     lag: Option<Lag>,
     /// Time at which the mover runs next.
     pub(super) next_check_at: Instant,
-    /// The plan to which the remaining fields refer.
+    /// The plan that the mover is carrying out. The fields below are reset when it changes.
     plan: Option<FollowedPlan>,
-    /// Number of its changes that are finished.
+    /// Number of the plan's changes in the batches that are finished.
     pub(super) finished_change_count: usize,
-    /// Time since which all that is left of the current part is blocked.
+    /// Time since which all remaining changes of the current batch have been blocked.
     pub(super) blocked_since: Option<Instant>,
-    /// Partitions whose reassignment was rejected, with the epoch of the record at that time.
+    /// Partitions whose reassignment was rejected, each with the partition epoch in the rejected command.
     refused: SortedMap<PartitionId, PartitionEpoch>,
     /// Partitions whose reassignment has failed, or that a repair has taken over.
     abandoned: BTreeSet<PartitionId>,
@@ -60,24 +62,27 @@ pub(super) struct ForeignPlan {
     pub(super) id: PlanId,
     /// Number of its changes.
     pub(super) change_count: usize,
-    /// Time since which it has had that many.
+    /// Time at which the controller first saw this `change_count`.
     pub(super) since: Instant,
 }
 
+/// Identifies the plan that the mover is carrying out. A cancellation counts as a new plan, because the mover then starts over.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 struct FollowedPlan {
     id: PlanId,
     is_cancelled: bool,
 }
 
-/// Committed entries that the controller's node has yet to apply.
+/// How far the metadata lags behind the Raft log while the controller's node has committed entries left to apply.
+///
+/// It holds one sample of the commit index. Once that index is applied, the metadata is current as of the time of the sample.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Lag {
     /// The metadata reflects all entries that were committed at this time.
     current_at: Instant,
-    /// Becomes `current_at` once `next_commit` is applied.
+    /// Time of the sample. It becomes `current_at` once `next_commit` is applied.
     next_current_at: Instant,
-    /// Commit index at `next_current_at`.
+    /// Commit index of the sample.
     next_commit: LogIndex,
 }
 
@@ -85,22 +90,24 @@ struct Lag {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct PlanDraft {
     pub(super) changes: Vec<Change>,
-    /// Whether a part of it is submitted.
+    /// Whether the metadata has shown its first part.
     pub(super) has_begun: bool,
 }
 
 impl MoverState {
-    /// Records the indexes of the controller's node before a review.
+    /// Updates the [`Lag`] from the Raft indexes of the controller's node.
     pub(super) fn record_indexes(&mut self, now: Instant, applied_index: LogIndex, commit_index: LogIndex) {
-        self.lag = match self.lag {
-            _ if commit_index <= applied_index => None,
-            Some(lag) if applied_index < lag.next_commit => Some(lag),
-            // The node has applied what was committed at `next_current_at`. The present commit index is the next milestone.
-            Some(lag) => {
-                Some(Lag { current_at: lag.next_current_at, next_current_at: now, next_commit: commit_index })
-            }
-            None => Some(Lag { current_at: now, next_current_at: now, next_commit: commit_index }),
+        if commit_index <= applied_index {
+            self.lag = None;
+            return;
+        }
+        let current_at = match self.lag {
+            // The sample stays until its index is applied.
+            Some(lag) if applied_index < lag.next_commit => return,
+            Some(lag) => lag.next_current_at,
+            None => now,
         };
+        self.lag = Some(Lag { current_at, next_current_at: now, next_commit: commit_index });
     }
 
     /// Returns the time up to which the metadata is known to be current.
@@ -110,7 +117,7 @@ impl MoverState {
         self.lag.map_or(now, |lag| lag.current_at)
     }
 
-    /// Forgets the repairs, because they were computed for other nodes or another plan.
+    /// Forgets the repairs because their input has changed, and makes the next search due.
     pub(super) fn discard_repairs(&mut self, now: Instant) {
         self.repairs.clear();
         self.next_search_at = now;
@@ -119,7 +126,7 @@ impl MoverState {
         }
     }
 
-    /// Begins anew if the plan has changed, and gives partitions that have changed since their rejection another chance.
+    /// Resets the progress if the plan has changed, and forgets the rejections of partitions that have a new epoch.
     pub(super) fn sync_with_plan(&mut self, metadata: &Metadata) {
         let plan = metadata.plan().map(|plan| FollowedPlan { id: plan.id, is_cancelled: plan.is_cancelled });
         if self.plan != plan {
@@ -135,13 +142,14 @@ impl MoverState {
 
     /// Returns the changes of a plan that are to be processed now.
     pub(super) fn current_batch<'a>(&self, plan: &'a ActivePlan) -> &'a [Change] {
-        let remaining_changes = &plan.changes[self.finished_change_count.min(plan.changes.len())..];
-        let batch_length = remaining_changes.len().min(Knob::PartitionsPerStep.or(CHANGES_PER_BATCH));
+        let remaining_changes = plan.changes.get(self.finished_change_count..).unwrap_or_default();
+        // The simulator may lower the limit.
+        let batch_length_max = Knob::PartitionsPerStep.or(CHANGES_PER_BATCH);
+        let batch_length = remaining_changes.len().min(batch_length_max);
         &remaining_changes[..batch_length]
     }
 
-    /// Finishes the current part of the plan, in which nothing is left to do. The next part follows at once, or the plan
-    /// ends.
+    /// Advances to the next batch of the plan, which is due at once. After the last batch, returns the command that ends the plan.
     pub(super) fn finish_batch(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
         self.finished_change_count += self.current_batch(plan).len();
         self.blocked_since = None;
@@ -152,7 +160,7 @@ impl MoverState {
         Some(Command::FinishPlan { plan: plan.id })
     }
 
-    /// Returns whether the plan leaves out a partition.
+    /// Returns whether the plan skips a partition.
     pub(super) fn is_skipped_by_plan(&self, id: PartitionId) -> bool {
         self.refused.contains_key(&id) || self.abandoned.contains(&id)
     }
@@ -167,7 +175,7 @@ impl MoverState {
         self.exclude_from_plan(id);
     }
 
-    /// Makes the plan leave out a partition.
+    /// Makes the plan, if there is one, skip a partition.
     pub(super) fn exclude_from_plan(&mut self, id: PartitionId) {
         if self.plan.is_some() {
             self.abandoned.insert(id);

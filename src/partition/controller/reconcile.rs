@@ -1,8 +1,8 @@
-//! Notices partitions that differ from their topics, and has the repairs for them [computed](super::search).
+//! Notices partitions that violate the [placement goal](super::goal), and starts a [search](super::search) for their repairs.
 //!
-//! Repairs are kept in memory, where each search replaces them, so they neither wait for an operator's plan nor keep one from
-//! starting. A new controller finds them again. Only an evacuation becomes a plan, if there is none, so that an operator can
-//! follow and cancel it.
+//! A *repair* is a change of a partition's replicas. Repairs are kept in memory only, so they neither wait for an operator's plan
+//! nor keep one from starting. Each search replaces them, and a new controller finds them again. Only the evacuation of a node is
+//! submitted as a plan, if no plan is in progress, so that an operator can follow and cancel it.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const COMPARED_PARTITIONS_MAX: usize = 1024;
 const SEARCH_INTERVAL_HEARTBEATS: u32 = 10;
 
 impl Controller {
-    /// Makes the driver run all further searches.
+    /// Makes the driver run all further searches, which otherwise run inside the review.
     pub(crate) fn delegate_searches(&mut self) {
         if self.moves.search == SearchState::Inline {
             self.moves.search = SearchState::Idle;
@@ -37,7 +37,7 @@ impl Controller {
         self.moves.search == SearchState::Requested
     }
 
-    /// Returns the requested search, once.
+    /// Returns the input of the requested search, if there is one, and marks that search as running.
     pub(crate) fn take_search(&mut self, metadata: &Metadata) -> Option<Search> {
         if !self.wants_search() {
             return None;
@@ -51,7 +51,7 @@ impl Controller {
         })
     }
 
-    /// Accepts the result of the driver's search.
+    /// Adopts the result of the driver's search, unless its input has changed in the meantime.
     pub(crate) fn handle_repairs(&mut self, repairs: Repairs) {
         let is_current = self.moves.search == SearchState::Running;
         self.moves.search = SearchState::Idle;
@@ -65,8 +65,8 @@ impl Controller {
         self.moves.superseded = nodes;
     }
 
-    /// Returns whether to evacuate a node: it is draining, is not a member of the Raft group, has a successor, or was
-    /// unavailable for too long.
+    /// Returns whether to evacuate a node: it is draining, has been fenced for too long, was replaced by another node,
+    /// or is not a member of the Raft group.
     pub(super) fn should_evacuate(
         &self,
         now: Instant,
@@ -95,18 +95,20 @@ impl Controller {
     ) {
         let goal = self.goal(now, metadata, observe);
         let have_evacuations_changed = goal.evacuating != self.moves.goal.evacuating;
-        if have_evacuations_changed || metadata.last_plan() != self.moves.last_plan {
+        let has_new_plan = metadata.last_plan() != self.moves.last_plan;
+        if have_evacuations_changed || has_new_plan {
             self.moves.discard_repairs(now);
         }
         if have_evacuations_changed && metadata.plan().is_none() {
+            // The evacuation plan that awaits submission is for other nodes.
             self.moves.draft = None;
         }
         self.moves.goal = goal;
         self.moves.last_plan = metadata.last_plan();
-        let is_plan_changing = self.moves.draft.is_some()
+        let is_submitting_or_reverting_plan = self.moves.draft.is_some()
             || metadata.plan().is_some_and(|plan| !plan.is_complete || plan.is_cancelled);
         let can_start_search = matches!(self.moves.search, SearchState::Inline | SearchState::Idle);
-        if is_plan_changing || !can_start_search || now < self.moves.next_search_at {
+        if is_submitting_or_reverting_plan || !can_start_search || now < self.moves.next_search_at {
             return;
         }
         let needs_search = self.scan_for_needed_move(metadata);
@@ -126,24 +128,30 @@ impl Controller {
         }
     }
 
+    /// Derives the placement goal from the current state of the nodes.
     fn goal(&self, now: Instant, metadata: &Metadata, observe: &dyn Fn(NodeId) -> NodeObservation) -> Goal {
         let node_ids = || metadata.nodes().map(|(node, _)| node);
-        let is_long_fenced = |node: &NodeId| {
+        let is_unavailable = |node: &NodeId| {
             let Some(watch) = self.watches.get(node) else { return false };
             let is_fenced_too_long =
                 watch.fenced_for(now).is_some_and(|fenced_for| fenced_for >= self.settings.plan_patience);
-            is_fenced_too_long && !watch.fitness.lacks_state
+            // A node that is fetching its state is running, and will be unfenced afterwards.
+            let is_fetching_state = watch.fitness.lacks_state;
+            is_fenced_too_long && !is_fetching_state
         };
         Goal {
             evacuating: node_ids()
                 .filter(|node| self.should_evacuate(now, *node, metadata, observe))
                 .collect(),
-            stuck: node_ids().filter(|node| is_long_fenced(node) || self.disks.is_full(*node)).collect(),
+            stuck: node_ids().filter(|node| is_unavailable(node) || self.disks.is_full(*node)).collect(),
             is_evacuation_only: self.settings.replace_after.is_zero(),
         }
     }
 
-    /// Returns whether a search is needed. Each call compares the next partitions, and resumes at one that needed a move.
+    /// Returns whether a search is needed.
+    ///
+    /// Each call compares a limited number of partitions with the goal, and stops at the first that has to move. The next call
+    /// begins with the partition at which this one has stopped.
     fn scan_for_needed_move(&mut self, metadata: &Metadata) -> bool {
         let goal = &self.moves.goal;
         if !self.moves.repairs.is_empty()
@@ -152,10 +160,9 @@ impl Controller {
             return true;
         }
         let comparison = goal.compare_with(metadata);
-        let first_partition = || metadata.all_partitions().next().map(|(id, _)| id);
-        let start_partition = self.moves.next_to_compare.take().or_else(first_partition);
-        let Some(start_partition) = start_partition else { return false };
-        for (compared_count, (id, partition)) in metadata.partitions_from(start_partition).enumerate() {
+        let first_id = || metadata.all_partitions().next().map(|(id, _)| id);
+        let Some(start_id) = self.moves.next_to_compare.take().or_else(first_id) else { return false };
+        for (compared_count, (id, partition)) in metadata.partitions_from(start_id).enumerate() {
             let needs_move = comparison.move_reason(id, partition).is_some();
             if needs_move || compared_count == COMPARED_PARTITIONS_MAX {
                 self.moves.next_to_compare = Some(id);
@@ -165,9 +172,11 @@ impl Controller {
         false
     }
 
+    /// Replaces the repairs with the result of a search. An evacuation becomes the draft of a plan instead.
     fn adopt_repairs(&mut self, repairs: Repairs) {
         let Repairs { changes, is_plan } = repairs;
         self.moves.repairs.clear();
+        // A node may have crashed since its last report, so it must respond again before a repair relies on it.
         self.disks.reset_liveness();
         if is_plan {
             self.moves.draft = Some(PlanDraft { changes, has_begun: false });

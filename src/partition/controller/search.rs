@@ -1,4 +1,4 @@
-//! Computes the repairs: the changes after which each partition is as its topic asks.
+//! Computes the repairs: the changes of replicas after which each partition meets the [placement goal](super::goal).
 //!
 //! With thousands of partitions this can take seconds, and a leader that blocks for that long loses its leadership. The
 //! driver can therefore run the search on another thread, with a copy of the metadata. Because the metadata may change
@@ -43,7 +43,7 @@ pub(super) enum SearchState {
 pub(crate) struct Search {
     pub(super) goal: Goal,
     pub(super) disks: Disks,
-    /// Partitions that the active plan leaves out.
+    /// Partitions that the active plan skips.
     pub(super) skipped_by_plan: BTreeSet<PartitionId>,
     pub(super) metadata: Shared,
 }
@@ -52,62 +52,65 @@ pub(crate) struct Search {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Repairs {
     pub(crate) changes: Vec<Change>,
-    /// Whether they evacuate a node, and are to be submitted as a plan. They are then in ascending order.
+    /// Whether the changes evacuate a node, and are to be submitted as a plan. They are then sorted by partition.
     pub(crate) is_plan: bool,
 }
 
 impl Search {
     pub(crate) fn run(self) -> Repairs {
-        let metadata = self.metadata.into();
+        let metadata = Metadata::from(self.metadata);
         find_repairs(&self.goal.compare_with(&metadata), &self.disks, &self.skipped_by_plan)
     }
 }
 
-/// Finds the repairs. A partition for which no node has room gets a change all the same, which waits until one has.
+/// Finds the repairs. A partition that fits on no disk still gets a change, which is blocked until there is free space.
 pub(super) fn find_repairs(
     comparison: &Comparison<'_>,
     disks: &Disks,
     skipped_by_plan: &BTreeSet<PartitionId>,
 ) -> Repairs {
     let Comparison { goal, metadata, .. } = *comparison;
-    let (nodes, mut placements) =
-        planner_input(comparison, &active_plan_targets(comparison, disks, skipped_by_plan));
+    let plan_targets = active_plan_targets(comparison, disks, skipped_by_plan);
+    let (nodes, mut placements) = planner_input(comparison, &plan_targets);
     let mut projected_disks = disks.clone();
-    let mut changes = compute_safe_changes(&nodes, &placements, metadata, &mut |id, node| {
+    let mut try_reserve_space = |id: PartitionId, node: NodeId| {
         let leader = metadata.partition(id).and_then(|partition| partition.leader);
         let fits = leader.is_some_and(|leader| projected_disks.obstacle(id, leader, node).is_none());
         if fits {
             projected_disks.reserve(id, node);
         }
         fits
-    });
-    let cannot_proceed = |change: &Change| {
-        matches!(change_status(change, metadata, disks), ChangeStatus::Blocked(_) | ChangeStatus::Finished)
     };
+    let mut changes = compute_safe_changes(&nodes, &placements, metadata, &mut try_reserve_space);
+    let can_proceed = |change: &Change| is_actionable(change, metadata, disks);
     let evacuates = |change: &Change| {
         let Some(partition) = metadata.partition(change.partition) else { return false };
         partition.replicas.iter().any(|node| goal.evacuating.contains(node) && !change.to.contains(node))
     };
-    if metadata.plan().is_none() && changes.iter().any(|change| evacuates(change) && !cannot_proceed(change))
-    {
-        changes.retain(|change| !cannot_proceed(change));
+    if metadata.plan().is_none() && changes.iter().any(|change| evacuates(change) && can_proceed(change)) {
+        changes.retain(can_proceed);
         return Repairs { changes, is_plan: true };
     }
-    placements.retain(|placement| {
-        changes.binary_search_by_key(&placement.partition, |change| change.partition).is_err()
-    });
-    // The partitions that are left fit nowhere. They are planned regardless of free space.
-    let admit_all = &mut |_, _| true;
-    changes.extend(compute_safe_changes(&nodes, &placements, metadata, admit_all));
+    // The partitions that have no change yet fit nowhere. They are planned regardless of free space.
+    let has_change = |id: PartitionId| changes.binary_search_by_key(&id, |change| change.partition).is_ok();
+    placements.retain(|placement| !has_change(placement.partition));
+    let mut ignore_space = |_: PartitionId, _: NodeId| true;
+    changes.extend(compute_safe_changes(&nodes, &placements, metadata, &mut ignore_space));
     let isr_size =
         |change: &Change| metadata.partition(change.partition).map(|partition| partition.in_sync.len());
-    // Changes that can start come first, and among them the partitions with the smallest ISR.
-    changes.sort_by_cached_key(|change| (cannot_proceed(change), isr_size(change)));
+    // Changes that can proceed come first, because `false` sorts first, and among them the partitions with the smallest ISR.
+    changes.sort_by_cached_key(|change| (!can_proceed(change), isr_size(change)));
     changes.truncate(REPAIRS_MAX);
     Repairs { changes, is_plan: false }
 }
 
-/// Returns the targets of the partitions that the active plan is going to move, unless they would need an evacuation.
+/// Returns whether a change is neither finished nor blocked.
+fn is_actionable(change: &Change, metadata: &Metadata, disks: &Disks) -> bool {
+    !matches!(change_status(change, metadata, disks), ChangeStatus::Finished | ChangeStatus::Blocked(_))
+}
+
+/// Returns the target replicas of the partitions that the active plan is going to move. A target with a node that is being
+/// evacuated is left out, because its partition needs a repair anyway.
 fn active_plan_targets<'a>(
     comparison: &Comparison<'a>,
     disks: &Disks,
@@ -117,20 +120,17 @@ fn active_plan_targets<'a>(
     let is_pending = |change: &&Change| {
         !skipped_by_plan.contains(&change.partition)
             && !change.to.iter().any(|node| goal.evacuating.contains(node))
-            && !matches!(
-                change_status(change, metadata, disks),
-                ChangeStatus::Finished | ChangeStatus::Blocked(_)
-            )
+            && is_actionable(change, metadata, disks)
     };
     let Some(plan) = metadata.plan() else { return SortedMap::new() };
     plan.changes.iter().filter(is_pending).map(|change| (change.partition, &change.to[..])).collect()
 }
 
 /// Returns the planner's input: the nodes, and the partitions that need a repair. The replicas of all other partitions count
-/// as the [burden](PlanNode::burden) of their nodes.
+/// as the existing load ([`PlanNode::burden`]) of their nodes.
 ///
-/// A move completes only when all its replicas are in sync. So a partition also leaves its stuck replicas, unless it merely
-/// spans too few racks.
+/// A move completes only when all its replicas are in sync. So a repair also replaces the replicas that will not catch up
+/// soon, unless the partition merely spans too few racks.
 fn planner_input(
     comparison: &Comparison<'_>,
     active_plan_targets: &SortedMap<PartitionId, &[NodeId]>,
@@ -138,9 +138,9 @@ fn planner_input(
     let Comparison { goal, metadata, .. } = *comparison;
     let mut replica_counts: SortedMap<NodeId, u64> = SortedMap::new();
     let mut placements = Vec::new();
-    for (mut placement, (id, partition)) in
-        planning::placements(metadata).into_iter().zip(metadata.all_partitions())
-    {
+    // There is one placement for each partition, in the same order.
+    let all_placements = planning::placements(metadata);
+    for (mut placement, (id, partition)) in all_placements.into_iter().zip(metadata.all_partitions()) {
         let active_plan_target = active_plan_targets.get(&id).copied();
         let move_reason = comparison.move_reason(id, partition);
         if active_plan_target.is_none()
@@ -163,7 +163,9 @@ fn planner_input(
     (nodes, placements)
 }
 
-/// Runs the planner, and returns those of its changes that lose no redundancy, in ascending order.
+/// Runs the planner, and returns those of its changes that lose no redundancy, sorted by partition.
+///
+/// The planner places a new replica on a node only if `fits_on_node` accepts it.
 fn compute_safe_changes(
     nodes: &[PlanNode],
     placements: &[Placement],
@@ -176,6 +178,7 @@ fn compute_safe_changes(
         changes.into_iter().map(|change| (change.partition, change.to)).collect();
     let mut safe_changes = Vec::new();
     for placement in placements {
+        // Even if the planner leaves a placement as it is, the placement may lack stuck replicas that the partition has.
         let target = targets.remove(&placement.partition).unwrap_or_else(|| placement.replicas.clone());
         if let Some(change) = safe_change(placement.partition, target, metadata) {
             safe_changes.push(change);
@@ -189,14 +192,15 @@ fn safe_change(id: PartitionId, mut to: Vec<NodeId>, metadata: &Metadata) -> Opt
     let partition = metadata.partition(id)?;
     let spec = &metadata.topic(id.topic)?.spec;
     let from = partition.target().to_vec();
-    // A draining node keeps a replica that no other node takes.
-    let replicas_min = from.len().min(usize::from(spec.replicas));
+    // A repair may remove replicas only down to the replication factor. So an in-sync replica for which the planner has found no
+    // replacement stays, even on a draining node.
+    let kept_count_min = from.len().min(usize::from(spec.replicas));
     for node in from.iter().filter(|node| partition.in_sync.contains(node)) {
-        if to.len() < replicas_min && !to.contains(node) {
+        if to.len() < kept_count_min && !to.contains(node) {
             to.push(*node);
         }
     }
     let has_same_replicas = to.len() == from.len() && to.iter().all(|node| from.contains(node));
-    let has_enough_replicas = to.len() >= replicas_min.max(usize::from(spec.min_in_sync));
+    let has_enough_replicas = to.len() >= kept_count_min && to.len() >= usize::from(spec.min_in_sync);
     (has_enough_replicas && !has_same_replicas).then_some(Change { partition: id, from, to })
 }

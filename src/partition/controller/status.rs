@@ -1,4 +1,6 @@
-//! Derives the state of a change from the metadata and the reports of the disks.
+//! Derives the status of a change from the metadata and the nodes' disk reports.
+//!
+//! A [`Change`] names the old and the new replicas of one partition. It takes one or more *steps*, each of which is a reassignment.
 
 use super::disks::Disks;
 use super::moves::MoveObstacle;
@@ -8,23 +10,25 @@ use crate::partition::metadata::{ActivePlan, Command, Metadata, Partition};
 use crate::partition::planner::Change;
 use crate::partition::planner::steps::{self, ChangeProgress};
 
-/// The state of a change.
+/// The status of a change.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum ChangeStatus {
     /// It is done, or another command has reassigned the partition.
     Finished,
     /// Its reassignment is in progress, and nothing blocks it.
     UnderWay,
-    /// Its next reassignment waits for the reports of its nodes.
+    /// Its next reassignment waits for disk reports from the nodes involved.
     AwaitingReports,
-    /// Its next reassignment can start, with this target.
+    /// Its next reassignment can start, with these target replicas.
     Ready(Vec<NodeId>),
+    /// Its reassignment cannot start or complete.
     Blocked(MoveObstacle),
 }
 
-/// A partition in the form that the [steps] need.
+/// The data from which the next step of a partition is computed. It owns what [`steps::Now`] borrows.
 pub(super) struct StepInput<'a> {
     partition: &'a Partition,
+    /// Replicas that the reassignment in progress is adding.
     adding: Vec<NodeId>,
     min_in_sync: usize,
 }
@@ -49,16 +53,19 @@ impl<'a> StepInput<'a> {
 }
 
 pub(super) fn change_status(change: &Change, metadata: &Metadata, disks: &Disks) -> ChangeStatus {
-    let Some(state) = StepInput::of(change.partition, metadata) else { return ChangeStatus::Finished };
-    let partition = state.partition;
+    let Some(input) = StepInput::of(change.partition, metadata) else { return ChangeStatus::Finished };
+    let partition = input.partition;
     if let Some(target) = redirected_target(change, partition, metadata, disks) {
         return next_step_status(change.partition, partition, target, metadata, disks);
     }
-    match steps::change_progress(change, &state.current_state()) {
+    match steps::change_progress(change, &input.current_state()) {
         ChangeProgress::Done | ChangeProgress::Stale => ChangeStatus::Finished,
-        ChangeProgress::UnderWay => reassignment_obstacle(partition, metadata, disks)
-            .map_or(ChangeStatus::UnderWay, ChangeStatus::Blocked),
+        ChangeProgress::UnderWay => match reassignment_obstacle(partition, metadata, disks) {
+            Some(obstacle) => ChangeStatus::Blocked(obstacle),
+            None => ChangeStatus::UnderWay,
+        },
         ChangeProgress::Next(target) => {
+            // A step that only reorders the replicas does not need them to be in sync.
             let is_reordering = target.len() == partition.replicas.len()
                 && target.iter().all(|node| partition.replicas.contains(node));
             let is_lagging_replica =
@@ -87,14 +94,18 @@ pub(super) fn reassignment_obstacle(
     lagging_replicas.find_map(|node| node_obstacle(*node, metadata, disks))
 }
 
+/// Returns what keeps any replica on a node from catching up.
 fn node_obstacle(node: NodeId, metadata: &Metadata, disks: &Disks) -> Option<MoveObstacle> {
-    if metadata.is_active(node) {
-        disks.is_full(node).then_some(MoveObstacle::NoRoom(node))
-    } else {
+    if !metadata.is_active(node) {
         Some(MoveObstacle::Inactive(node))
+    } else if disks.is_full(node) {
+        Some(MoveObstacle::NoRoom(node))
+    } else {
+        None
     }
 }
 
+/// Returns the status of a change whose next step is a reassignment to `target`.
 fn next_step_status(
     id: PartitionId,
     partition: &Partition,
@@ -104,13 +115,17 @@ fn next_step_status(
 ) -> ChangeStatus {
     let Some(leader) = partition.leader else { return ChangeStatus::Blocked(MoveObstacle::NoLeader) };
     let new_replicas = || target.iter().copied().filter(|node| !partition.replicas.contains(node));
-    let obstacle = |node| node_obstacle(node, metadata, disks).or_else(|| disks.obstacle(id, leader, node));
+    let obstacle_on =
+        |node| node_obstacle(node, metadata, disks).or_else(|| disks.obstacle(id, leader, node));
+    if let Some(obstacle) = new_replicas().find_map(obstacle_on) {
+        return ChangeStatus::Blocked(obstacle);
+    }
+    // The ISR may shrink only to nodes that are known to be running.
     let is_shrinking = target.len() < partition.in_sync.len();
-    if let Some(obstacle) = new_replicas().find_map(obstacle) {
-        ChangeStatus::Blocked(obstacle)
-    } else if is_shrinking && !target.iter().all(|node| disks.is_confirmed_alive(*node, metadata)) {
-        ChangeStatus::AwaitingReports
-    } else if new_replicas().all(|node| disks.has_reports(id, leader, node, metadata)) {
+    if is_shrinking && !target.iter().all(|node| disks.is_confirmed_alive(*node, metadata)) {
+        return ChangeStatus::AwaitingReports;
+    }
+    if new_replicas().all(|node| disks.has_reports(id, leader, node, metadata)) {
         ChangeStatus::Ready(target)
     } else {
         ChangeStatus::AwaitingReports
@@ -120,7 +135,7 @@ fn next_step_status(
 /// Returns a new target for a reassignment that waits for an unavailable node, if the change removes that node.
 ///
 /// A reassignment cannot always be canceled instead, since its new replicas may be among those that acknowledged records.
-/// For the same reason all complete replicas stay until there are enough others. Then the change continues from there.
+/// For the same reason the new target contains the whole ISR. Later steps remove the replicas that the change does not keep.
 fn redirected_target(
     change: &Change,
     partition: &Partition,
@@ -128,7 +143,8 @@ fn redirected_target(
     disks: &Disks,
 ) -> Option<Vec<NodeId>> {
     let reassignment = partition.reassignment.as_deref()?;
-    if reassignment.target != change.from || reassignment_obstacle(partition, metadata, disks).is_none() {
+    let change_follows_reassignment = reassignment.target == change.from;
+    if !change_follows_reassignment || reassignment_obstacle(partition, metadata, disks).is_none() {
         return None;
     }
     let out_of_sync_targets = || change.to.iter().copied().filter(|node| !partition.in_sync.contains(node));
@@ -136,13 +152,15 @@ fn redirected_target(
         return None;
     }
     let mut target = partition.in_sync.clone();
-    target.extend(out_of_sync_targets().take(change.to.len().saturating_sub(target.len())));
+    let missing_count = change.to.len().saturating_sub(target.len());
+    target.extend(out_of_sync_targets().take(missing_count));
     let start = Command::StartReassignment {
         partition: change.partition,
         epoch: partition.epoch,
         target: target.clone(),
     };
-    metadata.judge(&start).is_ok().then_some(target)
+    let is_valid = metadata.judge(&start).is_ok();
+    is_valid.then_some(target)
 }
 
 /// Returns the progress of a plan and the reassignments that may start.
@@ -155,8 +173,13 @@ pub fn schedule(
     limits: steps::Limits,
     is_refused: impl Fn(PartitionId) -> bool,
 ) -> steps::Schedule {
-    let partition_ids = plan.changes.iter().map(|change| change.partition).filter(|id| !is_refused(*id));
-    let states: SortedMap<_, _> =
-        partition_ids.filter_map(|id| Some((id, StepInput::of(id, metadata)?))).collect();
-    steps::next(&plan.changes, |id| states.get(&id).map(StepInput::current_state), limits)
+    let mut inputs = SortedMap::new();
+    for change in &plan.changes {
+        if !is_refused(change.partition)
+            && let Some(input) = StepInput::of(change.partition, metadata)
+        {
+            inputs.insert(change.partition, input);
+        }
+    }
+    steps::next(&plan.changes, |id| inputs.get(&id).map(StepInput::current_state), limits)
 }

@@ -1,7 +1,8 @@
 //! Submits the plans of the controller, and cancels those that others have left incomplete.
 //!
-//! The controller holds a plan in memory only until all its parts are submitted. If it loses leadership before that, its
-//! successor cancels the incomplete plan after a timeout, and creates a new one if necessary.
+//! A plan is submitted in *parts*, each of which fits into one Raft entry. The controller keeps its plan in memory, as a *draft*,
+//! until all parts are submitted. If it loses leadership before that, its successor cancels the incomplete plan after a timeout,
+//! and creates a new one if necessary.
 
 use super::Controller;
 use super::progress::ForeignPlan;
@@ -12,18 +13,19 @@ use crate::partition::metadata::{ActivePlan, Command, Metadata, PLAN_PART, PlanP
 use crate::partition::planner::Change;
 
 impl Controller {
-    /// Returns the next command that completes or cancels a submission.
+    /// Returns the command that submits the next part of the draft, or that cancels another submitter's abandoned plan.
     pub(super) fn submit_plan(&mut self, now: Instant, metadata: &Metadata) -> Option<Command> {
         match metadata.plan() {
             Some(plan) if !plan.is_complete && !plan.is_cancelled => self.continue_submission(now, plan),
+            // The plan is complete or canceled, so no part can be added.
             Some(_) => {
                 self.moves.draft = None;
                 None
             }
             None => {
-                // A plan that was submitted in part and is not active any more was canceled.
                 let draft = self.moves.draft.as_ref()?;
                 if draft.has_begun {
+                    // The plan was submitted in part and is not active any more, so it was canceled.
                     self.moves.draft = None;
                     return None;
                 }
@@ -35,8 +37,8 @@ impl Controller {
 
     /// Continues an incomplete plan.
     ///
-    /// If its changes match those that this controller has planned, it submits the next part. Otherwise the plan has
-    /// another author. It is canceled when it has not grown for [`plan_patience`](super::Settings::plan_patience).
+    /// If the plan's changes match the draft, the controller submits the next part. Otherwise the plan has another
+    /// submitter, and is canceled when it has not grown for [`plan_patience`](super::Settings::plan_patience).
     fn continue_submission(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
         let submitted_count = plan.changes.len();
         if let Some(draft) = &mut self.moves.draft
@@ -61,14 +63,18 @@ impl Controller {
 
 /// Returns the command that submits as many of the remaining changes as fit into one part.
 fn submit_command(part: PlanPart, remaining_changes: &[Change]) -> Command {
-    let part_length_max = Knob::PlanPart.or(PLAN_PART);
-    let changes = remaining_changes.iter().take(part_length_max).cloned().collect();
-    Command::SubmitPlan { part, changes, is_last: remaining_changes.len() <= part_length_max }
+    let changes = remaining_changes.iter().take(part_length_max()).cloned().collect();
+    Command::SubmitPlan { part, changes, is_last: remaining_changes.len() <= part_length_max() }
 }
 
-/// Checks that the last submitted part of a plan equals the same part of `draft_changes`. The earlier parts were checked when
-/// they were the last.
+/// Returns whether the last submitted part of a plan equals the same range of `draft_changes`. Each earlier part was compared
+/// before the next one was submitted.
 fn last_part_matches(submitted_changes: &[Change], draft_changes: &[Change]) -> bool {
-    let last_part_start = submitted_changes.len().saturating_sub(Knob::PlanPart.or(PLAN_PART));
+    let last_part_start = submitted_changes.len().saturating_sub(part_length_max());
     draft_changes[last_part_start..] == submitted_changes[last_part_start..]
+}
+
+/// Returns the maximum number of changes in one part. The simulator may lower it.
+fn part_length_max() -> usize {
+    Knob::PlanPart.or(PLAN_PART)
 }

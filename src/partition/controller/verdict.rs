@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::partition::metadata::FenceReason;
 
 /// The controller's decision about a node.
+///
+/// The variants up to [`Outdated`](Verdict::Outdated) say why the controller takes no action. The others name its action. A
+/// *fenced* node is in no ISR, and leads no partition.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Verdict {
@@ -58,13 +61,13 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Returns whether the node is to be fenced because it seems gone.
+    /// Returns whether the node is to be fenced because it seems to have failed.
     pub(super) fn seems_failed(&self) -> bool {
         matches!(self, Verdict::Fence(reason) if seems_failed(*reason))
     }
 }
 
-/// Returns whether a node is fenced because it seems gone, not because the node or an operator requested it.
+/// Returns whether a reason for fencing comes from failure detection, and may therefore be a false positive.
 pub(super) fn seems_failed(reason: FenceReason) -> bool {
     matches!(reason, FenceReason::Dead | FenceReason::Silent)
 }

@@ -1,4 +1,4 @@
-//! What the controller remembers of a node: its last heartbeat, and how often it flapped.
+//! What the controller remembers of a node: its last heartbeat, its fitness to lead, and how often it was fenced (*flapped*).
 
 use core::time::Duration;
 
@@ -32,12 +32,12 @@ impl HeartbeatSender {
     }
 }
 
-/// Identifies a process by its disk and its start.
+/// Identifies a process by its disk and its boot ID.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Process {
     /// Identity of the disk.
     pub token: Token,
-    /// Identity of the start of the process. Later starts with the same disk have higher IDs.
+    /// Boot ID, which increases with each start on the same disk.
     pub boot: BootId,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct UnfitPeriods {
     pub is_sustained: bool,
     /// Number of recent periods that were sustained.
     pub count: u32,
-    /// Time before which the node gets no leadership.
+    /// Time before which the node gets no leadership. It is in the past unless the node was recently unfit.
     pub ineligible_until: Instant,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct Watch {
     pub flaps: u32,
     /// Time of the last fencing.
     pub last_fenced_at: Option<Instant>,
-    /// Whether the node leads all partitions that it is preferred for.
+    /// Whether the node is known to lead all partitions that it is preferred for. If not, its partitions are examined again.
     pub leads_all_preferred: bool,
     /// The node's last report on how well it would serve as a partition leader.
     pub fitness: FitnessReport,
@@ -87,7 +87,9 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Handles a heartbeat. If the last one is older than `steady_gap_max`, a new steady period begins.
+    /// Handles a heartbeat. `record` is the node's record in the metadata, or `None` if the node is not registered.
+    ///
+    /// If the previous heartbeat is older than `steady_gap_max`, a new steady period begins.
     pub(super) fn on_heartbeat(
         &mut self,
         now: Instant,
@@ -142,10 +144,10 @@ impl Watch {
         }
     }
 
-    /// Reclassifies the heartbeats that arrived before the current process was registered.
+    /// Matches the senders against the node's record: promotes a claimant that has been registered, and drops replaced processes.
     ///
-    /// This must run before the next heartbeat of that process is stored. Otherwise its older heartbeat in `claimant` would
-    /// later overwrite the newer one.
+    /// This must run before the next heartbeat of the registered process is stored. Otherwise its older heartbeat in
+    /// `claimant` would later overwrite the newer one.
     fn reclassify_senders(&mut self, record: &NodeRecord) {
         let registered_process = Process::of_record(record);
         if self.registered_sender.as_ref().is_some_and(|sender| sender.process() != registered_process) {
@@ -159,7 +161,7 @@ impl Watch {
         }
     }
 
-    /// Counts a fencing.
+    /// Counts a fencing, and restarts the steady period that the node needs to be unfenced.
     pub(super) fn record_fencing(&mut self, now: Instant, half_life: Duration) {
         self.flaps = self.recent_fencing_count(now, half_life).saturating_add(1).min(FLAPS_MAX);
         self.last_fenced_at = Some(now);
@@ -170,12 +172,13 @@ impl Watch {
 
     /// Returns the number of recent fencings. It is halved for each `half_life` since the last fencing.
     pub(super) fn recent_fencing_count(&self, now: Instant, half_life: Duration) -> u32 {
-        let time_since_fencing =
-            self.last_fenced_at.map_or(Duration::ZERO, |fenced_at| now.saturating_since(fenced_at));
+        let Some(last_fenced_at) = self.last_fenced_at else { return self.flaps };
         // A half-life of zero disables the decay.
-        let halvings = time_since_fencing.as_nanos().checked_div(half_life.as_nanos()).unwrap_or(0);
-        // After 32 or more halvings the shift overflows, and nothing is left.
-        self.flaps.checked_shr(saturating_u32(halvings)).unwrap_or(0)
+        if half_life.is_zero() {
+            return self.flaps;
+        }
+        let halvings = now.saturating_since(last_fenced_at).as_nanos() / half_life.as_nanos();
+        self.flaps.unbounded_shr(saturating_u32(halvings))
     }
 
     /// Returns the time of the last heartbeat of the process that is registered in the metadata.
@@ -193,13 +196,10 @@ impl Watch {
         self.active_since.map(|since| now.saturating_since(since))
     }
 
+    /// Returns whether any process has sent a heartbeat within [`UNREGISTERED_NODE_TIMEOUT`].
     pub(super) fn has_recent_heartbeat(&self, now: Instant) -> bool {
-        let received_at = [&self.registered_sender, &self.claimant]
-            .into_iter()
-            .flatten()
-            .map(|sender| sender.received_at)
-            .max();
-        received_at.is_some_and(|received_at| now.saturating_since(received_at) < UNREGISTERED_NODE_TIMEOUT)
+        let mut senders = self.registered_sender.iter().chain(&self.claimant);
+        senders.any(|sender| now.saturating_since(sender.received_at) < UNREGISTERED_NODE_TIMEOUT)
     }
 }
 

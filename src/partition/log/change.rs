@@ -15,11 +15,13 @@ pub struct Change {
 }
 
 impl Change {
-    /// Returns whether it adds records, for which a full disk has no room.
+    /// Returns whether the change adds records, which a full disk must reject. The batches of a
+    /// [tombstone log](super#tombstones) are only headers, and do not count.
     #[must_use]
     #[cfg(feature = "storage")]
     pub(crate) fn adds_records(&self) -> bool {
-        matches!(self.what, What::Append(_)) && self.partition.tombstones_of().is_none()
+        let is_tombstone_log = self.partition.tombstones_of().is_some();
+        matches!(self.what, What::Append(_)) && !is_tombstone_log
     }
 }
 
@@ -34,7 +36,7 @@ pub enum What {
     Trim(Offset),
     /// Removes all records, and restarts the log at this offset.
     Restart(Offset),
-    /// Marks the records before this offset as committed.
+    /// Sets the high watermark: the records before this offset are committed.
     Committed(Offset),
     /// Deletes the log.
     Remove,

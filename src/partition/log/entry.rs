@@ -23,7 +23,7 @@ pub struct Entry<T> {
     pub stamp: Option<Stamp>,
     /// Time at which the leader wrote it.
     pub time: WallSeconds,
-    /// Size of its records in bytes, including those that were truncated.
+    /// Size of its records in bytes. A truncation within the batch reduces `count`, but not this size.
     pub length: u32,
     /// The records, or their location.
     pub records: T,
@@ -34,7 +34,7 @@ impl<T> Entry<T> {
     #[must_use]
     pub fn of(batch: &Batch, records: T) -> Entry<T> {
         let Batch { first, epoch, count, stamp, time, .. } = *batch;
-        // A batch of more than 4 GiB could not be sent.
+        // This never saturates, because no message can carry a batch of 4 GiB.
         let length = saturating_u32(batch.records.len());
         Entry { first, epoch, count, stamp, time, length, records }
     }
@@ -52,10 +52,11 @@ impl<T> Entry<T> {
         self.first.plus(self.count.into())
     }
 
-    /// Returns whether the entry stands for lost records, and has no payload.
+    /// Returns whether the entry is a placeholder, which has no payload and keeps the offsets of records that were lost to damage.
     pub(super) fn is_placeholder(&self) -> bool {
         self.length == 0
     }
+
     /// Builds a batch from this header and `records`.
     #[must_use]
     pub fn batch(&self, records: Bytes) -> Batch {
@@ -65,15 +66,14 @@ impl<T> Entry<T> {
 }
 
 impl Entry<()> {
-    /// Returns the parts of this placeholder before and after `other`.
+    /// Returns the non-empty parts of this placeholder before and after `other`, which must overlap it.
     pub(super) fn remainders_around<T>(&self, other: &Entry<T>) -> impl Iterator<Item = Entry<()>> {
-        let placeholder_for = |Range { start, end }: Range<Offset>| {
-            if end <= start {
-                return None;
-            }
-            let count = u32::try_from(end.value() - start.value()).ok()?;
-            Some(Entry { first: start, count, ..self.clone() })
+        let to_placeholder = move |offsets: Range<Offset>| {
+            let count = saturating_u32(offsets.end.value() - offsets.start.value());
+            Entry { first: offsets.start, count, ..self.clone() }
         };
-        [self.first..other.first, other.end()..self.end()].into_iter().filter_map(placeholder_for)
+        let before = self.first..other.first;
+        let after = other.end()..self.end();
+        [before, after].into_iter().filter(|offsets| !offsets.is_empty()).map(to_placeholder)
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! A log is a contiguous sequence of batches. It is *truncated* at its end and *trimmed* at its start, normally at a
 //! batch boundary. If a truncation falls within a batch, the store keeps the batch with a reduced record count. If a
-//! trim falls within a batch, the store keeps the whole batch.
+//! trim falls within a batch, the store keeps the whole batch. An [`Entry`] of this module is a stored batch, not a Raft entry.
 //!
 //! [`Logs`] implements these rules for all logs of a store, and holds either the records or their locations on disk.
 //! `Logs<Bytes>`, which holds the records, is the reference model: every store must return the same batches.
@@ -37,10 +37,10 @@ pub use self::stored::Stored;
 pub(crate) use self::summaries::Summaries;
 use super::replica::io::Batch;
 use crate::base::id::{Offset, PartitionId};
-use crate::base::primitives::to_usize;
+use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::sorted_map::SortedMap;
 
-/// Maximum number of batches in the answer to one read. Small batches cost time by their number, not by their bytes.
+/// Maximum number of batches in the result of one read. A limit on bytes alone would not bound the time for many small batches.
 pub(crate) const BATCHES_PER_READ: usize = 2048;
 
 /// A request to read batches from a log.
@@ -50,7 +50,7 @@ pub struct Read {
     pub partition: PartitionId,
     /// Offset to read from. The first batch returned is the one that contains this record.
     pub from: Offset,
-    /// Upper limit: no batch ends after this offset, except perhaps the first one.
+    /// Exclusive end offset. Only the first batch returned may extend beyond it.
     pub until: Offset,
     /// Maximum total size of the records in bytes. The first batch is returned even if it is larger.
     pub bytes: usize,
@@ -66,7 +66,7 @@ pub struct Logs<T> {
     /// State of the disk space at startup.
     #[serde(skip)]
     room: Room,
-    /// Bytes that Raft entries may take on a full disk, if the store knows that.
+    /// Bytes that are left for Raft entries, or `None` if the disk is not full or the store does not measure them.
     #[serde(skip)]
     pub(crate) space_for_entries: Option<u64>,
     /// Summaries of the logs, if the store has loaded those instead of the batches. With `None`, [`Logs::stored`] computes them
@@ -81,8 +81,8 @@ pub struct Logs<T> {
 /// The state of the disk space for records at startup.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Room {
-    /// Bytes of records, deleted or not, that are stored next to Raft entries and cannot be reclaimed before the next
-    /// snapshot.
+    /// Bytes of records, deleted or not, that share their files with Raft entries, and so cannot be reclaimed before the next
+    /// Raft snapshot.
     pub awaiting_snapshot: u64,
     /// Bytes that must be deleted before the store accepts records again, or `None` if the disk is not full.
     pub missing: Option<u64>,
@@ -148,16 +148,6 @@ impl<T> Logs<T> {
 
     /// Applies a change other than an append. Ignores appends.
     pub fn change(&mut self, partition: PartitionId, operation: &What) {
-        self.change_with_removed(partition, operation, |_| {});
-    }
-
-    /// Applies a change other than an append, and calls `on_removed` for each batch that it removes.
-    pub(crate) fn change_with_removed(
-        &mut self,
-        partition: PartitionId,
-        operation: &What,
-        mut on_removed: impl FnMut(Entry<T>),
-    ) {
         if let Some(summaries) = &mut self.summaries {
             summaries.change(partition, operation);
         }
@@ -166,30 +156,26 @@ impl<T> Logs<T> {
             What::Append(_) => {}
             What::Truncate(end) => {
                 if let Some(log) = log {
-                    log.truncate(*end, on_removed);
+                    log.truncate(*end);
                 }
             }
             What::Trim(start) => {
                 if let Some(log) = log {
                     log.start = log.start.max(*start);
                     log.end = log.end.max(log.start);
-                    log.drop_trimmed(on_removed);
+                    log.drop_trimmed();
                 }
             }
             What::Restart(start) => {
-                if let Some(old_log) = self.by_partition.insert(partition, Log::new(*start)) {
-                    old_log.batches.into_iter().for_each(&mut on_removed);
-                }
+                self.by_partition.insert(partition, Log::new(*start));
             }
-            What::Committed(end) => {
+            What::Committed(high_watermark) => {
                 if let Some(log) = log {
-                    log.high_watermark = *end;
+                    log.high_watermark = *high_watermark;
                 }
             }
             What::Remove => {
-                if let Some(old_log) = self.by_partition.remove(&partition) {
-                    old_log.batches.into_iter().for_each(&mut on_removed);
-                }
+                self.by_partition.remove(&partition);
             }
         }
     }
@@ -209,14 +195,12 @@ impl<T> Logs<T> {
             let batches = log.batches.iter().map(convert_entry).collect();
             (*partition, Log { start, end, high_watermark, batches })
         };
-        let summaries = self.summaries.clone();
-        let damage = self.damage.clone();
         Logs {
             by_partition: self.by_partition.iter().map(convert_log).collect(),
             room: self.room,
             space_for_entries: self.space_for_entries,
-            summaries,
-            damage,
+            summaries: self.summaries.clone(),
+            damage: self.damage.clone(),
         }
     }
 
@@ -224,7 +208,8 @@ impl<T> Logs<T> {
     #[doc(hidden)]
     #[must_use]
     pub fn without_tombstones(mut self) -> Logs<T> {
-        self.by_partition.retain(|id, _| id.tombstones_of().is_none());
+        let is_tombstone_log = |id: &PartitionId| id.tombstones_of().is_some();
+        self.by_partition.retain(|id, _| !is_tombstone_log(id));
         self
     }
 
@@ -324,29 +309,29 @@ impl<T> Log<T> {
         self.batches.iter()
     }
 
-    fn truncate(&mut self, end: Offset, mut on_removed: impl FnMut(Entry<T>)) {
+    /// Removes the records from `end` on.
+    fn truncate(&mut self, end: Offset) {
         while let Some(mut last_batch) = self.batches.pop_back_if(|batch| batch.end() > end) {
             // A batch that spans the new end stays, with fewer records.
             if last_batch.first < end {
-                last_batch.count =
-                    u32::try_from(end.value() - last_batch.first.value()).unwrap_or(last_batch.count);
+                last_batch.count = saturating_u32(end.value() - last_batch.first.value());
                 self.batches.push_back(last_batch);
                 break;
             }
-            on_removed(last_batch);
         }
         self.end = self.end.min(end).max(self.start);
         self.high_watermark = self.high_watermark.min(self.end);
-        self.drop_trimmed(on_removed);
+        self.drop_trimmed();
     }
 
-    fn drop_trimmed(&mut self, mut on_removed: impl FnMut(Entry<T>)) {
-        while let Some(first_batch) = self.batches.pop_front_if(|batch| batch.end() <= self.start) {
-            on_removed(first_batch);
+    /// Removes the batches that lie entirely before the start of the log.
+    fn drop_trimmed(&mut self) {
+        while self.batches.front().is_some_and(|batch| batch.end() <= self.start) {
+            self.batches.pop_front();
         }
     }
 
-    /// Inserts a batch at its offset. If there is one already, replaces the location of its records.
+    /// Inserts a batch at its offset. If a batch begins there already, replaces only its records or their location.
     pub fn place(&mut self, entry: Entry<T>) {
         let position = self.batches.partition_point(|batch| batch.first < entry.first);
         match self.batches.get_mut(position) {
@@ -367,6 +352,7 @@ impl<T> Log<T> {
     pub fn is_whole(&self) -> bool {
         let mut next_offset = self.start;
         for batch in &self.batches {
+            // After a trim, the first batch may begin before the start of the log.
             let spans_start = next_offset == self.start && (batch.first..batch.end()).contains(&next_offset);
             if batch.first != next_offset && !spans_start {
                 return false;
@@ -379,12 +365,12 @@ impl<T> Log<T> {
     /// Returns the batches that match a [`Read`].
     pub fn select(&self, read: &Read) -> impl Iterator<Item = &Entry<T>> {
         let position = self.batches.partition_point(|batch| batch.end() <= read.from);
-        let until = read.until;
+        let end_offset = read.until;
         let mut remaining_bytes = read.bytes;
         let mut is_first = true;
         self.batches.iter().skip(position).take_while(move |batch| {
             let batch_bytes = to_usize(batch.length);
-            let fits = is_first || (batch.end() <= until && batch_bytes <= remaining_bytes);
+            let fits = is_first || (batch.end() <= end_offset && batch_bytes <= remaining_bytes);
             remaining_bytes = remaining_bytes.saturating_sub(batch_bytes);
             is_first = false;
             fits
@@ -394,7 +380,7 @@ impl<T> Log<T> {
 
 #[cfg(feature = "storage")]
 impl<T> Logs<T> {
-    /// Gives a log these offsets, and keeps its batches from `start` on. Creates the log if there is none.
+    /// Sets the start and the end of a log, and drops the batches before the start. Creates the log if there is none.
     pub(crate) fn extend_to(
         &mut self,
         partition: PartitionId,
@@ -405,8 +391,7 @@ impl<T> Logs<T> {
         log.start = offsets.start;
         log.end = offsets.end;
         log.high_watermark = high_watermark;
-        let ignore_removed = |_| {};
-        log.drop_trimmed(ignore_removed);
+        log.drop_trimmed();
     }
 }
 
@@ -428,12 +413,12 @@ impl Log<()> {
     /// before and after the batch remain.
     pub(crate) fn place_over_placeholder(&mut self, entry: Entry<()>) {
         let position = self.batches.partition_point(|batch| batch.end() <= entry.first);
-        if let Some(placeholder) = self.batches.get(position).cloned()
-            && placeholder.is_placeholder()
-            && placeholder.first < entry.end()
+        if let Some(existing) = self.batches.get(position).cloned()
+            && existing.is_placeholder()
+            && existing.first < entry.end()
         {
             self.batches.remove(position);
-            for remainder in placeholder.remainders_around(&entry) {
+            for remainder in existing.remainders_around(&entry) {
                 self.place(remainder);
             }
         }
@@ -442,7 +427,7 @@ impl Log<()> {
 }
 
 impl Logs<()> {
-    /// Applies a change without storing the records.
+    /// Applies a change, but keeps only the header of an appended batch.
     pub fn note(&mut self, change: &Change) {
         self.apply_with(change, |_| ());
     }

@@ -29,7 +29,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Creates an empty log that begins at `start`.
+    /// Creates the summary of an empty log that begins at `start`.
     #[must_use]
     pub fn new(partition: PartitionId, start: Offset, high_watermark: Offset) -> Stored {
         let epochs = Epochs::default();
@@ -49,10 +49,14 @@ impl Stored {
         }
     }
 
-    /// Returns the state with which a replica starts.
+    /// Returns the part of the summary with which the replication protocol starts.
     #[must_use]
     pub fn replica(&self) -> replica::Stored {
-        let log = Extent::stored(self.start, self.end);
-        replica::Stored { log, epochs: self.epochs.clone(), high_watermark: self.high_watermark }
+        let durable_offsets = Extent::stored(self.start, self.end);
+        replica::Stored {
+            log: durable_offsets,
+            epochs: self.epochs.clone(),
+            high_watermark: self.high_watermark,
+        }
     }
 }

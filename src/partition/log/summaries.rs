@@ -3,7 +3,7 @@
 //! A store that relocates batches finds them out of order during recovery. A log therefore consists of *runs* of
 //! consecutive batches, each with its own summary. The runs are merged when the log is complete.
 //!
-//! A placeholder for lost records has no payload. It is a run of its own, so that a repair can replace it.
+//! A placeholder for lost records has no payload. It is a run of its own, so that recovered records can replace it.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,16 +14,20 @@ use crate::base::id::{Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
 
-/// The runs of each log, by ascending offsets.
+/// High watermark that marks no record as committed.
+const UNKNOWN_HIGH_WATERMARK: Offset = Offset::new(0);
+
+/// The runs of each log, by ascending offsets. The summary of a run is a [`Stored`], like that of a whole log.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Summaries(SortedMap<PartitionId, Vec<Stored>>);
 
 impl Summaries {
+    /// Makes each summary the only run of its log.
     pub(super) fn of(summaries: Vec<Stored>) -> Summaries {
         Summaries(summaries.into_iter().map(|summary| (summary.partition, vec![summary])).collect())
     }
 
-    /// Returns whether the sizes of all runs add up.
+    /// Returns whether the size of each run is the sum of the sizes of its chunks.
     #[cfg(feature = "storage")]
     pub(crate) fn has_consistent_sizes(&self) -> bool {
         self.0.values().flatten().all(|run| run.chunks.adds_up())
@@ -31,31 +35,39 @@ impl Summaries {
 
     /// Adds a batch, unless a run contains it already.
     pub(crate) fn add<T>(&mut self, partition: PartitionId, entry: &Entry<T>) {
-        let unknown_high_watermark = Offset::default();
-        self.add_with_watermark(partition, entry, unknown_high_watermark);
+        self.add_with_watermark(partition, entry, UNKNOWN_HIGH_WATERMARK);
     }
 
-    /// Works as [`add`](Summaries::add), with a high watermark that may have been set before the run of the batch began.
+    /// Adds a batch like [`add`](Summaries::add), and forgets the old batches of its producer that are below `high_watermark`.
+    ///
+    /// The caller supplies the high watermark because a run knows only those that were set after it began.
     pub(crate) fn add_with_watermark<T>(
         &mut self,
         partition: PartitionId,
         entry: &Entry<T>,
         high_watermark: Offset,
     ) {
-        // A tombstone log has no high watermark, and only committed batches are deleted.
-        let committed_end = if partition.tombstones_of().is_some() { entry.end() } else { high_watermark };
+        // A tombstone log lists deleted batches. It has no high watermark, because only committed batches are deleted.
+        let is_tombstone_log = partition.tombstones_of().is_some();
+        let committed_end = if is_tombstone_log { entry.end() } else { high_watermark };
         let runs = self.0.entry(partition).or_default();
         split_placeholder(runs, entry);
-        let mut position = runs.partition_point(|run| run.start < entry.end());
+        let next_position = runs.partition_point(|run| run.start < entry.end());
         let can_merge =
             |previous_run: &Stored| !entry.is_placeholder() && to_placeholder(previous_run).is_none();
-        match runs[..position].last() {
+        let position = match runs[..next_position].last() {
             // The run contains the batch already.
             Some(previous_run) if entry.first < previous_run.end => return,
             // The batch extends the run.
-            Some(previous_run) if entry.first == previous_run.end && can_merge(previous_run) => position -= 1,
-            Some(_) | None => runs.insert(position, Stored::new(partition, entry.first, Offset::default())),
-        }
+            Some(previous_run) if entry.first == previous_run.end && can_merge(previous_run) => {
+                next_position - 1
+            }
+            // The batch begins a new run.
+            Some(_) | None => {
+                runs.insert(next_position, Stored::new(partition, entry.first, UNKNOWN_HIGH_WATERMARK));
+                next_position
+            }
+        };
         runs[position].push(entry);
         if let Some(producer_sequence) = entry.stamp {
             runs[position].producers.keep_recent(producer_sequence.producer, committed_end);
@@ -70,10 +82,10 @@ impl Summaries {
             What::Restart(_) | What::Remove => {
                 self.0.remove(&partition);
             }
-            What::Committed(end) => {
+            What::Committed(high_watermark) => {
                 for run in runs.iter_mut() {
-                    run.producers.commit(run.high_watermark..end);
-                    run.high_watermark = end;
+                    run.producers.commit(run.high_watermark..high_watermark);
+                    run.high_watermark = high_watermark;
                 }
             }
             What::Truncate(end) => {
@@ -102,7 +114,7 @@ impl Summaries {
         }
     }
 
-    /// Appends all runs of its partition to an empty log.
+    /// Merges all runs of a partition into `summary`, which must be the summary of its empty log.
     pub(crate) fn fill(&self, summary: &mut Stored) {
         let Some(runs) = self.0.get(&summary.partition) else { return };
         for run in runs {
@@ -116,7 +128,7 @@ impl Summaries {
     }
 }
 
-/// Removes the offsets of a batch from the placeholder that has them, if there is one.
+/// If a batch overlaps a placeholder, replaces the placeholder with its parts before and after the batch.
 fn split_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
     let position = runs.partition_point(|run| run.end <= entry.first);
     let Some(run) = runs.get(position) else { return };
@@ -126,7 +138,7 @@ fn split_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
     let Some(placeholder) = to_placeholder(run) else { return };
     let partition = run.partition;
     let to_run = |remainder: Entry<()>| {
-        let mut new_run = Stored::new(partition, remainder.first, Offset::default());
+        let mut new_run = Stored::new(partition, remainder.first, UNKNOWN_HIGH_WATERMARK);
         new_run.push(&remainder);
         new_run
     };
@@ -136,10 +148,12 @@ fn split_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
 /// Returns the run as a placeholder for lost records, or `None` if it has real batches.
 fn to_placeholder(run: &Stored) -> Option<Entry<()>> {
     let has_payload = run.chunks.bytes() > 0;
+    // The last timestamp keeps its default until a batch has a known time, which a placeholder does not.
     let has_timestamp = run.chunks.last_timestamp() != WallSeconds::default();
     if has_payload || has_timestamp {
         return None;
     }
+    // A placeholder is a single batch, so it has one epoch.
     if run.epochs.iter().count() != 1 {
         return None;
     }

@@ -1,4 +1,7 @@
 //! Metadata commands, their outcomes, and the reasons for rejecting them.
+//!
+//! A *session* of a node lasts from one registration to the next. Its ID is the node epoch, which corresponds to Kafka's broker
+//! epoch. A *plan* is a list of changes to the replicas of partitions, which the controller carries out as reassignments.
 
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +65,7 @@ pub enum Command {
         /// Whether to drain the node.
         is_draining: bool,
     },
-    /// Sets the weight and the rack of a node.
+    /// Sets the weight and the rack of a node, which determine its share of the replicas.
     SetShare {
         /// ID of the node.
         node: NodeId,
@@ -179,7 +182,7 @@ pub struct Registration {
     pub node: NodeId,
     /// Identity of the node's disk. A different token means that the node has lost its earlier records.
     pub token: Token,
-    /// Identity of the process that uses the disk.
+    /// Boot ID of the process, which increases with each start on the same disk.
     pub boot: BootId,
     /// Address at which nodes and clients reach the node.
     pub address: PeerName,
@@ -187,7 +190,7 @@ pub struct Registration {
     pub known: Option<NodeEpoch>,
     /// Previous session, if the node ended it with a clean shutdown.
     pub ended: Option<NodeEpoch>,
-    /// Whether the node syncs records to disk before it reports them, so that a crash loses no reported record.
+    /// Whether the node syncs records to disk before it acknowledges them, so that a crash loses no acknowledged record.
     pub is_durable: bool,
     /// Relative weight, at least 1. It applies only to the first registration; later ones keep the stored weight.
     pub weight: u32,
@@ -306,7 +309,7 @@ pub enum Outcome {
     Created(TopicId),
     /// ID of the submitted plan.
     Planned(PlanId),
-    /// Result of each change in the command.
+    /// Result of each ISR change in [`Command::AlterPartitions`], in order.
     Each(Vec<Result<Outcome, Refusal>>),
 }
 
@@ -412,7 +415,7 @@ pub enum Refusal {
         /// Current version of the configuration.
         current: u32,
     },
-    /// The cluster would have too many partitions. Create fewer.
+    /// The cluster would have this many partitions, which exceeds the limit. Create fewer.
     #[error("the cluster would have {0} partitions; the maximum is {max}", max = PARTITIONS_ACCEPTED)]
     TooManyPartitions(u64),
     /// The command creates no partitions. Create at least one.
@@ -468,10 +471,10 @@ pub enum Refusal {
     /// The replica cannot be elected. Choose an active replica that is in the ISR.
     #[error("node {0} is not eligible to become the leader")]
     NotEligible(NodeId),
-    /// The partition has a leader, so an unclean election is not allowed.
+    /// An unclean election is not allowed, because the partition has a leader, which is this node.
     #[error("node {0} is the leader, so an unclean election is not needed")]
     IsEligible(NodeId),
-    /// The reassignment target contains a node twice, or has fewer nodes than the minimum ISR size.
+    /// The reassignment target contains a node twice, or has fewer nodes than this minimum ISR size.
     #[error("the target must list at least {0} nodes, without duplicates")]
     Target(u16),
     /// The partition is not being reassigned.
@@ -486,13 +489,14 @@ pub enum Refusal {
     /// Another plan is in progress. Wait until it ends, or cancel it.
     #[error("plan {0} is still in progress; wait until it ends, or cancel it")]
     PlanIsActive(PlanId),
-    /// Another plan was submitted in the meantime. Fetch the metadata and retry.
+    /// Another plan was submitted in the meantime. Contains the ID of the most recent plan. Fetch the metadata and retry.
     #[error("the latest plan has changed to {}; fetch the metadata and retry", display_or_none(.0))]
     PlanStale(Option<PlanId>),
     /// The part does not continue the earlier parts. Contains the number of changes submitted so far.
     #[error("the plan has {0} changes so far; continue after them")]
     PlanPartStale(u32),
-    /// A change is invalid. List each partition once, in ascending order, with a non-empty set of distinct nodes.
+    /// The plan's change of this partition is invalid. List each partition once, in ascending order, with a
+    /// non-empty set of distinct nodes.
     #[error("the change of partition {0} is out of order, lists no node, or lists a node twice")]
     PlanChange(PartitionId),
     /// The plan is not in progress. It may have ended.
@@ -530,7 +534,7 @@ fn display_or_none<T: core::fmt::Display>(value: &Option<T>) -> String {
     }
 }
 
-/// Returns what to change when the minimum of replicas in sync does not fit the number of replicas.
+/// Returns what to change when the minimum ISR size is invalid for the replication factor `replicas`.
 fn min_in_sync_advice(replicas: &u16) -> String {
     if *replicas == 0 { "use 1 or more replicas".to_owned() } else { format!("use 1 to {replicas}") }
 }

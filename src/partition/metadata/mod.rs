@@ -18,7 +18,7 @@
 //!
 //! | Version | Identifies | Changes with |
 //! |---|---|---|
-//! | node epoch | one session of a node | each registration; it is the index of that log entry |
+//! | node epoch | one session of a node, from one registration to the next | each registration; it is the index of that log entry |
 //! | [`NodeRecord::changed`] | one version of a node record | each change; it is the index of that log entry |
 //! | leader epoch | the leader that may write | each leader change, and each removal of a replica |
 //! | partition epoch | one version of a [`Partition`] | each change |
@@ -111,6 +111,7 @@ pub enum Delta {
 }
 
 /// The nodes, topics and partitions of a cluster. See the [module documentation](self).
+// The derived fields are lookup tables. They are not serialized, but rebuilt from `state`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq)]
 #[serde(try_from = "State")]
 pub struct Metadata {
@@ -121,7 +122,7 @@ pub struct Metadata {
     leaderless: BTreeSet<PartitionId>,
     /// Partitions that are being reassigned; derived.
     reassigning: BTreeSet<PartitionId>,
-    /// Number of partitions for which each node [lags](Partition::lagging), without zeros; derived.
+    /// Number of [out-of-sync](Partition::lagging) replicas on each node that has any; derived.
     lagging_counts: SortedMap<NodeId, usize>,
     /// Number of partitions; derived.
     partition_count: usize,
@@ -140,7 +141,7 @@ struct State {
     names: SortedMap<String, TopicId>,
     /// The plan in progress, if any. It is in an `Arc` for the same reason.
     plan: Option<Arc<ActivePlan>>,
-    /// Latest plan, even if it has ended. So a repeated first part of that plan does not start it again.
+    /// ID of the most recent plan, even if it has ended, so that a duplicate of its first part does not start it again.
     last_plan: Option<PlanId>,
 }
 
@@ -151,22 +152,22 @@ impl Serialize for Metadata {
 }
 
 /// A cheap copy of the metadata, to plan with or to serialize in another task. It shares the topics, and leaves out
-/// everything derived.
+/// the derived fields and the topic names. [`Metadata`] that is converted from it cannot look up a topic by name.
 #[derive(Clone, Debug)]
 pub(crate) struct Shared(State);
 
 impl Shared {
     /// Returns a value that serializes as the [`Metadata`] would.
-    pub(crate) fn into_serializable(mut self) -> impl Serialize {
-        let names = self.0.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id));
-        self.0.names = names.collect();
-        self.0
+    pub(crate) fn into_serializable(self) -> impl Serialize {
+        let Shared(mut state) = self;
+        state.names = state.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id)).collect();
+        state
     }
 }
 
 impl From<Shared> for Metadata {
-    fn from(shared: Shared) -> Metadata {
-        Metadata::from_state(shared.0)
+    fn from(Shared(state): Shared) -> Metadata {
+        Metadata::from_state(state)
     }
 }
 
@@ -264,7 +265,7 @@ impl Metadata {
         }
     }
 
-    /// Returns a copy that shares the topics and the plan. It omits the index of names, which can be rebuilt from the topics.
+    /// Returns a copy that shares the topics and the plan. It omits `names`, which can be rebuilt from the topics.
     pub(crate) fn share(&self) -> Shared {
         let State { feature_level, nodes, topics, names: _, plan, last_plan } = &self.state;
         Shared(State {
@@ -315,7 +316,7 @@ impl Metadata {
     /// Returns the state of a partition.
     #[must_use]
     pub fn partition(&self, partition: PartitionId) -> Option<&Partition> {
-        self.topic(partition.topic)?.partitions.get(usize::try_from(partition.number).ok()?)
+        self.topic(partition.topic)?.partitions.get(to_usize(partition.number))
     }
 
     /// Iterates over all partitions in ascending order of ID.
@@ -323,6 +324,7 @@ impl Metadata {
         self.state.topics.iter().flat_map(|(topic_id, topic)| {
             let numbered = (0..).zip(&topic.partitions);
             numbered.map(|(number, partition)| {
+                // The simulator measures the work of a step by the partitions that it visits.
                 effort::spend(1);
                 (PartitionId { topic: *topic_id, number }, partition)
             })
@@ -335,8 +337,9 @@ impl Metadata {
         self.partition_count
     }
 
-    /// Returns an upper bound on the number of partitions that the last command has examined or changed. `partition_count_before`
-    /// is the number of partitions before that command.
+    /// Returns an upper bound on the number of partitions that the last command has examined or changed.
+    ///
+    /// The arguments are the result of that command, its deltas, and the number of partitions before it.
     ///
     /// The encoded size of a command does not show its cost: the shortest ones examine all partitions of a node or a topic.
     pub(crate) fn examined_partition_count(
@@ -347,20 +350,19 @@ impl Metadata {
     ) -> usize {
         let alteration_count = if let Ok(Outcome::Each(results)) = result { results.len() } else { 0 };
         let examined_count_of = |delta: &Delta| match delta {
-            Delta::Node(node) | Delta::NodeGone(node) => {
-                self.partitions_by_node.get(node).map_or(0, BTreeSet::len)
-            }
+            Delta::Node(node) | Delta::NodeGone(node) => self.replica_count(*node),
             Delta::Topic(topic) => self.topic(*topic).map_or(0, |topic| topic.partitions.len()),
             Delta::Partition(_) => 1,
             Delta::TopicGone(_) | Delta::MayHaveLost(_) | Delta::Plan | Delta::FeatureLevel => 0,
         };
         let examined_count: usize = deltas.iter().map(examined_count_of).sum();
+        // The last summand counts the partitions that were created or deleted.
         examined_count + alteration_count + partition_count_before.abs_diff(self.partition_count)
     }
 
     /// Iterates over the partitions that are being reassigned.
     pub(crate) fn reassigning(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
-        self.reassigning.iter().filter_map(|id| Some((*id, self.partition(*id)?)))
+        self.reassigning.iter().filter_map(|id| self.partition(*id).map(|partition| (*id, partition)))
     }
 
     /// Iterates over the partitions from `first` on, in ascending order of ID.
@@ -383,9 +385,10 @@ impl Metadata {
         partitions.copied().inspect(|_| effort::spend(1))
     }
 
-    /// Iterates over the partitions that lose their last complete copy with `node`, by topic name and number.
+    /// Iterates over the partitions that would lose their last complete replica if `node` were removed.
     ///
-    /// A copy is complete if it is in sync or eligible. Only copies on nodes for which `is_remaining` is `true` count as others.
+    /// Each item is a topic name and a partition number. A replica is complete if it is in sync or eligible. A replica on another
+    /// node counts only if `is_remaining` returns `true` for that node.
     pub fn partitions_lost_with(
         &self,
         node: NodeId,
@@ -395,8 +398,8 @@ impl Metadata {
             let partition = self.partition(id)?;
             let topic = self.topic(id.topic)?;
             let complete_replicas = || partition.in_sync.iter().chain(&partition.eligible).copied();
-            let has_complete_copy = complete_replicas().any(|replica| replica == node);
-            let is_lost = has_complete_copy
+            let is_complete_on_node = complete_replicas().any(|replica| replica == node);
+            let is_lost = is_complete_on_node
                 && !complete_replicas().any(|replica| replica != node && is_remaining(replica));
             is_lost.then_some((topic.spec.name.as_str(), id.number))
         })
@@ -425,7 +428,7 @@ impl Metadata {
         self.leaderless.len()
     }
 
-    /// Returns the number of partitions for which a node [lags](Partition::lagging).
+    /// Returns the number of [out-of-sync](Partition::lagging) replicas on a node.
     pub(crate) fn lagging_count(&self, node: NodeId) -> usize {
         self.lagging_counts.get(&node).copied().unwrap_or_default()
     }
@@ -447,7 +450,7 @@ impl Metadata {
         self.state.last_plan
     }
 
-    /// Returns whether a node may be in sync and lead.
+    /// Returns whether a node is registered and active, so that it can join ISRs and lead partitions.
     pub(crate) fn is_active(&self, node: NodeId) -> bool {
         self.node(node).is_some_and(|record| record.state == NodeState::Active)
     }
@@ -510,7 +513,7 @@ impl Metadata {
         }
     }
 
-    /// Builds the derived indexes.
+    /// Creates the metadata from a state, and computes the derived fields.
     fn from_state(state: State) -> Metadata {
         let mut metadata = Metadata { state, ..Metadata::default() };
         for (topic_id, topic) in &metadata.state.topics {
