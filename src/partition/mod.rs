@@ -67,7 +67,7 @@ pub use self::ring::{HashRing, Moved, RackPolicy, RingError, RingNode};
 use crate::base::id::NodeId;
 
 /// Describes the leader of a partition in an error message.
-fn current_leader(leader: &Option<NodeId>) -> String {
+fn describe_leader(leader: &Option<NodeId>) -> String {
     match leader {
         Some(leader) => format!("node {leader} leads"),
         None => "no node leads".to_owned(),

@@ -10,7 +10,7 @@ use super::{Recovery, TopicSpec};
 use crate::base::id::{
     BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PartitionId, PeerName, Token, TopicId,
 };
-use crate::partition::current_leader;
+use crate::partition::describe_leader;
 use crate::partition::planner::Change;
 use crate::partition::retention::Retention;
 
@@ -455,7 +455,7 @@ pub enum Refusal {
         current: PartitionEpoch,
     },
     /// The sender is not the leader of the partition, or its leader epoch is stale.
-    #[error("the leader or its epoch has changed: {} in epoch {epoch}", current_leader(.leader))]
+    #[error("the leader or its epoch has changed: {} in epoch {epoch}", describe_leader(.leader))]
     LeaderStale {
         /// Current leader, if there is one.
         leader: Option<NodeId>,

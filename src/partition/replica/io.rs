@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, ProducerId, RequestId};
 use crate::base::payload;
 use crate::base::time::WallSeconds;
-use crate::partition::current_leader;
+use crate::partition::describe_leader;
 use crate::partition::metadata::Alteration;
 
 /// A batch of consecutive records that a leader appended together.
@@ -154,7 +154,7 @@ pub enum Acks {
 #[non_exhaustive]
 pub enum ProduceError {
     /// This node is not the leader, and nothing was written. Send the records to the leader.
-    #[error("this node is not the leader of the partition; {} in epoch {epoch}", current_leader(.leader))]
+    #[error("this node is not the leader of the partition; {} in epoch {epoch}", describe_leader(.leader))]
     NotLeader {
         /// Leader of the partition, if there is one.
         leader: Option<NodeId>,
@@ -170,7 +170,7 @@ pub enum ProduceError {
         min_in_sync: usize,
     },
     /// The leader changed after the records were appended. They may or may not be committed.
-    #[error("the leader has changed: {}; the records may or may not be committed", current_leader(.leader))]
+    #[error("the leader has changed: {}; the records may or may not be committed", describe_leader(.leader))]
     Deposed {
         /// Leader of the partition, if there is one.
         leader: Option<NodeId>,
