@@ -1,4 +1,7 @@
-//! Opens a segment log as a node does, from its checkpoint, and compares the result with a full read.
+//! Compares the two ways to open a segment log.
+//!
+//! A node *resumes* from the checkpoint, which yields only a summary of each partition log. A *full read* scans all
+//! segments, and also lists each record batch.
 
 use rivven_cluster::driver::{Folder, Owner, ReadOnly, SegmentStorage, Storage as _, StorageError};
 use rivven_cluster::formation::FormationState;
@@ -8,10 +11,10 @@ use rivven_cluster::partition::log::{Log, Logs, Stored};
 use rivven_cluster::partition::replica::producers::Sequel;
 use rivven_cluster::sorted_map::SortedMap;
 
-/// The salt with which a store is opened only to be read. Its value does not matter.
+/// The checksum salt with which a store is opened only to be read. Its value does not matter.
 pub(crate) const READ_ONLY_SALT: u64 = 0;
 
-/// Adds all batches, which the checkers need, to the durable state of a start from the checkpoint.
+/// Adds the record batches that a full read of `folder` finds to the `resumed` state. The checkers need them.
 ///
 /// # Errors
 ///
@@ -19,14 +22,15 @@ pub(crate) const READ_ONLY_SALT: u64 = 0;
 ///
 /// # Panics
 ///
-/// If that state differs from the result of a full read.
+/// If `resumed` differs from the result of a full read.
 pub(crate) fn with_batches<F: Folder>(
     resumed: Durable,
     folder: F,
     owner: &Owner,
 ) -> Result<Durable, StorageError> {
     let full_read = SegmentStorage::open(ReadOnly(folder), owner, READ_ONLY_SALT)?.recover()?;
-    // A marker beside the log says that the store replaces a quarantined one. The full read does not look at it.
+    // `standing` is the formation state. A store that replaces a quarantined one resumes as `Damaged`, because of a
+    // marker file that the full read ignores.
     let has_quarantine_marker =
         resumed.standing == FormationState::Damaged && full_read.standing == FormationState::Fresh;
     let comparisons = [
@@ -37,51 +41,56 @@ pub(crate) fn with_batches<F: Folder>(
         ("high watermarks", watermarks(&resumed.logs).eq(watermarks(&full_read.logs))),
         ("hard state", resumed.hard_state == full_read.hard_state),
     ];
-    if let Some((part, _)) = comparisons.into_iter().find(|(_, is_equal)| !is_equal) {
-        panic!("a start from the checkpoint and a full read differ in the {part}");
+    for (part, is_equal) in comparisons {
+        assert!(is_equal, "a start from the checkpoint and a full read differ in the {part}");
     }
     Ok(with_batches_from_logs(resumed, &full_read.logs))
 }
 
-/// Checks that a start has found logs with the offsets and epochs of these batches.
+/// Returns whether the logs in `resumed` have the same offsets, leader epochs and high watermarks as `full_logs`.
 pub(crate) fn has_extents(resumed: &Durable, full_logs: &Logs<()>) -> bool {
-    let extent = |log: Stored| (log.partition, log.start, log.end, log.epochs);
-    resumed.logs.stored().into_iter().map(extent).eq(full_logs.stored().into_iter().map(extent))
-        && watermarks(&resumed.logs).eq(watermarks(full_logs))
+    // `Logs::stored` returns the summary of each log.
+    let extent = |summary: Stored| (summary.partition, summary.start, summary.end, summary.epochs);
+    let resumed_extents = resumed.logs.stored().into_iter().map(extent);
+    let full_extents = full_logs.stored().into_iter().map(extent);
+    resumed_extents.eq(full_extents) && watermarks(&resumed.logs).eq(watermarks(full_logs))
 }
 
 fn watermarks<T>(logs: &Logs<T>) -> impl Iterator<Item = Offset> {
     logs.iter().map(|(_, log)| log.high_watermark())
 }
 
-/// Adds the batches in `full_logs` to the durable state of a start, which has only summaries of the logs.
+/// Adds the batches in `full_logs` to the `resumed` state. In a `Logs<()>`, batches have no records.
 ///
 /// # Panics
 ///
 /// If the summaries do not match the batches.
 pub(crate) fn with_batches_from_logs(mut resumed: Durable, full_logs: &Logs<()>) -> Durable {
-    let extents = |logs: Vec<Stored>| {
-        Vec::from_iter(
-            logs.into_iter().map(|log| (log.partition, log.start..log.end, log.high_watermark, log.epochs)),
-        )
+    let describe = |logs: &Logs<()>| {
+        let key_fields = |summary: Stored| {
+            (summary.partition, summary.start..summary.end, summary.high_watermark, summary.epochs)
+        };
+        Vec::from_iter(logs.stored().into_iter().map(key_fields))
     };
     assert!(
         has_extents(&resumed, full_logs),
         "a start finds {:?}, but the store has {:?}",
-        extents(resumed.logs.stored()),
-        extents(full_logs.stored())
+        describe(&resumed.logs),
+        describe(full_logs)
     );
     for (partition, log) in full_logs.iter() {
         let resumed_log = resumed.logs.get_mut(partition).expect("it has a summary");
-        assert!(Log::batches(resumed_log).next().is_none(), "a start lists each batch");
+        let is_summary_only = Log::batches(resumed_log).next().is_none();
+        assert!(is_summary_only, "a start lists each batch");
         for batch in log.batches() {
-            resumed_log.place(batch.with(()));
+            let batch_without_records = batch.with(());
+            resumed_log.place(batch_without_records);
         }
     }
     resumed
 }
 
-/// Checks that a start has found the last batch of each producer, by which the node detects a retry.
+/// Checks that the summaries in `durable` have the last batch of each producer, by which the node detects a retry.
 ///
 /// A summary has only the last few committed batches of a producer, so a truncation below the high watermark may leave none.
 /// The partitions for which `may_lack_producers` holds are skipped.
@@ -90,8 +99,12 @@ pub(crate) fn with_batches_from_logs(mut resumed: Durable, full_logs: &Logs<()>)
 ///
 /// If such a batch is missing from any other partition.
 pub(crate) fn check_producers(durable: &Durable, may_lack_producers: impl Fn(PartitionId) -> bool) {
-    let logs = durable.logs.stored().into_iter().zip(durable.logs.iter());
-    for (summary, (partition, log)) in logs.filter(|(summary, _)| !may_lack_producers(summary.partition)) {
+    let summaries = durable.logs.stored();
+    for (summary, (partition, log)) in summaries.into_iter().zip(durable.logs.iter()) {
+        if may_lack_producers(summary.partition) {
+            continue;
+        }
+        // The stamp of a batch is its producer ID and sequence number.
         let mut last_by_producer = SortedMap::new();
         for batch in log.batches() {
             if batch.first >= log.start()
@@ -101,9 +114,10 @@ pub(crate) fn check_producers(durable: &Durable, may_lack_producers: impl Fn(Par
             }
         }
         for (stamp, batch) in last_by_producer.into_values() {
-            let verdict_on_retry = summary.producers.judge(stamp, batch.count);
+            // A retry of the batch must be recognized as a duplicate.
+            let sequence_check = summary.producers.judge(stamp, batch.count);
             let is_detected_as_retry =
-                matches!(verdict_on_retry, Sequel::Repeats(original) if original.first == batch.first);
+                matches!(sequence_check, Sequel::Repeats(original) if original.first == batch.first);
             assert!(
                 is_detected_as_retry,
                 "a start forgets the last batch of a producer in {partition}: {batch:?}"

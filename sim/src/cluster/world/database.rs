@@ -1,4 +1,4 @@
-//! The part of a node's disk that holds the database of a state on disk.
+//! The database in which a state machine keeps its state on disk, and the offline commands that open it.
 
 use rivven_cluster::driver::Owner;
 use rivven_cluster::driver::backup::{BackupError, verify_database};
@@ -13,9 +13,11 @@ use crate::cluster::checkers::databases::Contents;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 use crate::cluster::storage::offline::{OfflineBackup, SurvivorState, power_loss_rng};
 
-/// Returns whether the last release of an application keeps its state on disk.
+/// Returns whether the latest release of an application keeps its state on disk.
 pub(super) fn has_state_on_disk(app: &impl Application) -> bool {
+    // Releases are numbered from 1, so their count is the number of the latest.
     let latest_release = app.releases();
+    // `stored` returns the database of a state machine, if it has one.
     app.machine_on(latest_release, Device::default()).is_ok_and(|machine| machine.stored().is_some())
 }
 
@@ -25,7 +27,7 @@ impl DatabaseDisk {
         self.forget_ended_faults();
         let is_new = self.image().is_empty();
         let machine = app.machine_on(release, self.device.attach()).map_err(|error| error.to_string());
-        // The application has just set the original capacity.
+        // `machine_on` resets the capacity of the device, so add the operator's extra space again.
         if let Some(capacity) = self.enlarged_capacity {
             self.device.set_capacity(capacity);
         }
@@ -34,16 +36,18 @@ impl DatabaseDisk {
             self.has_database = true;
         }
         self.settle();
+        // Discard a database that was only partly created.
         if machine.is_err() && is_new {
             self.replace(DatabaseImage::default());
         }
         machine
     }
 
-    /// Forgets the faults that have ended. They explain no error of a new process.
+    /// Resets `may_fail` to whether a fault is active now. Faults that have ended explain no error of a new process.
     pub(super) fn forget_ended_faults(&mut self) {
-        let faults = self.device.disk_faults().or(self.device.files().disk_faults());
-        self.may_fail = faults.causes_errors();
+        let block_faults = self.device.disk_faults();
+        let file_faults = self.device.files().disk_faults();
+        self.may_fail = block_faults.or(file_faults).causes_errors();
     }
 
     /// Completes all writes and syncs. Call this before a node learns that any of them has returned.
@@ -51,28 +55,31 @@ impl DatabaseDisk {
         self.device.settle();
     }
 
+    /// Simulates a crash of the kind `cut`, which may lose unsynced writes.
     pub(super) fn cut(&self, cut: Cut, rng: &mut Stream) {
         if self.has_database {
             self.device.cut(cut, rng);
         }
     }
 
-    /// Sets the faults that the disk reports as errors. Detecting a misdirected write is the job of the database engine.
+    /// Sets the active faults, except for misdirected writes: only the database engine could detect those, not the node.
     pub(super) fn set_faults(&mut self, faults: DiskFaults) {
         self.may_fail |= faults.causes_errors();
         self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
     }
 
-    /// Records that the node has restored a snapshot. That syncs its state, unless the database fails.
-    pub(super) fn on_restored(&mut self, stored: &Stored) {
+    /// Records that the node has restored a snapshot into `database`. A restore syncs the state, unless the database fails.
+    pub(super) fn on_restored(&mut self, database: &Stored) {
         self.settle();
-        self.must_have_state |= stored.can_keep_state();
+        self.must_have_state |= database.can_keep_state();
     }
 
+    /// Returns a copy of the durable contents.
     pub(super) fn image(&self) -> DatabaseImage {
         DatabaseImage { blocks: self.device.image(), files: self.device.files().image() }
     }
 
+    /// Replaces the contents by an image.
     pub(super) fn replace(&mut self, image: DatabaseImage) {
         self.device.replace(image.blocks);
         self.device.replace_files(image.files);
@@ -86,9 +93,9 @@ pub(super) struct Binary<'a, A> {
     pub(super) release: u16,
 }
 
-/// The operations of an operator on a stopped node, with the binary of a release.
+/// The commands that an operator runs on a stopped node.
 impl NodeDisk {
-    /// Runs a command of the operator on the state machine of a binary, and then cuts the power.
+    /// Runs a command on the state machine of a binary. Then cuts the power, because its effects must be durable.
     fn run_offline_command<A: Application, T>(
         &mut self,
         Binary { app, release }: Binary<'_, A>,
@@ -119,7 +126,7 @@ impl NodeDisk {
         if self.is_excused_by_missing_state(&backup) { None } else { Some(backup) }
     }
 
-    /// Replaces the log by a backup, and restores that into the database, which may hold a later state.
+    /// Restores a backup to the log and to the database, even if the database holds a later state.
     pub(super) fn restore_with_binary(
         &mut self,
         binary: Binary<'_, impl Application>,
@@ -132,7 +139,8 @@ impl NodeDisk {
         })
     }
 
-    /// Returns `false` if the database has no state yet, so that the node cannot be expected to continue alone.
+    /// Returns whether the node is expected to survive a forced recovery as the only member. It is, unless its database has
+    /// not received a state yet.
     pub(super) fn can_continue_alone(&mut self, binary: Binary<'_, impl Application>, owner: &Owner) -> bool {
         if !self.database.has_database {
             return true;
@@ -143,7 +151,9 @@ impl NodeDisk {
         !self.is_excused_by_missing_state(&verified)
     }
 
-    /// Returns the contents of a survivor's database, if they do not follow from the log that it had.
+    /// Returns the contents of the database if replaying the log of the `survivor` does not lead to them.
+    ///
+    /// The survivor is the node that a forced recovery or a restore leaves as the only member.
     pub(super) fn rows_not_from_log(
         &mut self,
         binary: Binary<'_, impl Application>,
@@ -167,6 +177,7 @@ impl NodeDisk {
 
     /// Checks whether a command has failed only because the node has not received its first state yet.
     fn is_excused_by_missing_state<T>(&self, result: &Result<T, BackupError>) -> bool {
-        !self.database.must_have_state && matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))))
+        let lacks_state = matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))));
+        lacks_state && !self.database.must_have_state
     }
 }

@@ -1,4 +1,6 @@
-//! The flight recordings of simulated nodes. Each must replay, and one with hashed payloads shows nothing that users wrote.
+//! Checks the flight recordings of simulated nodes, which hold their latest inputs and outputs.
+//!
+//! Each recording must replay, and one with hashed payloads must contain no user data.
 
 use rivven_cluster::flight::{Key, Payloads, Ring, Tape};
 use rivven_cluster::rng::Seed;
@@ -9,14 +11,16 @@ use crate::cluster::observe::coverage::Coverage;
 use crate::kit::trace::Trace;
 use crate::reachable;
 
-/// Size of a recording in bytes: so small that the ring wraps around.
+/// Size of the ring buffer of a recorder: so small that it wraps around.
 const RING_BYTES: usize = 16 * 1024;
-/// Keys of the built-in clients, and the padding of their values.
+/// Samples of user data: two keys that the built-in clients write, and the padding of their values.
 const USER_DATA: [&str; 3] = ["own 1", "shared 0", "------------"];
 
 /// The settings of the flight recorders in a run.
 pub(super) struct RecorderSettings {
+    /// Whether payloads are recorded whole or hashed.
     payloads: Payloads,
+    /// Key of the payload hashes.
     key: Key,
 }
 
@@ -31,7 +35,7 @@ impl RecorderSettings {
         Ring::new(RING_BYTES, self.payloads, self.key)
     }
 
-    /// Checks that a recording replays, and that it shows no user data if its payloads are hashed.
+    /// Checks that the recording on `tape` replays, and that it contains no user data if its payloads are hashed.
     pub(super) fn check(&self, tape: Tape, checkers: &mut Checkers, coverage: &mut Coverage) {
         let file: Vec<u8> = tape.into_chunks().flatten().collect();
         let is_in_file =
@@ -42,7 +46,7 @@ impl RecorderSettings {
             checkers.record_violation(Rule::Replay, format!("a flight shows what users wrote: {user_data}"));
         }
         let replay_result = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
-        if replay_result.as_ref().is_ok_and(|replay_result| replay_result.is_same()) {
+        if replay_result.as_ref().is_ok_and(|outcome| outcome.is_same()) {
             reachable!(coverage, FlightReplayed);
             checkers.count_check(Rule::Replay);
         } else {

@@ -12,6 +12,9 @@ use rivven_cluster::quic::{Authority, Credentials, Identity};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::sorted_map::SortedMap;
 
+/// Number of a principal's first certificate.
+const FIRST_CERTIFICATE: u64 = 0;
+
 pub(super) fn cluster_name() -> ClusterName {
     "simulated".parse().expect("a valid name")
 }
@@ -25,42 +28,49 @@ pub(super) fn owner(node: u64) -> Owner {
     Owner { cluster: cluster_name(), node: node_id(node) }
 }
 
-/// Returns the cluster's first authority (0), or the one that replaces it (1).
-pub(crate) fn authority(number: usize) -> &'static Authority {
+/// Returns a certificate authority: the cluster's first one for index 0, and the one that replaces it for index 1.
+pub(crate) fn authority(index: usize) -> &'static Authority {
     static AUTHORITIES: LazyLock<[Authority; 2]> = LazyLock::new(|| {
         [0, 1].map(|seed| Authority::for_simulation("simulated", Seed::new(seed)).expect("a valid name"))
     });
-    &AUTHORITIES[number]
+    &AUTHORITIES[index]
 }
 
 /// The holder of a certificate.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Holder {
     pub(crate) principal: Principal,
-    /// Number of the certificate among those with this name.
+    /// Sequence number of the certificate among those of this principal, from 0.
     pub(crate) certificate: u64,
 }
 
 impl From<Caller> for Holder {
     fn from(caller: Caller) -> Holder {
-        Holder { principal: caller.into(), certificate: 0 }
+        Holder { principal: caller.into(), certificate: FIRST_CERTIFICATE }
     }
 }
 
-/// Returns the credentials that an authority has issued. A holder keeps them when it restarts, as a real one does.
-pub(crate) fn credentials(holder: impl Into<Holder>, issuer: usize) -> Credentials {
-    /// Time from 1970 after which named certificates expire, which no run reaches.
-    const LIFETIME: Duration = Duration::from_secs(1 << 33);
+/// Returns the credentials that an [`authority`] has issued to `holder`. They are cached, so a holder keeps them when it
+/// restarts, as a real one does.
+pub(crate) fn credentials(holder: impl Into<Holder>, authority_index: usize) -> Credentials {
+    /// About 272 years after the Unix epoch, which no run reaches.
+    const EXPIRY_SINCE_EPOCH: Duration = Duration::from_secs(1 << 33);
+    /// Credentials by holder and index of the authority.
     static ISSUED: Mutex<SortedMap<(Holder, usize), Credentials>> = Mutex::new(SortedMap::new());
     let holder: Holder = holder.into();
-    let Holder { principal, certificate } = holder;
+    let Holder { principal, certificate: certificate_number } = holder;
     let issue = || {
-        if principal.name().is_none() && certificate == 0 {
-            return authority(issuer).issue(Identity { caller: principal.role(), cluster: cluster_name() });
+        let issuer = authority(authority_index);
+        // The first certificate of a principal without a name states only its role.
+        if principal.name().is_none() && certificate_number == FIRST_CERTIFICATE {
+            return issuer.issue(Identity { caller: principal.role(), cluster: cluster_name() });
         }
-        // The certificates of one principal differ in their expiry.
-        let expiry = UNIX_EPOCH + LIFETIME + Duration::from_secs(certificate);
-        authority(issuer).issue_named(principal, cluster_name(), expiry)
+        // A different expiry makes each certificate of a principal distinct.
+        let expiry = UNIX_EPOCH + EXPIRY_SINCE_EPOCH + Duration::from_secs(certificate_number);
+        issuer.issue_named(principal, cluster_name(), expiry)
     };
-    lock(&ISSUED).entry((holder, issuer)).or_insert_with(|| issue().expect("a valid identity")).clone()
+    lock(&ISSUED)
+        .entry((holder, authority_index))
+        .or_insert_with(|| issue().expect("a valid identity"))
+        .clone()
 }

@@ -1,6 +1,5 @@
-//! The simulator's own list of the record batches in a store. Once some have decayed, a full read can no longer list them.
-//!
-//! A batch is identified by its partition and its first offset.
+//! The simulator's own list of the record batches in a store. Once some have decayed (bit rot), a full read of the
+//! store can no longer list them.
 
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -15,25 +14,41 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::snapshot_damage::SnapshotDamage;
 use crate::cluster::storage::resumed::{check_producers, has_extents, with_batches_from_logs};
 
+/// Identifies a record batch.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct BatchId {
+    pub(super) partition: PartitionId,
+    pub(super) first_offset: Offset,
+}
+
+/// A place in a segment file.
+pub(super) struct SegmentOffset {
+    /// Name of the file.
+    pub(super) segment: String,
+    /// Byte offset in the file.
+    pub(super) offset: usize,
+}
+
 /// The batches of one store, and the damage that the simulator has done to them.
 #[derive(Default)]
 pub(super) struct Inventory {
-    /// The logs before the last write.
+    /// The partition logs before the last write, without their records.
     earlier_logs: Logs<()>,
     /// The changes of the last write, which a crash may undo.
     last_write_changes: Vec<Change>,
     /// Batches that have decayed, and are not repaired.
-    decayed_batches: BTreeSet<(PartitionId, Offset)>,
+    decayed_batches: BTreeSet<BatchId>,
     /// Contents of batches before they decayed.
-    pub(super) original_batches: SortedMap<(PartitionId, Offset), Batch>,
+    pub(super) original_batches: SortedMap<BatchId, Batch>,
     /// Whether anything has decayed since the store was last found to be sound.
     has_decayed: bool,
-    /// Damage outside of payloads, each as the name of a segment and an offset in it.
-    pub(super) damaged_headers: Vec<(String, usize)>,
+    /// Places outside of payloads that were damaged.
+    pub(super) damaged_headers: Vec<SegmentOffset>,
+    /// The current snapshot, and the damage to snapshot files.
     pub(super) snapshots: SnapshotDamage,
-    /// Logs that were ever truncated.
+    /// Partitions whose logs were ever truncated.
     truncated_partitions: BTreeSet<PartitionId>,
-    /// Whether the store was written elsewhere, so that its truncations are unknown.
+    /// Whether the store was copied from a disk image, so that its truncations are unknown.
     is_from_image: bool,
 }
 
@@ -44,8 +59,7 @@ impl Inventory {
 
     /// Checks the durable state that a new process has read, and resets the inventory to it.
     pub(super) fn on_opened(&mut self, durable: &Durable) {
-        let has_decayed_batch =
-            |partition| self.decayed_batches.iter().any(|(partition_id, _)| *partition_id == partition);
+        let has_decayed_batch = |partition| self.decayed_batches.iter().any(|id| id.partition == partition);
         let may_lack_producers = |partition| {
             self.is_from_image
                 || self.truncated_partitions.contains(&partition)
@@ -55,37 +69,39 @@ impl Inventory {
         if starts_after_quarantine(durable) {
             self.clear_damage();
         }
-        // This copies the offsets of the batches, which have no payloads here.
+        // `map` copies the logs. Their batches have `()` in place of records.
         self.earlier_logs = durable.logs.map(|()| ());
         self.last_write_changes = Vec::new();
         self.snapshots.current_position =
             durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default();
     }
 
-    /// Records that the store begins to write a batch.
-    pub(super) fn begin_write(&mut self, batch: &WriteBatch) {
+    /// Records that the store begins a write. The previous write is durable by then.
+    pub(super) fn begin_write(&mut self, write: &WriteBatch) {
         for change in self.last_write_changes.drain(..) {
+            // `note` applies a change without storing its records.
             self.earlier_logs.note(&change);
         }
-        self.last_write_changes.clone_from(&batch.logs);
-        if let Some(snapshot) = batch.compact.as_ref().or(batch.snapshot.as_ref()) {
+        self.last_write_changes.clone_from(&write.logs);
+        // `compact` is a snapshot that the node took, and `snapshot` one that replaces its log.
+        if let Some(snapshot) = write.compact.as_ref().or(write.snapshot.as_ref()) {
             self.snapshots.current_position = snapshot.at;
         }
-        let truncations = batch.logs.iter().filter(|change| matches!(change.what, What::Truncate(_)));
+        let truncations = write.logs.iter().filter(|change| matches!(change.what, What::Truncate(_)));
         self.truncated_partitions.extend(truncations.map(|change| change.partition));
     }
 
-    /// Returns the batches that have some of these offsets.
+    /// Returns the batches of a partition that contain any of `offsets`.
     pub(super) fn batches_overlapping(
         &self,
         partition: PartitionId,
         offsets: &Range<Offset>,
-    ) -> Vec<(PartitionId, Offset)> {
+    ) -> Vec<BatchId> {
         let logs = self.latest_logs();
         let Some(log) = logs.get(partition) else { return Vec::new() };
         let overlapping =
             log.batches().filter(|batch| batch.first < offsets.end && offsets.start < batch.end());
-        overlapping.map(|batch| (partition, batch.first)).collect()
+        overlapping.map(|batch| BatchId { partition, first_offset: batch.first }).collect()
     }
 
     /// Returns the logs with the changes of the last write.
@@ -97,13 +113,13 @@ impl Inventory {
         logs
     }
 
-    pub(super) fn record_decay(&mut self, batches: impl IntoIterator<Item = (PartitionId, Offset)>) {
+    pub(super) fn record_decay(&mut self, batches: impl IntoIterator<Item = BatchId>) {
         self.decayed_batches.extend(batches);
         self.has_decayed = true;
     }
 
-    pub(super) fn on_repaired(&mut self, batch: (PartitionId, Offset)) {
-        self.decayed_batches.remove(&batch);
+    pub(super) fn on_repaired(&mut self, id: BatchId) {
+        self.decayed_batches.remove(&id);
     }
 
     /// Records that a full read has found no damage, and checks that it has returned all batches.
@@ -128,35 +144,42 @@ impl Inventory {
     }
 
     /// Returns the batches that have decayed, and are still in their logs.
-    pub(super) fn lost_batches(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
-        let is_in_log = |(partition_id, first): &(PartitionId, Offset)| {
-            self.earlier_logs.get(*partition_id).is_some_and(|log| log.find(*first).is_some())
+    pub(super) fn lost_batches(&self) -> impl Iterator<Item = BatchId> {
+        let is_in_log = |id: &BatchId| {
+            self.earlier_logs.get(id.partition).is_some_and(|log| log.find(id.first_offset).is_some())
         };
         self.decayed_batches.iter().copied().filter(is_in_log)
     }
 
     /// Returns the committed batches that have not decayed.
-    pub(super) fn intact_batches(&self) -> BTreeSet<(PartitionId, Offset)> {
-        let committed_batches = self.earlier_logs.iter().flat_map(|(partition, log)| {
-            let batches = log
-                .batches()
-                .filter(|batch| batch.first >= log.start() && batch.end() <= log.high_watermark());
-            batches.map(move |batch| (partition, batch.first))
-        });
-        committed_batches.filter(|batch| !self.decayed_batches.contains(batch)).collect()
+    pub(super) fn intact_batches(&self) -> BTreeSet<BatchId> {
+        let mut intact_batches = BTreeSet::new();
+        for (partition, log) in self.earlier_logs.iter() {
+            for batch in log.batches() {
+                let id = BatchId { partition, first_offset: batch.first };
+                let is_untrimmed = batch.first >= log.start();
+                let is_committed = batch.end() <= log.high_watermark();
+                if is_untrimmed && is_committed && !self.decayed_batches.contains(&id) {
+                    intact_batches.insert(id);
+                }
+            }
+        }
+        intact_batches
     }
 
-    /// Adds the listed batches to the durable state of a new process. The offsets in that state show whether the last
-    /// write survived.
+    /// Adds the batches of the inventory to the state that a new process has read from its checkpoint, which lists none.
     pub(super) fn add_batches(&self, resumed: Durable) -> Durable {
-        if has_extents(&resumed, &self.earlier_logs) {
-            return with_batches_from_logs(resumed, &self.earlier_logs);
+        let lacks_last_write = has_extents(&resumed, &self.earlier_logs);
+        if lacks_last_write {
+            with_batches_from_logs(resumed, &self.earlier_logs)
+        } else {
+            with_batches_from_logs(resumed, &self.latest_logs())
         }
-        with_batches_from_logs(resumed, &self.latest_logs())
     }
 }
 
 /// Checks whether a process has started on an empty store because its damaged store was quarantined.
 pub(super) fn starts_after_quarantine(durable: &Durable) -> bool {
-    durable.standing == FormationState::Damaged && durable.boot == BootId::default()
+    let is_first_boot = durable.boot == BootId::default();
+    is_first_boot && durable.standing == FormationState::Damaged
 }

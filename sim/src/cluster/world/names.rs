@@ -1,8 +1,8 @@
-//! The host names of the nodes: each node has a first name, a second name and, after a relocation, a new name.
+//! The host names of the nodes: each node has an original name, an alias and, after all nodes have moved, a new name.
 
 use rivven_cluster::id::PeerName;
 
-/// A host name of a node, valid or outdated.
+/// The address under which a node is dialed, valid or outdated. It is a host name, never an IP address.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Address {
     pub(crate) node: u64,
@@ -11,41 +11,41 @@ pub(crate) struct Address {
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum NameVariant {
-    /// The original name.
+    /// `node1`.
     Original,
-    /// An alias of the original name.
+    /// `node1.second`, which is valid as long as the original name.
     Alias,
-    /// The name after all nodes have moved to other addresses.
+    /// `node1.moved`, the only valid name after all nodes have moved.
     Moved,
 }
 
-/// The names that are valid at one point of the run.
+/// The state of the simulated DNS: which names are in use, and how they resolve. The default is the start of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Names {
-    /// Whether some configuration files list peers by their second names.
+    /// Whether some configuration files list peers by their aliases.
     pub(crate) use_aliases: bool,
     /// Whether all nodes have moved.
     pub(crate) have_moved: bool,
     /// Whether each lookup takes some seconds, because one of two name servers is down.
     pub(crate) are_slow: bool,
-    /// Whether the name service also has an earlier address of each node.
+    /// Whether each name also resolves to an old IP address of its node.
     pub(crate) are_stale: bool,
 }
 
 impl Names {
-    /// Returns the name that a node advertises for itself.
+    /// Returns the address that a node advertises for itself.
     pub(crate) fn own(self, node: u64) -> Address {
         Address { node, variant: if self.have_moved { NameVariant::Moved } else { NameVariant::Original } }
     }
 
-    /// Returns the name of a peer in the configuration file of `node`.
+    /// Returns the address of `peer` in the configuration file of `node`.
     pub(crate) fn name_in_config(self, node: u64, peer: u64) -> Address {
         // Half of all pairs of nodes know each other by their aliases.
         let is_alias = self.use_aliases && (node + peer) % 2 == 1;
         if is_alias { Address { node: peer, variant: NameVariant::Alias } } else { self.own(peer) }
     }
 
-    /// Checks that the name resolves to a node at this time.
+    /// Checks whether an address resolves to its node at this time.
     pub(crate) fn resolves(self, address: Address) -> bool {
         match address.variant {
             NameVariant::Original | NameVariant::Alias => !self.have_moved,
@@ -71,20 +71,20 @@ impl Address {
         self.variant == NameVariant::Alias
     }
 
-    /// Parses a name that [`Address::name`] has built.
+    /// Parses a name that [`Address::name`] has built. Panics on any other.
     pub(crate) fn of(name: &PeerName) -> Address {
         Address::parse(name).expect("a name that was made here")
     }
 
     /// Parses any name. Returns `None` if it is not that of a simulated host.
     pub(crate) fn parse(name: &PeerName) -> Option<Address> {
-        let host = name.host().strip_prefix("node")?;
-        let (node, variant) = match host.split_once('.') {
-            Some((node, "second")) => (node, NameVariant::Alias),
-            Some((node, _)) => (node, NameVariant::Moved),
-            None => (host, NameVariant::Original),
+        let after_prefix = name.host().strip_prefix("node")?;
+        let (node_digits, variant) = match after_prefix.split_once('.') {
+            Some((digits, "second")) => (digits, NameVariant::Alias),
+            Some((digits, _)) => (digits, NameVariant::Moved),
+            None => (after_prefix, NameVariant::Original),
         };
-        Some(Address { node: node.parse().ok()?, variant })
+        Some(Address { node: node_digits.parse().ok()?, variant })
     }
 }
 
@@ -94,13 +94,13 @@ mod tests {
 
     #[test]
     fn names_round_trip_and_old_names_stop_resolving_after_a_move() {
-        let two = Names { use_aliases: true, ..Names::default() };
+        let aliased = Names { use_aliases: true, ..Names::default() };
         let moved = Names { have_moved: true, ..Names::default() };
-        let addresses = [two.own(3), two.name_in_config(2, 3), moved.own(3)];
+        let addresses = [aliased.own(3), aliased.name_in_config(2, 3), moved.own(3)];
         for address in addresses {
             assert_eq!(Address::of(&address.name()), address);
         }
-        assert_eq!(addresses.map(|address| two.resolves(address)), [true, true, false]);
+        assert_eq!(addresses.map(|address| aliased.resolves(address)), [true, true, false]);
         assert_eq!(addresses.map(|address| moved.resolves(address)), [false, false, true]);
     }
 }

@@ -1,8 +1,15 @@
-//! The quiet phases of a run, and the conditions under which each one ends.
+//! The phases of a run after its faults, and the conditions under which each one ends.
 //!
-//! Most of the processor time of a run would go into a healthy cluster whose clients work at full speed. So a phase that is not in
-//! liveness mode ends once the operator is done and the cluster has served its clients for a while. A phase gets longer only if
-//! the deadline of the recovery moves (see `checkers::recovery`).
+//! The [`Shape`] of a run plans the end of each phase, in milliseconds:
+//!
+//! 1. Until `faults_until`, any node has faults.
+//! 2. Until `quorum_until`, only a minority of the nodes has faults.
+//! 3. Until `work_until`, all nodes are healed, and the clients still work.
+//! 4. Until `ends`, the cluster *settles*: it converges, repairs its damage and reports itself healthy.
+//!
+//! Most of the processor time of a run would go into the *quiet* phases, 2 and 3. So they end early, once the operator is
+//! done and the cluster has served its clients for a while. The exception is phase 2 in *liveness mode*, which tests that
+//! the quorum keeps serving. A phase gets longer only if the deadline of the recovery moves (see `checkers::recovery`).
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -17,9 +24,9 @@ use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::actor::{Phase, WorldHandle};
 
-/// Interval between the checks whether a phase can end, in milliseconds.
+/// Interval between the checks whether a phase can end.
 pub(super) const CHECK_INTERVAL_MILLIS: u64 = 100;
-/// Time for which no call may fail before a quiet phase ends, in milliseconds.
+/// Time for which no call may fail before a quiet phase ends.
 const SERVING_MILLIS_MIN: u64 = 2000;
 
 /// The progress of a run through its phases. Times are in milliseconds.
@@ -31,14 +38,21 @@ pub(super) struct Phases {
     is_drained: bool,
     /// Whether the cluster has converged, is repaired and healthy, and has its preferred leader.
     is_settled: bool,
-    /// Hash of what keeps the run from ending.
+    /// Hash of the latest [`Obstacle`] and of the progress counters. It changes while the run makes progress.
     last_obstacle_hash: u64,
     /// Time at which that hash last changed.
     obstacle_changed_at: u64,
     /// Time until which the world delays the result of a job, which a request may be waiting for.
     job_delayed_until: u64,
-    /// Bytes that were fetched of a large state that the quorum awaits.
+    /// Bytes received so far by the nodes that fetch a large state, without which there is no quorum.
     fetched_state_bytes: u64,
+}
+
+/// What keeps a run from ending.
+struct Obstacle {
+    /// The rule that is violated if the obstacle outlasts the deadline.
+    rule: Rule,
+    description: String,
 }
 
 impl Phases {
@@ -52,16 +66,16 @@ impl Phases {
         }
     }
 
-    /// Records that the result of a job arrives at `until`. A run that is already overdue does not wait for it.
-    pub(super) fn record_delayed_result(&mut self, shape: &Shape, now: u64, until: u64) {
+    /// Records that the result of a background job is delayed. A run that is already overdue does not wait for it.
+    pub(super) fn record_delayed_result(&mut self, shape: &Shape, now: u64, arrives_at: u64) {
         if now < shape.ends {
-            self.job_delayed_until = self.job_delayed_until.max(until);
+            self.job_delayed_until = self.job_delayed_until.max(arrives_at);
         }
     }
 
-    /// Records how many bytes were fetched of a large state that the quorum awaits on a slow link.
+    /// Records the progress of a state transfer over a slow link, without which there is no quorum.
     ///
-    /// Progress restarts the recovery, unless its deadline has passed or the transfer has taken too long.
+    /// Progress restarts the time allowed for recovery, unless that has run out or the transfer has taken too long.
     pub(super) fn record_state_transfer(
         &mut self,
         planned_shape: &Shape,
@@ -69,17 +83,17 @@ impl Phases {
         now: u64,
         checkers: &mut Checkers,
     ) {
-        // The rows cross the link up to three times: until the node refuses them for lack of space, for its estimate of the
-        // space, and into the database.
-        let state_bytes_max = planned_shape.on_disk.map_or(0, |limits| limits.capacity);
-        let bits_max = 3 * 8 * state_bytes_max;
+        // The state crosses the link up to three times: until the node refuses it for lack of space, for the node's estimate
+        // of the space, and into the database.
+        let transfer_count_max = 3;
+        let state_bytes_max = planned_shape.on_disk.map_or(0, |disk_settings| disk_settings.capacity);
+        let bits_max = transfer_count_max * state_bytes_max * u64::from(u8::BITS);
         // One kbit/s is one bit per millisecond.
         let transfer_millis_max = bits_max / planned_shape.link_kbits;
-        let transfer_deadline =
-            planned_shape.faults_until + planned_shape.service_bound() + transfer_millis_max;
-        if fetched_bytes > self.fetched_state_bytes
-            && now < checkers.recovery.deadline().min(transfer_deadline)
-        {
+        let recovery_millis_max = planned_shape.service_bound();
+        let transfer_deadline = planned_shape.faults_until + recovery_millis_max + transfer_millis_max;
+        let has_progressed = fetched_bytes > self.fetched_state_bytes;
+        if has_progressed && now < checkers.recovery.deadline().min(transfer_deadline) {
             checkers.extend_recovery(Exemption::QuorumFetches, now);
         }
         self.fetched_state_bytes = fetched_bytes;
@@ -107,22 +121,23 @@ impl Phases {
             shape.faults_until = now;
             shape.quorum_until = now;
         }
+        // If the cluster was disturbed for longer than planned, the phases move.
         shape.recover_from(checkers.recovery.since);
-        // Until `quorum_until`, a minority of the nodes keeps its faults.
         let has_faulty_minority = now < shape.quorum_until;
         let phase_start = if has_faulty_minority { shape.faults_until } else { shape.quorum_until };
-        // If nothing is committed after the initial snapshot, the cluster has not formed. The minority is then healed
-        // at once.
+        // If nothing is committed after the initial snapshot (`BIRTH`), the cluster has not formed. The minority is then
+        // healed at once.
         if has_faulty_minority && checkers.commit_index() <= BIRTH.index {
             checkers.on_bootstrap_failure();
             shape.quorum_until = now;
             return;
         }
         let is_in_liveness_mode = has_faulty_minority && shape.trial == Some(Trial::Lasting);
-        if !is_in_liveness_mode
-            && Liveness::serving_since_ms(shape, history, phase_start)
-                .is_some_and(|serving_since| now >= serving_since + SERVING_MILLIS_MIN)
-        {
+        if is_in_liveness_mode {
+            return;
+        }
+        let Some(serving_since) = Liveness::serving_since_ms(shape, history, phase_start) else { return };
+        if now >= serving_since + SERVING_MILLIS_MIN {
             if has_faulty_minority {
                 shape.quorum_until = now;
             } else {
@@ -131,26 +146,27 @@ impl Phases {
         }
     }
 
-    /// Describes what keeps a cluster whose work is over from having settled, with the rule that demands it.
+    /// Marks the cluster as drained and as settled once it is. Returns what still keeps it from being settled.
     fn try_settle(
         &mut self,
         shape: &Shape,
         present_nodes: &BTreeSet<u64>,
         checkers: &mut Checkers,
-    ) -> Option<(Rule, String)> {
+    ) -> Option<Obstacle> {
         let must_drain = !self.is_drained && shape.group_members > 0;
         let backlog = checkers.group_backlog(present_nodes);
         self.is_drained = !must_drain || backlog.is_none();
         let convergence = checkers.check_convergence(shape, present_nodes);
         if must_drain && let Some(description) = backlog {
-            return Some((Rule::Groups, description));
+            return Some(Obstacle { rule: Rule::Groups, description });
         }
         if let Err(description) = convergence {
-            return Some((Rule::Liveness, description));
+            return Some(Obstacle { rule: Rule::Liveness, description });
         }
         if let Some(description) = checkers.unrepaired_damage() {
-            return Some((Rule::Repair, description));
+            return Some(Obstacle { rule: Rule::Repair, description });
         }
+        // Health and leadership have to be reached only once.
         if self.is_settled {
             return None;
         }
@@ -159,16 +175,17 @@ impl Phases {
         if shape.is_monitored
             && let Some(description) = health_complaint
         {
-            return Some((Rule::Health, description));
+            return Some(Obstacle { rule: Rule::Health, description });
         }
         if let Some(description) = checkers.overlooked_preferred_voter(shape) {
-            return Some((Rule::Leadership, description));
+            return Some(Obstacle { rule: Rule::Leadership, description });
         }
         self.is_settled = true;
         None
     }
 
-    /// Checks whether a run whose work is over can end. `are_clients_idle` means that all clients have their answers.
+    /// Returns whether a run whose clients start no more calls ends now: because nothing is left to wait for, or because it
+    /// is overdue, which is a violation. `are_clients_idle` means that all clients have their answers.
     pub(super) fn try_end(
         &mut self,
         shape: &Shape,
@@ -182,14 +199,18 @@ impl Phases {
             bytes => format!("; the latest backup has {bytes} bytes"),
         };
         let settling_obstacle = self.try_settle(shape, present_nodes, checkers);
+        // Only nodes with partitions send heartbeats.
         let has_partitions = shape.beat_interval > 0;
-        let may_produce = settling_obstacle.is_none() && !are_clients_idle && has_partitions;
-        let (rule, description) = if let Some(obstacle) = settling_obstacle {
+        let may_await_producer = settling_obstacle.is_none() && !are_clients_idle && has_partitions;
+        let Obstacle { rule, description } = if let Some(obstacle) = settling_obstacle {
             obstacle
         } else if !are_clients_idle {
-            (Rule::Liveness, format!("a client or a node still works{backup_note}"))
+            Obstacle {
+                rule: Rule::Liveness,
+                description: format!("a client or a node still works{backup_note}"),
+            }
         } else if let Some(description) = checkers.unanswered_request(present_nodes) {
-            (Rule::Conservation, description)
+            Obstacle { rule: Rule::Conservation, description }
         } else {
             checkers.on_converged(shape, present_nodes);
             return true;
@@ -202,21 +223,13 @@ impl Phases {
             self.obstacle_changed_at = now;
         }
         if now >= shape.ends {
-            // With tiny limits, a reassignment, a backlog, a fetch or a backup may need longer. While there is
-            // progress, the run may take 1.5 times its planned duration. Its deadline is `service_bound` after the last
-            // progress that counts.
-            let extended_end = shape.ends + shape.ends / 2;
-            let progress_until =
-                self.obstacle_changed_at.min(extended_end.saturating_sub(shape.service_bound()));
-            // A request, also one for the health, may wait for the result of a job.
-            let delayed_until =
-                if matches!(rule, Rule::Conservation | Rule::Health) { self.job_delayed_until } else { 0 };
-            checkers.extend_recovery(Exemption::SlowProgress, progress_until.max(delayed_until));
+            self.extend_for_slow_progress(shape, rule, checkers);
+            // With the long default timeouts of production, the run waits for the one that has to expire.
             if shape.has_defaults
-                && let Some(timeout) = checkers.awaited_timeout(may_produce)
+                && let Some(timeout) = checkers.awaited_timeout(may_await_producer)
             {
-                let until = shape.work_until + saturating_u64(timeout.as_millis());
-                checkers.extend_recovery(Exemption::DefaultTimeouts, now.min(until));
+                let timeout_expires_at = shape.work_until + saturating_u64(timeout.as_millis());
+                checkers.extend_recovery(Exemption::DefaultTimeouts, now.min(timeout_expires_at));
             }
         }
         let is_overdue = now >= shape.ends.max(checkers.recovery.deadline());
@@ -224,5 +237,20 @@ impl Phases {
             checkers.record_violation(rule, format!("not caught up in the end: {description}"));
         }
         is_overdue
+    }
+
+    /// Lets the time allowed for recovery begin at the last progress, for a run of up to 1.5 times its planned duration.
+    ///
+    /// With tiny limits, a reassignment, a backlog, a fetch or a backup may need longer than planned.
+    fn extend_for_slow_progress(&self, shape: &Shape, obstacle_rule: Rule, checkers: &mut Checkers) {
+        let extended_end = shape.ends + shape.ends / 2;
+        let recovery_millis_max = shape.service_bound();
+        let latest_recovery_start = extended_end.saturating_sub(recovery_millis_max);
+        let mut recovery_start = self.obstacle_changed_at.min(latest_recovery_start);
+        // An unanswered request or a health check may be waiting for the result of a job.
+        if matches!(obstacle_rule, Rule::Conservation | Rule::Health) {
+            recovery_start = recovery_start.max(self.job_delayed_until);
+        }
+        checkers.extend_recovery(Exemption::SlowProgress, recovery_start);
     }
 }

@@ -8,14 +8,14 @@ use rivven_cluster::driver::{
     Owner, ReadOnly, SegmentStorage, Storage, StorageError, open_or_quarantine, quarantine_store,
 };
 use rivven_cluster::formation::FormationState;
-use rivven_cluster::id::{BootId, Offset, PartitionId};
+use rivven_cluster::id::BootId;
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::rng::Stream;
 
 use super::decay::{Decay, SEGMENT_BYTES, undo_fatal_damage};
-use super::inventory::{Inventory, starts_after_quarantine};
+use super::inventory::{BatchId, Inventory, starts_after_quarantine};
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
@@ -169,7 +169,7 @@ impl ProductionDisk {
             && matches!(result, UpkeepResult::Repaired(_))
         {
             for batch in batches.iter() {
-                self.inventory.on_repaired((*partition, batch.first));
+                self.inventory.on_repaired(BatchId { partition: *partition, first_offset: batch.first });
             }
         }
         if matches!(result, UpkeepResult::Scrubbed(scrub) if scrub.ends_pass) && !has_failed {
@@ -180,24 +180,26 @@ impl ProductionDisk {
         }
     }
 
-    /// Calls [`Decay::plan`] for the batch at an offset. A process must run.
-    pub(super) fn plan_decay(
-        &mut self,
-        owner: &Owner,
-        (partition, offset): (PartitionId, Offset),
-        hits_header: bool,
-    ) -> Option<Decay> {
-        let batches = self.store().read(&single_batch_read(partition, offset)).ok()?;
-        Decay::plan(self.medium.folder()?, &self.inventory, owner, partition, batches.first()?, hits_header)
+    /// Calls [`Decay::plan`] for a batch. A process must run.
+    pub(super) fn plan_decay(&mut self, owner: &Owner, id: BatchId, hits_header: bool) -> Option<Decay> {
+        let batches = self.store().read(&single_batch_read(id)).ok()?;
+        Decay::plan(
+            self.medium.folder()?,
+            &self.inventory,
+            owner,
+            id.partition,
+            batches.first()?,
+            hits_header,
+        )
     }
 
     /// Does the planned damage, after it has saved the contents of the batches that will be lost.
     pub(super) fn decay(&mut self, decay: Decay) {
-        for &(partition, offset) in &decay.lost_batches {
-            let batches = self.store().read(&single_batch_read(partition, offset)).unwrap_or_default();
-            self.inventory
-                .original_batches
-                .extend(batches.into_iter().map(|batch| ((partition, batch.first), batch)));
+        for &id in &decay.lost_batches {
+            let batches = self.store().read(&single_batch_read(id)).unwrap_or_default();
+            let originals =
+                batches.into_iter().map(|batch| (BatchId { first_offset: batch.first, ..id }, batch));
+            self.inventory.original_batches.extend(originals);
         }
         if let Some(folder) = self.medium.folder() {
             decay.apply(folder, &mut self.inventory);
@@ -229,9 +231,9 @@ impl ProductionDisk {
     }
 }
 
-/// Returns a read of the batch at an offset. A read returns its first batch even if that exceeds `bytes`.
-fn single_batch_read(partition: PartitionId, from: Offset) -> Read {
-    Read { partition, from, until: from.next(), bytes: 0 }
+/// Returns a read of one batch. A read returns its first batch even if that exceeds `bytes`.
+fn single_batch_read(BatchId { partition, first_offset }: BatchId) -> Read {
+    Read { partition, from: first_offset, until: first_offset.next(), bytes: 0 }
 }
 
 #[cfg(feature = "cluster")]
@@ -395,7 +397,7 @@ pub(super) enum Image {
     Files(folder::Image),
 }
 
-/// The content of a disk that is a list of atomic batches.
+/// The content of the model of a store.
 #[derive(Default, PartialEq)]
 pub(super) struct ModelImage {
     pub(super) durable: Durable,

@@ -1,7 +1,7 @@
 //! A conformance test suite for implementations of [`Storage`].
 //!
 //! Implement [`Rig`] for your store and its simulated disk. `storage_suite!` then generates one test for each part of
-//! the contract. The tests compare the store with the reference model, [`Durable::apply`].
+//! the contract. The tests compare the store with a model, [`Life`], which is built on [`Durable::apply`].
 //!
 //! The write batches are generated from a seed and cover everything that a node writes: the initial snapshot, votes,
 //! entries, overwritten log suffixes, and snapshots that the node took or received from a leader. They also append
@@ -41,13 +41,13 @@ use crate::kit::runtime::choice::below;
 /// An operation that a node performs on its store.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Writes a batch.
+    /// Writes a batch of changes atomically.
     Write(WriteBatch),
-    /// Saves a snapshot.
+    /// Saves a snapshot. It takes effect only when a later write refers to it.
     Save(Snapshot),
 }
 
-/// A generator of random store operations that the contract allows, with a model of the expected state.
+/// The expected state of a store, and a generator of the random steps that the contract allows in that state.
 #[derive(Clone)]
 pub struct Life {
     rng: Stream,
@@ -64,8 +64,10 @@ pub struct Life {
 const TOPIC: TopicId = TopicId::new(7);
 const PARTITION_COUNT: u64 = 3;
 const PRODUCER_COUNT: u64 = 3;
-/// Number of steps after which the leader epoch of new batches rises.
+/// Number of steps after which the leader epoch of new record batches rises.
 const STEPS_PER_EPOCH: u64 = 20;
+/// Size limit of a read. Some record batches are larger, so some reads end early.
+const READ_BYTES_MAX: usize = 1500;
 
 // Exclusive upper bounds of the random lengths, in bytes.
 const INITIAL_SNAPSHOT_BYTES_MAX: u64 = 900;
@@ -103,11 +105,12 @@ impl Life {
         }
     }
 
-    /// Generates the next operation.
+    /// Generates the next step.
     pub fn step(&mut self) -> Step {
         self.step_count += 1;
         let mut batch = WriteBatch { id: WriteId::new(self.step_count), ..WriteBatch::default() };
-        // A node first records its boot, and then the bootstrap of its cluster.
+        // A node first writes its boot number. Then it writes the bootstrap of its cluster: the initial snapshot at the
+        // log position `BIRTH`, and its formation state (`standing`).
         if self.step_count == 1 {
             batch.boot = Some(self.durable.boot.next());
             return Step::Write(batch);
@@ -134,9 +137,9 @@ impl Life {
             }
             return Step::Write(batch);
         }
+        // One in eight steps each is a snapshot, a restart or a vote. The rest add entries.
         match self.rng.below(8) {
             0 => return self.random_snapshot_save(),
-            // The node restarts.
             1 => batch.boot = Some(self.durable.boot.next()),
             2 => self.add_vote(&mut batch),
             _ => self.add_entries(&mut batch),
@@ -154,10 +157,12 @@ impl Life {
         for _ in 0..self.rng.between(1, 6) {
             let partition_number = u32::try_from(self.rng.below(PARTITION_COUNT)).expect("a small number");
             let partition = PartitionId { topic: TOPIC, number: partition_number };
-            let (start, end) =
-                logs.get(partition).map_or((0, 0), |log| (log.start().value(), log.end().value()));
+            // `end` is exclusive. A log that does not exist counts as empty.
+            let start = logs.get(partition).map_or(0, |log| log.start().value());
+            let end = logs.get(partition).map_or(0, |log| log.end().value());
             let random_offset = Offset::new(self.rng.between(start, end + 1));
-            // Two thirds of the changes are appends, so that the logs grow.
+            // Two thirds of the changes are appends, so that the logs grow. `Restart` empties a log and moves it to an
+            // offset, `Truncate` removes a suffix, `Trim` a prefix, and `Committed` raises the high watermark.
             let operation = match self.rng.below(24) {
                 0 => What::Remove,
                 1 => What::Restart(Offset::new(self.rng.between(start, end + 10))),
@@ -175,13 +180,21 @@ impl Life {
 
     fn random_record_batch(&mut self, first_offset: Offset) -> Batch {
         let value = self.random_bytes(RECORD_BYTES_MAX);
-        let count = u32::try_from(self.rng.between(1, 4)).expect("a small number");
-        let records_of_batch = vec![Record { key: None, value }; to_usize(count)];
+        let record_count = u32::try_from(self.rng.between(1, 4)).expect("a small number");
+        let plain_records = vec![Record { key: None, value }; to_usize(record_count)];
         let producer = ProducerId::new(self.rng.below(PRODUCER_COUNT));
+        // Half of the batches are from an idempotent producer.
         let stamp = self.rng.chance(1, 2).then_some(Stamp { producer, sequence: first_offset.value() });
         let epoch = LeaderEpoch::new(self.step_count / STEPS_PER_EPOCH);
         let time = WallSeconds(u32::try_from(self.rng.below(1 << 32)).expect("32 bits"));
-        Batch { first: first_offset, epoch, count, stamp, time, records: records::encode(&records_of_batch) }
+        Batch {
+            first: first_offset,
+            epoch,
+            count: record_count,
+            stamp,
+            time,
+            records: records::encode(&plain_records),
+        }
     }
 
     /// Checks that a store returns the records that were written to it.
@@ -198,11 +211,10 @@ impl Life {
         for (partition, log) in self.records.iter() {
             let from = Offset::new(self.rng.between(log.start().value(), log.end().value() + 1));
             let until = Offset::new(self.rng.between(from.value(), log.end().value() + 1));
-            // The limit is less than some batches have, so some reads end early. A store may return fewer batches than
-            // the model.
-            let read = Read { partition, from, until, bytes: 1500 };
+            let read = Read { partition, from, until, bytes: READ_BYTES_MAX };
             let batches = store.read(&read)?;
             let expected = self.records.read(&read);
+            // A store may return fewer batches than the model, but at least one.
             assert!(expected.starts_with(&batches), "{read:?} of {log:?} gives {batches:?}");
             assert_eq!(batches.is_empty(), expected.is_empty(), "{read:?} of {log:?}");
         }
@@ -244,19 +256,21 @@ impl Life {
     fn add_entries(&mut self, batch: &mut WriteBatch) {
         let snapshot_index = self.snapshot_position().index.value();
         let last_index = self.last_position().index.value();
-        let first_index = if self.rng.chance(1, 4) {
+        let may_overwrite_suffix = self.rng.chance(1, 4);
+        let first_index = if may_overwrite_suffix {
             self.rng.between(snapshot_index + 1, last_index + 2)
         } else {
             last_index + 1
         };
         let term = self.durable.hard_state.term;
-        for index in first_index..first_index + self.rng.between(1, 6) {
+        let entry_count = self.rng.between(1, 6);
+        for index in first_index..first_index + entry_count {
             let command = self.random_bytes(COMMAND_BYTES_MAX);
             batch.entries.push(Entry::of_command(Position { index: LogIndex::new(index), term }, command));
         }
     }
 
-    /// Saves a snapshot: one of the node's own log, or one from a leader that is ahead of it.
+    /// Returns a step that saves a snapshot: one of the node's own log, or one from a leader that is ahead of it.
     fn random_snapshot_save(&mut self) -> Step {
         let snapshot_index = self.snapshot_position().index.value();
         let last_index = self.last_position().index.value();
@@ -273,7 +287,7 @@ impl Life {
         Step::Save(snapshot)
     }
 
-    /// Records an operation as durable.
+    /// Applies a step that has become durable to the expected state.
     pub fn done(&mut self, step: &Step) {
         if let Step::Write(batch) = step {
             self.durable.apply(batch);
@@ -284,7 +298,7 @@ impl Life {
     }
 }
 
-/// Performs an operation on a store, followed by one step of the store's housekeeping.
+/// Performs a step on a store, and then lets the store do some maintenance, such as compaction.
 ///
 /// # Errors
 ///
@@ -298,7 +312,12 @@ pub fn carry_out(store: &mut impl Storage, step: &Step) -> Result<(), StorageErr
     Ok(())
 }
 
-/// Performs the next operation on a disk without faults, and records it as durable. Returns the operation.
+/// Returns the random stream that decides when a crash happens, and which unsynced data survives it.
+fn crash_rng(seed: u64) -> Stream {
+    Seed::new(seed).stream("fate", 0)
+}
+
+/// Performs the next step on a disk without faults, and records it as durable. Returns the step.
 fn perform_next_step<R: Rig>(rig: &R, store: &mut R::Store, model: &mut Life) -> Step {
     let step = model.step();
     carry_out(store, &step).expect("a sound disk");
@@ -325,11 +344,11 @@ pub fn reads_back<R: Rig>(seed: u64, step_count: u64) {
     }
 }
 
-/// Checks that each operation is atomic under a power loss at any write, and that the store works afterward.
+/// Checks that each step is atomic under a power loss at any write, and that the store works afterward.
 pub fn check_steps_are_atomic<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
     let mut model = Life::new(seed);
-    let mut rng = Seed::new(seed).stream("fate", 0);
+    let mut rng = crash_rng(seed);
     for _ in 0..step_count {
         let step = model.step();
         let state_before = model.durable.clone();
@@ -355,9 +374,9 @@ pub fn check_steps_are_atomic<R: Rig>(seed: u64, step_count: u64) {
     }
 }
 
-/// Repeats the operation that was interrupted, then continues with others.
+/// Repeats the step that was interrupted, then continues with others.
 ///
-/// The records of partitions are not repeated if the operation `was_durable`: they would be appended a second time.
+/// If the step `was_durable`, its changes to partition logs are not repeated: they would append records a second time.
 fn check_continues_after_crash<R: Rig>(
     rig: &R,
     mut store: R::Store,
@@ -393,7 +412,7 @@ fn check_continues_after_crash<R: Rig>(
 pub fn check_recovered_state_is_durable<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
     let mut model = Life::new(seed);
-    let mut rng = Seed::new(seed).stream("fate", 0);
+    let mut rng = crash_rng(seed);
     for _ in 0..step_count {
         let step = model.step();
         at_each_crash_point(&rig, &step, |disk_copy, store, crash_point| {
@@ -405,13 +424,15 @@ pub fn check_recovered_state_is_durable<R: Rig>(seed: u64, step_count: u64) {
     }
 }
 
-/// Calls `interrupt` for each point at which the step can be cut, on a copy of the disk. Then completes it on `rig`.
+/// Performs the step on a new copy of the disk for each of its crash points, and calls `interrupt` with that copy, its
+/// store and the crash point. Then completes the step on `rig`.
 fn at_each_crash_point<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&R, R::Store, usize)) {
     for crash_point in 0.. {
         let disk_copy = rig.copy();
         let mut store = disk_copy.open().expect("a sound disk");
         disk_copy.settle();
         carry_out(&mut store, step).expect("a sound disk");
+        // The number of crash points is known only after the step has run.
         if crash_point >= disk_copy.cuts() {
             break;
         }
@@ -427,7 +448,7 @@ fn at_each_crash_point<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&
 pub fn survives_its_ends<R: Rig>(seed: u64) {
     let rig = R::empty();
     let mut model = Life::new(seed);
-    let mut rng = Seed::new(seed).stream("fate", 0);
+    let mut rng = crash_rng(seed);
     let mut interrupted_step = None;
     for process_number in 0..PROCESS_COUNT {
         if rng.chance(1, 2) {
@@ -453,6 +474,7 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
         let step = model.step();
         if rng.chance(1, 3) {
             rig.fail_next_sync();
+            // The next process must cope with either result.
             let _ = carry_out(&mut store, &step);
             rig.settle();
         } else {
@@ -468,7 +490,7 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
     }
 }
 
-/// Reads the contents, cuts the power, and checks that the next process reads the same. Returns the contents.
+/// Recovers the state, cuts the power, and checks that the next process recovers the same. Returns the state.
 fn check_survives_power_loss<R: Rig>(rig: &R, rng: &mut Stream, context: &str) -> Durable {
     let open_and_recover =
         || rig.open().and_then(|mut store| store.recover().map(|recovered| (store, recovered)));
@@ -484,16 +506,17 @@ fn check_survives_power_loss<R: Rig>(rig: &R, rng: &mut Stream, context: &str) -
 
 /// Checks that a store reports a failed sync, and that the next process recovers all of the batch or none of it.
 ///
-/// The recovered state must also survive a power loss, even though every later sync succeeds.
+/// The recovered state must also survive a power loss, even though every later sync succeeds. With `drops_pages`, the
+/// failed sync evicts its data from the page cache.
 pub fn check_failed_sync_is_reported<R: Rig>(seed: u64, drops_pages: bool) {
     let rig = R::empty();
     let mut model = Life::new(seed);
-    let mut rng = Seed::new(seed).stream("fate", 0);
+    let mut rng = crash_rng(seed);
     let mut store = rig.open().expect("an empty disk");
     for _ in 0..STEPS_BEFORE_FAILED_SYNC {
         perform_next_step(&rig, &mut store, &mut model);
     }
-    // The sync of a batch is to fail, so carry out the saves that come before the next one.
+    // The sync that fails must belong to a write, so first perform any saves that precede the next write.
     let step = loop {
         let step = model.step();
         if matches!(step, Step::Write(_)) {
@@ -555,7 +578,7 @@ pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
     assert!(open_as(&other_owner).is_err(), "another node's disk");
 }
 
-/// Checks that two stores have the same contents after each operation of the same sequence.
+/// Checks that two stores have the same contents after each step of the same sequence.
 pub fn agree<A: Rig, B: Rig>(seed: u64, step_count: u64) {
     let rig_a = A::empty();
     let rig_b = B::empty();

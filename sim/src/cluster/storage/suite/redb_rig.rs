@@ -6,55 +6,63 @@ use rivven_cluster::rng::Stream;
 use super::{Rig, owner};
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
 
-/// redb on a simulated block device. The device draws the point of a power loss.
-pub struct RedbRig(Device);
+/// The kinds of power loss that the crash points cycle through.
+const POWER_LOSSES: [Cut; 3] = [Cut::Torn, Cut::Reordered, Cut::Lost];
+
+/// redb on a simulated block device.
+///
+/// A crash point selects only the kind of power loss. The device draws the write at which it happens.
+pub struct RedbRig {
+    device: Device,
+}
 
 impl Rig for RedbRig {
     type Store = RedbStorage;
 
     fn empty() -> RedbRig {
-        RedbRig(Device::default())
+        RedbRig { device: Device::default() }
     }
 
     fn open(&self) -> Result<RedbStorage, StorageError> {
-        let device = self.0.attach();
+        // `attach` returns the handle of a new process.
+        let device = self.device.attach();
         device.make("the suite", &owner())?;
         RedbStorage::open_backend(device, "the suite", &owner())
     }
 
     fn copy(&self) -> RedbRig {
         let device = Device::default();
-        device.replace(self.0.image());
-        RedbRig(device)
+        device.replace(self.device.image());
+        RedbRig { device }
     }
 
     fn settle(&self) {
-        self.0.settle();
+        self.device.settle();
     }
 
     fn cuts(&self) -> usize {
-        // Each of the three kinds of power loss is tried twice.
-        6
+        // Each kind of power loss is tried twice.
+        2 * POWER_LOSSES.len()
     }
 
     fn cut(&self, crash_point: usize, rng: &mut Stream) {
-        let cut = [Cut::Torn, Cut::Reordered, Cut::Lost][crash_point % 3];
-        self.0.cut(cut, rng);
+        let power_loss = POWER_LOSSES[crash_point % POWER_LOSSES.len()];
+        self.device.cut(power_loss, rng);
     }
 
     fn kill(&self, _crash_point: usize, rng: &mut Stream) {
-        self.0.cut(Cut::Killed, rng);
+        self.device.cut(Cut::Killed, rng);
     }
 
     fn fail_next_sync(&self) {
-        self.0.set_disk_faults(DiskFaults { fails_next_sync: true, ..self.0.disk_faults() });
+        self.device.set_disk_faults(DiskFaults { fails_next_sync: true, ..self.device.disk_faults() });
     }
 
     fn drop_pages(&self) {
-        self.0.set_disk_faults(DiskFaults { drops_pages: true, ..self.0.disk_faults() });
+        self.device.set_disk_faults(DiskFaults { drops_pages: true, ..self.device.disk_faults() });
     }
 
     fn rot(&self, rng: &mut Stream) {
-        self.0.rot(rng);
+        self.device.rot(rng);
     }
 }

@@ -25,13 +25,14 @@ pub trait Rig: Sized {
     /// Completes all pending disk operations. Synced data becomes durable; unsynced data can still be lost.
     fn settle(&self);
 
-    /// Returns the number of crash points at which the power can fail. One point may have several outcomes.
+    /// Returns the number of crash points: the places among the pending disk operations at which the power can fail or the
+    /// process can be killed.
     fn cuts(&self) -> usize;
 
-    /// Cuts the power at crash point `crash_point`, one of those that [`cuts`](Rig::cuts) counts.
+    /// Cuts the power at `crash_point`, which is less than [`cuts`](Rig::cuts). `rng` decides which unsynced data survives.
     fn cut(&self, crash_point: usize, rng: &mut Stream);
 
-    /// Kills the process at crash point `crash_point`. Its writes stay visible, but unsynced ones can still be lost.
+    /// Kills the process at `crash_point`. Its writes stay visible, but unsynced ones can still be lost.
     ///
     /// A disk without a page cache does not need this method.
     fn kill(&self, crash_point: usize, rng: &mut Stream) {
@@ -41,14 +42,14 @@ pub trait Rig: Sized {
     /// Makes the next sync fail. Its data does not reach the disk, but may still be in memory.
     fn fail_next_sync(&self);
 
-    /// Makes a failed sync also evict its data from the page cache, as some file systems do.
+    /// Makes each later failed sync also evict its data from the page cache, as some file systems do.
     fn drop_pages(&self) {}
 
-    /// Flips some stored bits.
+    /// Simulates bit rot: flips some stored bits.
     fn rot(&self, rng: &mut Stream);
 }
 
-/// Returns the owner of the store in all tests.
+/// Returns the cluster and the node to which the store belongs in all tests.
 pub fn owner() -> Owner {
     Owner { cluster: "suite".parse().expect("a sound name"), node: node_id(1) }
 }

@@ -1,4 +1,6 @@
-//! The disk of a node: either a list of atomic batches, or a production store on a simulated medium.
+//! The disk of a node. Its store is either a model in memory, or a production store on a simulated medium.
+//!
+//! A disk *settles* when its pending operations complete. A *cut* is a crash: a power loss or a killed process.
 
 mod operations;
 
@@ -16,7 +18,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
-use super::inventory::Inventory;
+use super::inventory::{Inventory, SegmentOffset};
 use super::stored::{Image, InterruptedWrite, ModelImage, ProductionDisk};
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
@@ -34,7 +36,7 @@ pub(super) struct NodeDisk {
     pub(super) is_compaction_enabled: bool,
     /// `None` while no write is in progress.
     pending_write: Option<PendingWrite>,
-    /// The last task of the scrub or the repair, with its result, until the world takes it.
+    /// The last scrub or repair task, with its result, until [`take_upkeep`](Self::take_upkeep).
     last_upkeep: Option<(Upkeep, UpkeepResult)>,
     /// Whether a change of the store has failed in this process.
     has_failed: bool,
@@ -50,8 +52,9 @@ enum PendingWrite {
     Executed(NodeInput),
 }
 
+/// The store of a node, with the medium that holds it.
 enum LogDisk {
-    /// Models the contract of a store: each batch is stored whole or not at all.
+    /// Models the contract of a store: each write batch is stored whole or not at all.
     Model(Box<ModelDisk>),
     /// A production store, on a medium that tears, corrupts and misdirects writes.
     Production(Box<ProductionDisk>),
@@ -72,16 +75,16 @@ struct ModelDisk {
 #[derive(Default)]
 pub(super) struct DatabaseDisk {
     pub(super) device: Device,
-    /// Whether a state machine has ever kept a database on it.
+    /// Whether a state machine has ever kept a database on the device.
     pub(super) has_database: bool,
-    /// Latest release of the application that the node has ever run.
+    /// Highest release of the application that has ever opened the database.
     pub(super) highest_release_opened: u16,
     /// Whether a fault explains an error of the database since it was opened.
     pub(super) may_fail: bool,
-    /// Whether it may still hold the database of another cluster.
+    /// Whether the device may still hold the database of another cluster.
     pub(super) may_be_foreign: bool,
-    /// Whether the database must have a state from now on. That holds once the node has restored a whole state into it,
-    /// and has a directory with space for a copy.
+    /// Whether it is a bug if the database lacks a complete state. That holds once the node has restored a snapshot, and has
+    /// space to keep a copy of its state during the next restore.
     pub(super) must_have_state: bool,
     /// Capacity in bytes, if an operator has added space.
     pub(super) enlarged_capacity: Option<u64>,
@@ -126,12 +129,13 @@ impl NodeDisk {
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         self.has_failed = false;
         let durable = self.open_log(owner)?;
-        let consistency = durable.check(owner.node);
-        if !matches!(consistency, Err(StartError::Recovery(_) | StartError::SnapshotMissing)) {
-            return Ok(durable);
+        let is_inconsistent =
+            matches!(durable.check(owner.node), Err(StartError::Recovery(_) | StartError::SnapshotMissing));
+        if is_inconsistent {
+            self.quarantine()?;
+            return self.open_log(owner);
         }
-        self.quarantine()?;
-        self.open_log(owner)
+        Ok(durable)
     }
 
     fn open_log(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
@@ -238,13 +242,14 @@ impl NodeDisk {
         }
     }
 
-    /// Checks whether the write in progress renames files.
+    /// Checks whether the write in progress creates, renames or removes a file.
     pub(super) fn has_pending_name_change(&self) -> bool {
         self.folder().is_some_and(SimFolder::has_pending_name_change)
     }
 
-    /// Ends the process, and decides what happens to the write in progress.
+    /// Ends the process with a crash of the kind `cut`, and decides what happens to the write in progress.
     pub(super) fn cut(&mut self, cut: Cut, rng: &mut Stream) -> InterruptedWrite {
+        // With the clone, the draws for the log do not depend on whether there is a database.
         self.database.cut(cut, &mut rng.clone());
         self.cut_log(cut, rng)
     }
@@ -292,7 +297,8 @@ impl NodeDisk {
         self.folder().map(|folder| folder.image().to_files()).unwrap_or_default()
     }
 
-    pub(super) fn current_segment(&mut self) -> Option<u64> {
+    /// Returns the number of the segment to which a segment log appends.
+    pub(super) fn current_segment(&self) -> Option<u64> {
         self.folder()?.current_segment()
     }
 
@@ -314,14 +320,14 @@ impl NodeDisk {
         self.wipe_log()
     }
 
-    /// Empties the disk, except for the database.
+    /// Empties the disk, except for the database. Returns `true` if the store held anything.
     fn wipe_log(&mut self) -> bool {
         let old_image = self.image();
         self.replace(old_image.emptied());
         !old_image.is_empty()
     }
 
-    /// Flips bits of the stored data and returns their number, which is 0 for a list of batches.
+    /// Flips bits of the stored data and returns their number, which is 0 for the model of a store.
     pub(super) fn rot(&mut self, rng: &mut Stream) -> u64 {
         self.production_disk().map_or(0, |disk| disk.medium.rot(rng))
     }
@@ -334,7 +340,7 @@ impl NodeDisk {
         }
     }
 
-    /// Returns the production store, unless the disk is a list of batches.
+    /// Returns the production store, or `None` for the model of a store.
     pub(super) fn production_disk(&mut self) -> Option<&mut ProductionDisk> {
         match &mut self.log {
             LogDisk::Model(_) => None,
@@ -351,8 +357,8 @@ impl NodeDisk {
         }
     }
 
-    /// Runs a repair task that the simulator has made, without the node's knowledge. Declines if the disk has failed or
-    /// has a fault.
+    /// Repairs bit rot with a task that comes from the simulator, without the node's knowledge. Declines if the disk has
+    /// failed or has a fault.
     pub(super) fn undo_decay(&mut self, task: &Upkeep) -> UpkeepResult {
         self.run_deferred_write();
         if self.has_failed || self.has_faults() {
@@ -362,7 +368,7 @@ impl NodeDisk {
         disk.store().upkeep(task).unwrap_or(UpkeepResult::Declined)
     }
 
-    /// Records the result of a task of the scrub or the repair.
+    /// Records the result of a scrub or repair task.
     pub(super) fn record_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
         let has_failed = self.has_failed;
         if let Some(disk) = self.production_disk() {
@@ -378,7 +384,7 @@ impl NodeDisk {
     }
 
     /// Checks whether a write has failed for lack of space since the store was opened.
-    pub(super) fn has_run_out_of_space(&mut self) -> bool {
+    pub(super) fn has_run_out_of_space(&self) -> bool {
         self.folder().is_some_and(SimFolder::has_run_out_of_space)
     }
 
@@ -390,7 +396,8 @@ impl NodeDisk {
         }
     }
 
-    /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has done any damage.
+    /// Damages the snapshot of a segment log at `random_offset` modulo its length, unless it is damaged already. Returns
+    /// whether it has done any damage.
     pub(super) fn damage_snapshot(&mut self, random_offset: usize) -> bool {
         let Some(ProductionDisk { medium, inventory, .. }) = self.production_disk() else { return false };
         medium.folder().is_some_and(|folder| inventory.snapshots.damage(folder, random_offset))
@@ -403,7 +410,7 @@ impl NodeDisk {
         }
     }
 
-    /// Checks whether the file of a snapshot is still damaged.
+    /// Checks whether the file of the current snapshot is still damaged.
     pub(super) fn has_damaged_snapshot(&self) -> bool {
         let Some(folder) = self.folder() else { return false };
         let Some(inventory) = self.inventory() else { return false };
@@ -411,15 +418,19 @@ impl NodeDisk {
     }
 
     /// Checks whether the store has put a `.gap` file in the place of a segment with a damaged header.
-    pub(super) fn has_replaced_segment(&mut self) -> bool {
+    pub(super) fn has_replaced_segment(&self) -> bool {
         let Some(folder) = self.folder() else { return false };
         let Some(inventory) = self.inventory() else { return false };
-        inventory.damaged_headers.iter().any(|(segment, _)| folder.has(&format!("{segment}.gap")))
+        inventory
+            .damaged_headers
+            .iter()
+            .any(|SegmentOffset { segment, .. }| folder.has(&format!("{segment}.gap")))
     }
 
     /// Deletes the checkpoint of a segment log. The process must have ended.
     pub(super) fn delete_checkpoint(&mut self) {
         if let Some(folder) = self.folder() {
+            // There may be no checkpoint yet.
             let _ = folder.attach().remove("checkpoint");
             folder.settle();
         }
@@ -493,6 +504,7 @@ impl ModelDisk {
         let Some(batch) = self.in_flight.take() else { return InterruptedWrite::Idle };
         let has_write_fault = self.disk_faults.is_full || self.disk_faults.fails_next_sync;
         if has_write_fault || rng.chance(1, 2) {
+            // The model can only lose a whole batch, which is typical of every kind of crash.
             return InterruptedWrite::Lost { is_typical: true };
         }
         self.apply(&batch);

@@ -10,8 +10,8 @@ use super::{LogDisk, NodeDisk, PendingWrite};
 use crate::cluster::storage::block_device::DiskFaults;
 
 impl NodeDisk {
-    /// Starts the task of a write. If it `is_deferred`, it runs when its result is due or before the next task, so a
-    /// snapshot that a job saves meanwhile comes first.
+    /// Starts a write. A deferred write reaches the store only when its result is due or before the next task, so that a
+    /// snapshot that a background job saves meanwhile can overtake it.
     pub(in crate::cluster::world) fn submit_write(&mut self, task: StoreTask, is_deferred: bool) {
         self.pending_write = Some(PendingWrite::Deferred(task));
         if !is_deferred {
@@ -27,18 +27,17 @@ impl NodeDisk {
 
     /// Runs the task of a deferred write, if there is one.
     pub(in crate::cluster::world) fn run_deferred_write(&mut self) {
-        if let Some(PendingWrite::Deferred(task)) =
-            self.pending_write.take_if(|write| matches!(write, PendingWrite::Deferred(_)))
-        {
-            self.pending_write = Some(PendingWrite::Executed(task.run(self)));
-        }
+        self.pending_write = match self.pending_write.take() {
+            Some(PendingWrite::Deferred(task)) => Some(PendingWrite::Executed(task.run(self))),
+            not_deferred => not_deferred,
+        };
     }
 
-    /// Completes the task of a write, and returns its result.
+    /// Completes the write in progress, and returns its result. Returns `None` if no write was submitted.
     pub(in crate::cluster::world) fn complete_write(&mut self) -> Option<NodeInput> {
         self.run_deferred_write();
         self.settle();
-        let PendingWrite::Executed(result) = self.pending_write.take()? else { return None };
+        let Some(PendingWrite::Executed(result)) = self.pending_write.take() else { return None };
         Some(result)
     }
 
@@ -54,7 +53,7 @@ impl NodeDisk {
         }
     }
 
-    /// Checks whether the task of a write is in progress.
+    /// Checks whether a submitted write is still in progress.
     pub(in crate::cluster::world) fn is_writing(&self) -> bool {
         self.pending_write.is_some()
     }
@@ -64,7 +63,7 @@ impl NodeDisk {
         self.has_failed
     }
 
-    /// Takes the upkeep that the last task has done, with its result.
+    /// Takes the last upkeep task, which is a scrub or a repair, with its result.
     pub(in crate::cluster::world) fn take_upkeep(&mut self) -> Option<(Upkeep, UpkeepResult)> {
         self.last_upkeep.take()
     }
@@ -75,7 +74,7 @@ impl NodeDisk {
         faults.causes_errors() || faults.misdirects_by.is_some()
     }
 
-    /// Changes the store, and records whether that follows a failed change.
+    /// Runs a change of the store, and records whether it fails and whether an earlier change had failed.
     fn change_store<T>(
         &mut self,
         change: impl FnOnce(&mut NodeDisk) -> Result<T, StorageError>,
@@ -108,9 +107,12 @@ impl Storage for NodeDisk {
         }
     }
 
-    /// A list of batches does nothing, since the batch that refers to the snapshot contains it.
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.production_disk().map_or(Ok(()), |disk| disk.store().save(snapshot))
+        match &mut self.log {
+            // The model takes the snapshot from the write batch that refers to it.
+            LogDisk::Model(_) => Ok(()),
+            LogDisk::Production(disk) => disk.store().save(snapshot),
+        }
     }
 
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
@@ -119,33 +121,41 @@ impl Storage for NodeDisk {
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
         let result = self.change_store(|node_disk| {
-            let has_faults = node_disk.has_faults();
-            match node_disk.production_disk() {
-                Some(disk) if !has_faults => disk.store().upkeep(task),
-                _ => Ok(UpkeepResult::Declined),
+            if !node_disk.has_faults()
+                && let Some(disk) = node_disk.production_disk()
+            {
+                disk.store().upkeep(task)
+            } else {
+                Ok(UpkeepResult::Declined)
             }
         })?;
         self.last_upkeep = Some((task.clone(), result.clone()));
         Ok(result)
     }
 
+    /// Does one step of compaction, and returns whether more steps remain.
     fn tidy(&mut self) -> Result<bool, StorageError> {
-        if !self.is_compaction_enabled || self.disk_faults() != DiskFaults::default() {
+        let is_fault_free = self.disk_faults() == DiskFaults::default();
+        if !self.is_compaction_enabled || !is_fault_free {
             return Ok(false);
         }
-        self.change_store(|node_disk| {
-            node_disk.production_disk().map_or(Ok(false), |disk| disk.store().tidy())
+        self.change_store(|node_disk| match &mut node_disk.log {
+            LogDisk::Model(_) => Ok(false),
+            LogDisk::Production(disk) => disk.store().tidy(),
         })
     }
 
+    /// Returns whether a full disk has free space again.
     fn regains_room(&mut self) -> bool {
         !self.has_faults() && self.production_disk().is_some_and(|disk| disk.store().regains_room())
     }
 
+    /// Prepares the store for a graceful shutdown, and completes all of its writes.
     fn finish(&mut self) -> Result<(), StorageError> {
         self.settle();
-        self.change_store(|node_disk| {
-            node_disk.production_disk().map_or(Ok(()), |disk| disk.store().finish())
+        self.change_store(|node_disk| match &mut node_disk.log {
+            LogDisk::Model(_) => Ok(()),
+            LogDisk::Production(disk) => disk.store().finish(),
         })?;
         self.settle();
         Ok(())

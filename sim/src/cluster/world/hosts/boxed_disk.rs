@@ -1,4 +1,4 @@
-//! A disk of any type, so that all worlds share one copy of the production driver.
+//! A type-erased [`Disk`], so that the generic production driver is compiled once for all worlds.
 
 use core::pin::Pin;
 
@@ -11,16 +11,21 @@ use rivven_cluster::quic::Parts;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::state_machine::Frozen;
 
-pub(crate) struct BoxedDisk(Box<dyn DynDisk>);
+/// A [`Disk`] that forwards each call to a boxed disk of any type.
+pub(crate) struct BoxedDisk {
+    inner: Box<dyn DynDisk>,
+}
 
+/// Boxes the disk among the parts of a node. `C` is the type of its clock.
 pub(crate) fn with_boxed_disk<C>(parts: Parts<impl Disk + Send + 'static, C>) -> Parts<BoxedDisk, C> {
     let Parts { seams, gossip, storage, durable, clock } = parts;
-    Parts { seams, gossip, storage: BoxedDisk(Box::new(storage)), durable, clock }
+    Parts { seams, gossip, storage: BoxedDisk { inner: Box::new(storage) }, durable, clock }
 }
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Defines `DynDisk`, a dyn-compatible copy of [`Disk`], and forwards the listed methods in both directions.
+/// Defines `DynDisk`, a dyn-compatible copy of [`Disk`] with the listed methods. Implements it for every [`Disk`], and
+/// implements [`Disk`] for [`BoxedDisk`] through it.
 macro_rules! forward {
     (
         $(fn $method:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*
@@ -36,10 +41,11 @@ macro_rules! forward {
             $(fn $async_method(&mut self) -> BoxFuture<'_, $output> { Box::pin(Disk::$async_method(self)) })*
         }
 
+        // A method that is missing from the list would silently get its default implementation.
         #[deny(clippy::missing_trait_methods)]
         impl Disk for BoxedDisk {
-            $(fn $method(&mut self $(, $name: $type)*) $(-> $result)? { self.0.$method($($name),*) })*
-            $(fn $async_method(&mut self) -> impl Future<Output = $output> + Send { self.0.$async_method() })*
+            $(fn $method(&mut self $(, $name: $type)*) $(-> $result)? { self.inner.$method($($name),*) })*
+            $(fn $async_method(&mut self) -> impl Future<Output = $output> + Send { self.inner.$async_method() })*
         }
     };
 }

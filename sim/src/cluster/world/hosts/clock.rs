@@ -13,29 +13,36 @@ use crate::kit::runtime::{MILLISECOND, SECOND};
 
 /// A clock that faults can set ahead or make drift. All processes of a host share its skew.
 #[derive(Clone)]
-pub(crate) struct SkewedClock(Arc<Mutex<Skew>>);
+pub(crate) struct SkewedClock {
+    skew: Arc<Mutex<Skew>>,
+}
 
 impl SkewedClock {
+    /// Creates a clock that agrees with the simulated time.
     pub(crate) fn start() -> SkewedClock {
-        SkewedClock(Arc::new(Mutex::new(Skew::start(0))))
+        let start_nanos = 0;
+        SkewedClock { skew: Arc::new(Mutex::new(Skew::start(start_nanos))) }
     }
 
+    /// Sets the clock ahead, at the simulated time `now_nanos`.
     pub(crate) fn jump(&self, now_nanos: u64, ahead_nanos: u64) {
-        lock(&self.0).jump(now_nanos, ahead_nanos);
+        lock(&self.skew).jump(now_nanos, ahead_nanos);
     }
 
+    /// Makes the clock run faster by `ppm` parts per million, from the simulated time `now_nanos` on.
     pub(crate) fn drift(&self, now_nanos: u64, ppm: i64) {
-        lock(&self.0).drift(now_nanos, ppm);
+        lock(&self.skew).drift(now_nanos, ppm);
     }
 }
 
 impl Clock for SkewedClock {
     fn now(&self) -> Instant {
-        lock(&self.0).local(sim_nanos())
+        lock(&self.skew).local(sim_nanos())
     }
 
     fn wake_at(&self, instant: Instant) -> tokio::time::Instant {
-        let wake_nanos = lock(&self.0).world(instant);
+        // Convert from the time of this clock to the simulated time.
+        let wake_nanos = lock(&self.skew).world(instant);
         tokio::time::Instant::now() + Duration::from_nanos(wake_nanos.saturating_sub(sim_nanos()))
     }
 
@@ -49,7 +56,7 @@ pub(crate) fn sim_millis() -> u64 {
     sim_nanos() / MILLISECOND
 }
 
-/// Returns what a correct wall clock shows at a time in nanoseconds.
+/// Converts nanoseconds since the start of the run to wall-clock time.
 pub(crate) fn wall_at(now_nanos: u64) -> WallSeconds {
     WallSeconds(saturating_u32(WALL_START_SECONDS + now_nanos / SECOND))
 }

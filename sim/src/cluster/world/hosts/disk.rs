@@ -1,4 +1,5 @@
-//! The disk that the production driver uses on a simulated host. The store works at once; completions are delayed.
+//! The disk that the production driver uses on a simulated host. Each operation runs on the store at once, and only
+//! its completion is delayed.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -27,14 +28,16 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The disk of one process.
 pub(crate) struct SimDisk {
+    /// Number of the host, by which faults address it.
     pub(super) host: u64,
-    /// ID of the node on that host.
+    /// ID of the node on that host, by which the checkers know it.
     pub(super) node: u64,
     pub(super) disk: Arc<Mutex<NodeDisk>>,
     /// Pauses the tasks of the process while an idle node writes on its own thread. `None` without a dedicated runtime.
     pub(super) dedicated_runtime_gate: Option<PauseGate>,
     /// Source of the durations of all operations.
     pub(super) rng: Stream,
+    /// Parameters of the run, which include the latencies of the disk.
     pub(super) shape: Shape,
     pub(super) node_faults: Arc<Mutex<NodeFaults>>,
     pub(super) checkers: Arc<Mutex<Checkers>>,
@@ -57,8 +60,10 @@ impl SimDisk {
     fn random_latency(&mut self) -> Duration {
         let (micros_min, micros_max) = self.shape.write_micros;
         let mut micros = self.rng.between(micros_min, micros_max);
-        if self.rng.chance(1, self.shape.slow_write_in) {
-            micros += self.rng.below(self.shape.slow_write * 1000);
+        let is_slow_write = self.rng.chance(1, self.shape.slow_write_in);
+        if is_slow_write {
+            let slow_write_millis_max = self.shape.slow_write;
+            micros += self.rng.below(slow_write_millis_max * 1000);
         }
         if let Some(extra_millis_max) = lock(&self.node_faults).extra_sync_time_max(self.host) {
             micros += self.rng.below(extra_millis_max * 1000);
@@ -69,9 +74,10 @@ impl SimDisk {
     /// Runs an operation on the disk, and records whether a fault has misdirected it.
     fn with_disk<T>(&self, operation: impl FnOnce(&mut NodeDisk) -> T) -> T {
         let mut disk = lock(&self.disk);
-        let had_misdirection = disk.disk_faults().misdirects_by.is_some();
+        let was_misdirection_armed = disk.disk_faults().misdirects_by.is_some();
         let result = operation(&mut disk);
-        if had_misdirection && disk.disk_faults().misdirects_by.is_none() {
+        // The write that is misdirected clears the fault.
+        if was_misdirection_armed && disk.disk_faults().misdirects_by.is_none() {
             lock(&self.node_faults).count_effect(self.host, FaultKind::Misdirection);
             lock(&self.checkers).mark_damaged(self.node);
         }
@@ -90,18 +96,18 @@ impl Disk for SimDisk {
         self.complete_later(Completion::Written(batch.id, result));
     }
 
-    /// Pauses the process during the write, however slow the disk is. The real disk stops doing that after a few slow
-    /// writes.
+    /// With a dedicated runtime, pauses the process during the write, for at most [`PAUSE_MAX`]. Unlike the production
+    /// disk, this one continues to do so after slow writes.
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);
         let Some(pause_gate) = self.dedicated_runtime_gate.clone() else { return };
         let Some(write) = self.pending.last() else { return };
-        let until = (Instant::now() + PAUSE_MAX).min(write.due);
+        let pause_end = (Instant::now() + PAUSE_MAX).min(write.due);
         tokio::spawn(async move {
             // The tasks that are ready run first.
             tokio::task::yield_now().await;
             let _block_guard = pause_gate.block();
-            sleep_until(until).await;
+            sleep_until(pause_end).await;
         });
     }
 
@@ -111,21 +117,30 @@ impl Disk for SimDisk {
     }
 
     fn save(&mut self, snapshot: Snapshot) {
-        let result = self.with_disk(|disk| disk.save(&snapshot).inspect(|()| disk.begin_save(&snapshot)));
+        let result = self.with_disk(|disk| {
+            disk.save(&snapshot)?;
+            disk.begin_save(&snapshot);
+            Ok(())
+        });
         self.complete_later(Completion::Saved(result));
     }
 
-    fn build(&mut self, job: Frozen) {
-        self.complete_later(Completion::Built(job.write()));
+    /// Builds a snapshot from the frozen state.
+    fn build(&mut self, frozen_state: Frozen) {
+        self.complete_later(Completion::Built(frozen_state.write()));
         lock(&self.disk).database.settle();
     }
 
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
+        // A job on the state machine or on a copy of its state runs at once, and only its result is delayed: the observer
+        // waits for the state machine after each step of the node, on this same thread.
         if job.uses_state_machine() || job.uses_copy() {
-            // The probe waits for the state machine after each step, on the same thread. So only the result is delayed.
-            // The job takes its first step without asking, and asks the closure before each further one.
-            let mut remaining_steps = 1..self.rng.between(1, 100);
-            let result = job.run_while(|| remaining_steps.next().is_some());
+            let step_count_max = self.rng.between(1, 100);
+            let mut step_count = 0;
+            let result = job.run_while(|| {
+                step_count += 1;
+                step_count < step_count_max
+            });
             let duration = Duration::from_micros(self.rng.below(2000));
             lock(&self.disk).database.settle();
             return Box::pin(async move {
@@ -133,6 +148,7 @@ impl Disk for SimDisk {
                 result
             });
         }
+        // Any other job runs after its delay, which may be seconds.
         let duration = Duration::from_millis(self.rng.below(2000));
         Box::pin(async move {
             sleep(duration).await;
@@ -141,8 +157,13 @@ impl Disk for SimDisk {
     }
 
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
-        let result = self.with_disk(|disk| if disk.has_failed() { None } else { disk.upkeep(&task).ok() });
-        Box::pin(core::future::ready(result.unwrap_or(UpkeepResult::Declined)))
+        let result = self.with_disk(|disk| {
+            if disk.has_failed() {
+                return UpkeepResult::Declined;
+            }
+            disk.upkeep(&task).unwrap_or(UpkeepResult::Declined)
+        });
+        Box::pin(core::future::ready(result))
     }
 
     fn regains_room(&mut self) -> bool {
@@ -153,14 +174,16 @@ impl Disk for SimDisk {
         self.with_disk(|disk| {
             disk.settle();
             if !disk.has_failed() {
+                // The process ends in any case, so an error changes nothing.
                 let _ = disk.finish();
             }
         });
     }
 
     async fn completed(&mut self) -> Completion {
-        let next_due = (0..self.pending.len()).min_by_key(|index| self.pending[*index].due);
-        let Some(index) = next_due else { return core::future::pending().await };
+        let earliest_index = (0..self.pending.len()).min_by_key(|index| self.pending[*index].due);
+        // Without a pending operation, this never completes.
+        let Some(index) = earliest_index else { return core::future::pending().await };
         sleep_until(self.pending[index].due).await;
         let mut disk = lock(&self.disk);
         let completion = self.pending.remove(index).completion;

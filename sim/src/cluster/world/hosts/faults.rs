@@ -7,21 +7,31 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use crate::kit::faults::{Effects, Fault, FaultKind, Window};
 
-/// The faults that affect single nodes, and the effects of all faults.
+/// The faults that make writes fail for as long as they are active.
+const LASTING_WRITE_FAULTS: [FaultKind; 3] =
+    [FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
+
+/// All faults that can make a write fail.
+const WRITE_FAULTS: [FaultKind; 4] =
+    [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
+
+/// The faults that affect the node on one host, and the effects of all faults.
+///
+/// A [`Window`] is a fault with its ID and its time span. A fault has an *effect* each time that it changes what happens.
 #[derive(Default)]
 pub(crate) struct NodeFaults {
-    /// Latest fault of each kind at each node, active or ended.
+    /// Latest fault by host number and kind, active or ended.
     latest_windows: SortedMap<(u64, FaultKind), Window>,
     /// The active faults among them.
     active_windows: SortedMap<(u64, FaultKind), Window>,
-    /// IDs of the operations on the whole cluster that have begun.
+    /// IDs of the cluster-wide operations that have begun, such as a rolling restart. The plan lists them as faults.
     operation_fault_ids: SortedMap<FaultKind, u64>,
     /// Effects of all faults. The network shares them, and counts the effects of its own faults.
     pub(crate) effects: Arc<Mutex<Effects>>,
 }
 
 impl NodeFaults {
-    /// Records that a fault begins or ends.
+    /// Records that a fault begins or, if `begins` is `false`, ends.
     pub(crate) fn set(&mut self, window: &Window, begins: bool) {
         if begins && window.fault.kind().is_operation() {
             self.operation_fault_ids.insert(window.fault.kind(), window.id);
@@ -36,14 +46,14 @@ impl NodeFaults {
         }
     }
 
-    /// Counts an effect of the latest fault of this kind at a node. Returns `false` if there was no such fault.
+    /// Counts an effect of the latest fault of this kind on a host. Returns `false` if there was no such fault.
     pub(crate) fn count_effect(&mut self, host: u64, kind: FaultKind) -> bool {
         let Some(window) = self.latest_windows.get(&(host, kind)) else { return false };
         lock(&self.effects).count(window.id, kind);
         true
     }
 
-    /// Counts an effect of the operation of this kind, if it has begun.
+    /// Counts an effect of the cluster-wide operation of this kind, if it has begun.
     pub(crate) fn count_operation(&mut self, kind: FaultKind) {
         if let Some(fault_id) = self.operation_fault_ids.get(&kind) {
             lock(&self.effects).count(*fault_id, kind);
@@ -55,13 +65,13 @@ impl NodeFaults {
         lock(&self.effects).had(fault_id)
     }
 
-    /// Checks whether a fault of this kind is active at a node.
+    /// Checks whether a fault of this kind is active on a host.
     pub(crate) fn is_on(&self, host: u64, kind: FaultKind) -> bool {
         self.active_windows.contains_key(&(host, kind))
     }
 
-    /// Returns the longest extra time of a sync in milliseconds, if syncs of the node are slow. Counts that as an
-    /// effect.
+    /// Returns the longest extra time of a sync in milliseconds, if syncs on the host are slow. Each such call counts as
+    /// an effect of the fault.
     pub(crate) fn extra_sync_time_max(&mut self, host: u64) -> Option<u64> {
         let window = self.active_windows.get(&(host, FaultKind::SlowSync))?;
         let Fault::SlowSync { most: extra_millis_max, .. } = window.fault else { return None };
@@ -69,15 +79,12 @@ impl NodeFaults {
         Some(extra_millis_max)
     }
 
-    /// Counts the fault that made a write fail: an active disk fault, or else a recent one. Returns `false` if there
-    /// is none.
+    /// Counts a failed write as an effect of an active disk fault, or else of an earlier one. Returns `false` if no fault
+    /// explains the failure.
     pub(crate) fn record_write_failure(&mut self, host: u64) -> bool {
-        let lasting_kinds = [FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
-        let all_kinds =
-            [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors, FaultKind::DiskFills];
-        let active_kind = lasting_kinds.into_iter().find(|kind| self.is_on(host, *kind));
+        let active_kind = LASTING_WRITE_FAULTS.into_iter().find(|kind| self.is_on(host, *kind));
         let earlier_kind =
-            all_kinds.into_iter().find(|kind| self.latest_windows.contains_key(&(host, *kind)));
+            WRITE_FAULTS.into_iter().find(|kind| self.latest_windows.contains_key(&(host, *kind)));
         match active_kind.or(earlier_kind) {
             Some(kind) => self.count_effect(host, kind),
             None => false,

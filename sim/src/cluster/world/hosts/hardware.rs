@@ -13,7 +13,7 @@ use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::disk::NodeDisk;
 use crate::kit::faults::{Cut, Fault};
 
-/// The disk and the clock of a host.
+/// The disk and the clock of a host, and the switch that pauses its process.
 #[derive(Clone)]
 pub(crate) struct Hardware {
     pub(in crate::cluster::world) disk: Arc<Mutex<NodeDisk>>,
@@ -33,7 +33,7 @@ impl Hardware {
         }
     }
 
-    /// Ends the access of a node to the disk, and decides which of its unsynced writes survive.
+    /// Simulates a crash of the kind `cut`: the process loses the disk, and `rng` decides which unsynced writes survive.
     pub(crate) fn cut(&self, cut: Cut, mut rng: Stream) {
         lock(&self.disk).cut(cut, &mut rng);
     }
@@ -43,7 +43,7 @@ impl Hardware {
         lock(&self.disk).cut_log(cut, &mut rng);
     }
 
-    /// Returns the device of the database, which each later cut affects.
+    /// Returns the device of the database, and marks it as in use, so that later crashes affect it.
     pub(crate) fn database_device(&self) -> Device {
         let database = &mut lock(&self.disk).database;
         database.has_database = true;
@@ -61,21 +61,22 @@ impl Hardware {
         lock(&self.disk).database.forget_ended_faults();
     }
 
-    /// Lets the files of the log grow only a little more.
+    /// Limits the free space for the files of the log to a random part of one segment.
     pub(crate) fn limit_log(&self, mut rng: Stream) {
         lock(&self.disk).limit_free_space(Some(rng.below(SEGMENT_BYTES)));
     }
 
-    /// Lifts the limit of [`limit_log`](Self::limit_log). Returns whether it has refused a write.
+    /// Lifts the limit of [`limit_log`](Self::limit_log). Returns whether a write has failed for lack of space.
     pub(crate) fn lift_limit(&self) -> bool {
         let mut disk = lock(&self.disk);
         disk.limit_free_space(None);
         disk.has_run_out_of_space()
     }
 
-    /// Begins or ends a fault that the disk reports as an error.
-    pub(crate) fn switch_disk_fault(&self, fault: &Fault, begins: bool, seed: u64) {
-        lock(&self.disk).change_faults(|disk| fault.set_disk_fault(disk, begins, seed));
+    /// Begins or ends a fault of the disk. Other faults are ignored.
+    pub(crate) fn switch_disk_fault(&self, fault: &Fault, begins: bool, scenario_seed: u64) {
+        lock(&self.disk)
+            .change_faults(|disk_faults| fault.set_disk_fault(disk_faults, begins, scenario_seed));
     }
 
     /// Checks whether the disk has a fault that it reports as an error.

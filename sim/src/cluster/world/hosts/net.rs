@@ -30,9 +30,9 @@ pub(crate) const ANY_PORT: u16 = 0;
 pub(crate) struct NetworkState {
     pub(crate) datagrams: Datagrams,
     node_faults: Arc<Mutex<NodeFaults>>,
-    /// Host names that are valid at this time.
+    /// State of the simulated DNS.
     pub(crate) names: Arc<Mutex<Names>>,
-    /// Time until which the name of a node leads only to its earlier address, in milliseconds.
+    /// For each node, the time until which its name resolves only to its old IP address.
     old_address_until_millis: Arc<Mutex<SortedMap<u64, u64>>>,
     /// Returns the IP address of a host.
     ip_of_host: fn(u64) -> IpAddr,
@@ -56,15 +56,14 @@ impl NetworkState {
         }
     }
 
-    /// Makes the name service keep the earlier address of a node until this time in milliseconds, if names are stale in
-    /// this run.
+    /// Makes the name of a node resolve only to its old IP address until `until_millis`, if DNS is stale in this run.
     pub(crate) fn keep_old_address_until(&self, node: u64, until_millis: u64) {
         if lock(&self.names).are_stale {
             lock(&self.old_address_until_millis).insert(node, until_millis);
         }
     }
 
-    /// Opens a socket on a host, with all else that an endpoint needs.
+    /// Binds a socket on a host, and returns it with the runtime, the resolver and the other services of a QUIC endpoint.
     pub(crate) fn environment(
         &self,
         host: Host,
@@ -75,7 +74,8 @@ impl NetworkState {
         self.environment_at(self.datagrams.address_of(host)?, port, entropy, pause_gate)
     }
 
-    /// Like [`environment`](Self::environment), at any address. An address of no host has the faults of the clients.
+    /// Like [`environment`](Self::environment), at any IP address. An address that belongs to no host gets the network
+    /// faults of the clients.
     pub(crate) fn environment_at(
         &self,
         ip: IpAddr,
@@ -85,8 +85,8 @@ impl NetworkState {
     ) -> io::Result<Environment> {
         Ok(Environment {
             socket: Arc::new(SimSocket::bind(ip, port, self.datagrams.clone())?),
-            runtime: Arc::new(PausableRuntime(pause_gate)),
-            resolver: Arc::new(SimResolver(self.clone())),
+            runtime: Arc::new(PausableRuntime { pause_gate }),
+            resolver: Arc::new(SimResolver { network: self.clone() }),
             crypto: provider(),
             wall: Arc::new(SimWall),
             entropy,
@@ -100,31 +100,34 @@ impl NetworkState {
 }
 
 /// Resolves the names of simulated hosts.
-struct SimResolver(NetworkState);
+struct SimResolver {
+    network: NetworkState,
+}
 
 impl Resolver for SimResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
-        let names = *lock(&self.0.names);
+        let names = *lock(&self.network.names);
         let peer = match Address::parse(name) {
             Some(peer) if names.resolves(peer) => peer,
             Some(_) | None => {
                 return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
             }
         };
+        // `TwoNames` is the fault that makes nodes list their peers by alias.
         if peer.is_alias() {
-            lock(&self.0.node_faults).count_operation(FaultKind::TwoNames);
+            lock(&self.network.node_faults).count_operation(FaultKind::TwoNames);
         }
-        let mut addresses = vec![SocketAddr::new((self.0.ip_of_host)(peer.node), name.port())];
+        let current_ip = (self.network.ip_of_host)(peer.node);
+        let mut addresses = vec![SocketAddr::new(current_ip, name.port())];
         if names.are_stale {
-            // The earlier address comes first. While the name is outdated, it is the only one.
-            let lacks_current_address = lock(&self.0.old_address_until_millis)
+            // Stale DNS lists the old address first, and for some time only that one.
+            let lacks_current_address = lock(&self.network.old_address_until_millis)
                 .get(&peer.node)
                 .is_some_and(|until_millis| sim_millis() < *until_millis);
-            let old_ip = Ipv4Addr::new(10, 0, 0, u8::try_from(peer.node).unwrap_or(u8::MAX));
             if lacks_current_address {
                 addresses.clear();
             }
-            addresses.insert(0, SocketAddr::new(old_ip.into(), name.port()));
+            addresses.insert(0, SocketAddr::new(old_ip(peer.node), name.port()));
         }
         Box::pin(async move {
             if names.are_slow {
@@ -133,4 +136,10 @@ impl Resolver for SimResolver {
             Ok(addresses)
         })
     }
+}
+
+/// Returns the outdated IP address that stale DNS has for a node. Nodes above 255 share the last address.
+fn old_ip(node: u64) -> IpAddr {
+    let last_octet = u8::try_from(node).unwrap_or(u8::MAX);
+    Ipv4Addr::new(10, 0, 0, last_octet).into()
 }

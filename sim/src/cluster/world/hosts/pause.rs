@@ -1,7 +1,7 @@
 //! Pauses a process: its tasks do not run while the rest of the world continues.
 //!
-//! The task of the node and all tasks of quinn are wrapped. The other tasks, those of the links, need no wrapper:
-//! they cannot reach the network without quinn, nor the node without its task.
+//! [`PauseGate::wrap`] covers the task of the node and all tasks of quinn. The tasks that serve connections need no
+//! wrapper: they cannot reach the network without quinn, nor the node without its task.
 #![expect(clippy::disallowed_types, reason = "quinn's runtime trait names the system's types")]
 
 use core::pin::Pin;
@@ -16,7 +16,9 @@ use rivven_cluster::primitives::lock;
 
 /// A switch that pauses and resumes the tasks of one host.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PauseGate(Arc<Mutex<GateState>>);
+pub(crate) struct PauseGate {
+    state: Arc<Mutex<GateState>>,
+}
 
 #[derive(Debug, Default)]
 struct GateState {
@@ -29,25 +31,27 @@ struct GateState {
 }
 
 impl PauseGate {
+    /// Pauses the tasks until [`open`](Self::open).
     pub(crate) fn close(&self) {
-        lock(&self.0).is_closed = true;
+        lock(&self.state).is_closed = true;
     }
 
+    /// Resumes the tasks, unless they are also [blocked](Self::block).
     pub(crate) fn open(&self) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.is_closed = false;
         for waker in state.wakers.drain(..) {
             waker.wake();
         }
     }
 
-    /// Pauses the tasks until the result is dropped, whether or not the gate is open.
+    /// Pauses the tasks until the guard is dropped, whether or not the gate is open.
     pub(crate) fn block(self) -> BlockGuard {
-        lock(&self.0).is_blocked = true;
+        lock(&self.state).is_blocked = true;
         BlockGuard(self)
     }
 
-    /// Wraps a task so that it only runs while the gate is open.
+    /// Wraps a task so that it only runs while the gate is open and not blocked.
     pub(crate) fn wrap<T>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
@@ -55,7 +59,7 @@ impl PauseGate {
         let pause_gate = self.clone();
         let mut task = Box::pin(task);
         Box::pin(core::future::poll_fn(move |cx: &mut Context<'_>| {
-            let mut state = lock(&pause_gate.0);
+            let mut state = lock(&pause_gate.state);
             if state.is_closed || state.is_blocked {
                 state.wakers.push(cx.waker().clone());
                 return Poll::Pending;
@@ -66,13 +70,13 @@ impl PauseGate {
     }
 }
 
-/// A blocking system call in progress.
+/// Keeps the tasks of a process paused, as a blocking system call does, until it is dropped.
 pub(crate) struct BlockGuard(PauseGate);
 
 impl Drop for BlockGuard {
     fn drop(&mut self) {
         let BlockGuard(pause_gate) = self;
-        let mut state = lock(&pause_gate.0);
+        let mut state = lock(&pause_gate.state);
         state.is_blocked = false;
         for waker in state.wakers.drain(..) {
             waker.wake();
@@ -82,7 +86,9 @@ impl Drop for BlockGuard {
 
 /// The runtime of quinn, with every task wrapped by [`PauseGate::wrap`].
 #[derive(Debug)]
-pub(crate) struct PausableRuntime(pub(crate) PauseGate);
+pub(crate) struct PausableRuntime {
+    pub(crate) pause_gate: PauseGate,
+}
 
 impl Runtime for PausableRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
@@ -90,7 +96,7 @@ impl Runtime for PausableRuntime {
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        TokioRuntime.spawn(self.0.wrap(task));
+        TokioRuntime.spawn(self.pause_gate.wrap(task));
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -36,12 +36,13 @@ impl<A: Application> Inspect<A::Machine> for A {
 
 /// The observer of one process.
 pub(crate) struct Probe<A> {
+    /// Number of the host, by which the trace and the faults know it.
     host: u64,
-    /// ID of the node on that host.
-    node: u64,
+    /// ID of the node on that host, by which the checkers know it.
+    node_id: u64,
     site: Site,
     app: A,
-    /// Number of outputs since the node last settled.
+    /// Number of outputs in the present step of the node.
     output_count: u64,
     /// Outputs of the first step, or `None` after it. They are held back, because the checkers must first learn of the
     /// commands that the node has applied while it started.
@@ -49,9 +50,10 @@ pub(crate) struct Probe<A> {
 }
 
 impl<A> Probe<A> {
-    pub(crate) fn new(host: u64, node: u64, site: Site, app: A) -> Probe<A> {
+    pub(crate) fn new(host: u64, node_id: u64, site: Site, app: A) -> Probe<A> {
+        // The picture is the HTML timeline of the run.
         lock(&site.trace).draw(|picture| picture.started(sim_nanos(), host));
-        Probe { host, node, site, app, output_count: 0, first_step_outputs: Some(Vec::new()) }
+        Probe { host, node_id, site, app, output_count: 0, first_step_outputs: Some(Vec::new()) }
     }
 
     fn record_in_trace(&self, record: &Record<'_>) {
@@ -63,13 +65,14 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     fn input(&mut self, now: Instant, input: &Input) {
         self.record_in_trace(&Record::Input { node: self.host, now: now.as_nanos(), input });
         let mut checkers = lock(&self.site.checkers);
+        // This sets the time for all rules but the one about the age of records, which is not checked on these hosts.
         checkers.set_time_without_ages(sim_nanos());
-        checkers.on_input(self.node, input);
+        checkers.on_input(self.node_id, input);
         if let Input::WriteFailed { reason, .. } | Input::SnapshotFailed { reason } = input {
             let is_explained = lock(&self.site.node_faults).record_write_failure(self.host);
-            if !is_explained && !checkers.is_damaged(self.node) {
+            if !is_explained && !checkers.is_damaged(self.node_id) {
                 let description =
-                    format!("node {} halts: a write failed on a sound disk: {reason}", self.node);
+                    format!("node {} halts: a write failed on a sound disk: {reason}", self.node_id);
                 checkers.record_violation(Rule::Invariant, description);
             }
         }
@@ -78,6 +81,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     fn timeout(&mut self, now: Instant) {
         self.record_in_trace(&Record::Timeout { node: self.host, now: now.as_nanos() });
         let mut node_faults = lock(&self.site.node_faults);
+        // A drifting clock has an effect as soon as it fires a timer.
         if node_faults.is_on(self.host, FaultKind::ClockDrift) {
             node_faults.count_effect(self.host, FaultKind::ClockDrift);
         }
@@ -89,11 +93,12 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         lock(&self.site.coverage).observe(self.host, output);
         match &mut self.first_step_outputs {
             Some(first_step_outputs) => first_step_outputs.push(output.clone()),
-            None => lock(&self.site.checkers).on_output(self.node, output),
+            None => lock(&self.site.checkers).on_output(self.node_id, output),
         }
         if let Output::SaveSnapshot(snapshot) = output {
-            self.app.check_saved_snapshot(&mut lock(&self.site.checkers), self.node, snapshot);
+            self.app.check_saved_snapshot(&mut lock(&self.site.checkers), self.node_id, snapshot);
         }
+        // `Standing` reports a change of Raft's soft state: role, term and leader.
         if let Output::Event(Event::Standing(soft_state)) = output
             && soft_state.role == Role::Leader
         {
@@ -101,6 +106,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         }
     }
 
+    /// Checks the node at the end of a step, when all of its outputs have been taken.
     fn settled(&mut self, now: Instant, node: &Node<Recorded<M>>) {
         node.assert_invariants();
         let add_to_picture =
@@ -109,34 +115,41 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         let output_count = core::mem::take(&mut self.output_count);
         let mut checkers = lock(&self.site.checkers);
         checkers.set_time_without_ages(sim_nanos());
+
+        // What the state machine has done.
         let executed_commands = node.state_machine().take_executed();
-        checkers.on_execute(&self.app, self.node, &executed_commands);
-        checkers.record_database_calls(self.node, node);
-        checkers.on_restore(self.node, node);
+        checkers.on_execute(&self.app, self.node_id, &executed_commands);
+        checkers.record_database_calls(self.node_id, node);
+        checkers.on_restore(self.node_id, node);
         if let Some(first_step_outputs) = self.first_step_outputs.take() {
             for output in first_step_outputs {
-                checkers.on_output(self.node, &output);
+                checkers.on_output(self.node_id, &output);
             }
         }
         if !executed_commands.is_empty() {
-            self.app.check_applied_state(&mut checkers, self.node, node.state_machine().machine());
+            self.app.check_applied_state(&mut checkers, self.node_id, node.state_machine().machine());
         }
-        checkers.on_step(self.node, node.standing(), node.indexes());
-        checkers.on_step_end(self.node, node, now);
-        checkers.on_sessions_ended(self.node, &node.state_machine().take_ended_sessions());
-        checkers.on_drained(self.node, output_count, node.standing(), node.indexes());
+
+        // The state of Raft and of the sessions.
+        checkers.on_step(self.node_id, node.standing(), node.indexes());
+        checkers.on_step_end(self.node_id, node, now);
+        checkers.on_sessions_ended(self.node_id, &node.state_machine().take_ended_sessions());
+        checkers.on_drained(self.node_id, output_count, node.standing(), node.indexes());
         if let Some(soft_state) = node.standing()
             && node.has_committed_in_its_term()
         {
-            checkers.check_token(self.node, soft_state.term);
+            // The term of such a leader is its fencing token.
+            checkers.check_token(self.node_id, soft_state.term);
         }
-        checkers.check_gossip(self.node, node.gossip());
-        checkers.check_replicas(self.node, node.replicas(), node.metadata());
-        let is_metadata_new = checkers.check_metadata(self.node, node.metadata());
+
+        // Gossip, partitions and health.
+        checkers.check_gossip(self.node_id, node.gossip());
+        checkers.check_replicas(self.node_id, node.replicas(), node.metadata());
+        let is_metadata_new = checkers.check_metadata(self.node_id, node.metadata());
         if is_metadata_new {
             lock(&self.site.coverage).observe_metadata(node.metadata());
         }
-        checkers.check_readiness(self.node, node);
+        checkers.check_readiness(self.node_id, node);
     }
 }
 

@@ -1,4 +1,4 @@
-//! What all hosts of a run share, and the parts from which one of them starts a node.
+//! The site: the surroundings that all hosts of a run share. It also provides the sockets and the disk of each node.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -33,6 +33,7 @@ pub(crate) const PORT: u16 = 9093;
 #[derive(Clone)]
 pub(crate) struct Site {
     pub(crate) seed: Seed,
+    /// Parameters of the run.
     pub(crate) shape: Shape,
     pub(crate) network: NetworkState,
     pub(crate) network_faults: Arc<Mutex<NetworkFaults>>,
@@ -78,7 +79,7 @@ impl Site {
         Site { seed, shape, network, network_faults, node_faults, checkers, coverage, trace, counts }
     }
 
-    /// Records that a fault begins or ends at `now_millis`, in milliseconds. The network and slow disks act on it by themselves.
+    /// Begins or ends a fault. That suffices for network faults and slow syncs. The caller has to apply all others.
     pub(crate) fn switch(&self, now_millis: u64, window: &Window, begins: bool) {
         let record = Record::Fault { id: window.id, fault: &window.fault, begins };
         lock(&self.trace).record(now_millis * MILLISECOND, &record);
@@ -86,7 +87,7 @@ impl Site {
         lock(&self.node_faults).set(window, begins);
     }
 
-    /// Opens the disk of a node and passes the durable state to the checkers.
+    /// Opens the disk of the node with the ID `node` on `host`, and passes the durable state to the checkers.
     pub(crate) fn open_disk(
         &self,
         host: u64,
@@ -94,9 +95,10 @@ impl Site {
         hardware: &Hardware,
     ) -> Result<Durable, StorageError> {
         let mut disk = lock(&hardware.disk);
-        let had_misdirection = disk.disk_faults().misdirects_by.is_some();
+        let was_misdirection_armed = disk.disk_faults().misdirects_by.is_some();
         let opened = disk.open(&owner(node));
-        if had_misdirection && disk.disk_faults().misdirects_by.is_none() {
+        // Opening a store writes to it, and the write that is misdirected clears the fault.
+        if was_misdirection_armed && disk.disk_faults().misdirects_by.is_none() {
             lock(&self.node_faults).count_effect(host, FaultKind::Misdirection);
             lock(&self.checkers).mark_damaged(node);
         }
@@ -110,32 +112,33 @@ impl Site {
         Ok(durable)
     }
 
-    /// Binds the ports of a node, and returns them with its disk and its clock. `seed` is that of the node.
+    /// Binds the ports of a node, and returns them with its disk and its clock.
     pub(crate) fn parts(
         &self,
         host: u64,
         hardware: &Hardware,
         config: &Config,
         durable: Durable,
-        seed: Seed,
+        node_seed: Seed,
     ) -> io::Result<Parts<SimDisk, SkewedClock>> {
         let bind_port =
             |port, seed| self.network.environment(Host(host), port, seed, hardware.pause_gate.clone());
-        let gossip = if config.gossip.is_some() {
-            Some(bind_port(GOSSIP_PORT, seed.child("gossip endpoint", 0))?)
+        let gossip_environment = if config.gossip.is_some() {
+            Some(bind_port(GOSSIP_PORT, node_seed.child("gossip endpoint", 0))?)
         } else {
             None
         };
+        let main_environment = bind_port(PORT, node_seed)?;
         Ok(Parts {
-            gossip,
-            seams: bind_port(PORT, seed)?,
-            storage: self.disk(host, hardware, config, seed),
+            gossip: gossip_environment,
+            seams: main_environment,
+            storage: self.disk(host, hardware, config, node_seed),
             durable,
             clock: hardware.clock.clone(),
         })
     }
 
-    /// Returns the disk of a node. `node_seed` is that of the node.
+    /// Creates the handle through which a new process uses the disk of its host.
     pub(crate) fn disk(&self, host: u64, hardware: &Hardware, config: &Config, node_seed: Seed) -> SimDisk {
         SimDisk {
             host,
@@ -150,7 +153,7 @@ impl Site {
         }
     }
 
-    /// Returns the function that opens the sockets of the clients of a node.
+    /// Returns a function that binds a socket for each client in the process of a node.
     pub(crate) fn client_sockets(
         &self,
         host: u64,
@@ -161,8 +164,8 @@ impl Site {
         let pause_gate = hardware.pause_gate.clone();
         let socket_count = AtomicU64::new(0);
         move |bind_address| {
-            let seed = seed.child("client", socket_count.fetch_add(1, Ordering::Relaxed));
-            network.environment(Host(host), bind_address.port(), seed, pause_gate.clone())
+            let socket_seed = seed.child("client", socket_count.fetch_add(1, Ordering::Relaxed));
+            network.environment(Host(host), bind_address.port(), socket_seed, pause_gate.clone())
         }
     }
 }

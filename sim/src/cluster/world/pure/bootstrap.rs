@@ -1,4 +1,7 @@
-//! The founding record, and an initial member that loses its disk.
+//! The bootstrap of a cluster, and the fault in which its only initial member loses its disk.
+//!
+//! The `init` command writes a *founding record* to the store of that member. In a cluster that uses one, no node
+//! bootstraps without it, so a member with an empty disk cannot form a second cluster.
 
 use rivven_cluster::node::{Durable, Input, Output, Storage as _};
 
@@ -11,14 +14,14 @@ use crate::cluster::world::identities::{node_id, owner};
 use crate::kit::faults::Window;
 use crate::kit::runtime::MILLISECOND;
 
-/// Interval at which the world checks whether the cluster can tolerate the loss, in nanoseconds.
+/// Interval at which the world checks whether the cluster can spare the initial member, in nanoseconds.
 const WIPE_RETRY_INTERVAL: u64 = 150 * MILLISECOND;
 
 /// The node that gets the founding record.
 const FIRST_NODE: u64 = 1;
 
 impl<A: Application> World<A> {
-    /// Does what `init` does to the store of the first node, if the shape says so.
+    /// Writes the founding record to the store of the first node, as `init` does, if the scenario uses one.
     pub(super) fn write_founding_record(&mut self) {
         if !self.scenario.shape.has_founding_record {
             return;
@@ -36,6 +39,7 @@ impl<A: Application> World<A> {
             self.checkers
                 .record_violation(Rule::Invariant, format!("the founding record cannot be written: {error}"));
         }
+        // The checkers track the store through the writes of its node, so report this one as such a write.
         let write_id = batch.id;
         self.checkers.on_output(FIRST_NODE, &Output::Write(batch));
         self.checkers.on_input(FIRST_NODE, &Input::Written(write_id));
@@ -52,7 +56,7 @@ impl<A: Application> World<A> {
     }
 
     /// Replaces the disk of the initial member: at once if it had a founding record, and otherwise as soon as the cluster
-    /// keeps a majority without it.
+    /// keeps a majority without it. `window` is the fault, which is at `fault_index` in the plan.
     pub(super) fn wipe_initial_member(&mut self, fault_index: usize, node: u64, window: &Window) {
         if self.scenario.shape.has_founding_record || self.can_spare(node) {
             self.replace_disk(node, window);
@@ -61,9 +65,11 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Checks that no second cluster has formed. Ends the run if the first one has lost its quorum with that disk.
+    /// Checks that a wiped member that had the founding record has not formed a second cluster. Ends the run if the wipe has
+    /// cost the first cluster its quorum.
     pub(super) fn check_after_initial_member_wipe(&mut self, node: u64, window: &Window) {
-        if !self.scenario.shape.has_founding_record || !self.effects.had(window.id) {
+        let was_wiped = self.effects.had(window.id);
+        if !self.scenario.shape.has_founding_record || !was_wiped {
             return;
         }
         self.checkers.check_no_second_bootstrap(node);

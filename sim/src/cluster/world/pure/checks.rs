@@ -5,11 +5,11 @@ use rivven_cluster::node::{Event, Message, Output, Reply};
 use super::{World, index_of};
 use crate::cluster::app::{Application, Executed, Ticket};
 use crate::cluster::checkers::Rule;
-use crate::kit::report::{Kind, Lane, NodeView};
+use crate::kit::report::{Kind, Lane, NodeView, Picture};
 use crate::kit::runtime::{MILLISECOND, SECOND};
 use crate::reachable;
 
-/// Time after which the state of a node is checked although it had no output.
+/// Time after which the state of a node is checked although it had no output, in nanoseconds.
 const CHECK_INTERVAL: u64 = 100 * MILLISECOND;
 
 /// Checks whether an output shows the metadata, or the state of a partition.
@@ -17,12 +17,35 @@ const CHECK_INTERVAL: u64 = 100 * MILLISECOND;
 pub(super) fn concerns_partitions(output: &Output) -> bool {
     match output {
         Output::Write(batch) => !batch.logs.is_empty(),
+        // Replication, ISR changes, and heartbeats to the controller.
         Output::Send { message, .. } => {
             matches!(message, Message::Records(_) | Message::Alterations(_) | Message::Beat(_))
         }
+        // Metadata updates for clients, and answers to producers and consumers.
         Output::Reply { reply, .. } => matches!(reply, Reply::Followed { .. }) || reply.is_of_records(),
         Output::Event(event) => matches!(event, Event::Metadata { .. }),
         _ => false,
+    }
+}
+
+/// Adds the commands that the node on a host has executed, with their answers, to the HTML timeline.
+fn add_to_timeline(
+    timeline: &mut Picture,
+    app: &impl Application,
+    now: u64,
+    host_number: u64,
+    executed_commands: &[Executed],
+) {
+    for Executed { command, answer, .. } in executed_commands {
+        // Show the command without the ticket that identifies the call.
+        let bare_command = match Ticket::unwrap(command) {
+            Some((_ticket, bare_command)) => bare_command,
+            None => &command[..],
+        };
+        let Some(text) = app.describe_command(bare_command) else { continue };
+        let answer_text = app.describe_answer(bare_command, answer);
+        let suffix = answer_text.map(|answer_text| format!(": {answer_text}")).unwrap_or_default();
+        timeline.event(now, Lane::Node(host_number), Kind::Output, format!("executes {text}{suffix}"));
     }
 }
 
@@ -41,8 +64,11 @@ impl<A: Application> World<A> {
         let node_id = self.roster.id(host_number);
         let host = &self.hosts[index_of(host_number)];
         let Some(process) = &host.process else { return };
+        // `standing` is Raft's soft state: role, term and leader.
         self.checkers.on_step(node_id, process.standing(), process.indexes());
+        // A process that runs an earlier release of the library has no `node()` to inspect.
         if let Some(running_node) = process.node() {
+            // The recording wrapper of the state machine reports a rule that was broken in this step.
             if let Some(description) = running_node.state_machine().end_step() {
                 self.checkers.record_violation(Rule::Divergence, format!("node {node_id} {description}"));
             }
@@ -87,22 +113,10 @@ impl<A: Application> World<A> {
                 self.checkers.check_application(&self.app, node_id, running_node.state_machine().machine());
             }
         }
-        self.trace.draw(|picture| {
-            for Executed { command, answer, .. } in &executed_commands {
-                // Show the command without the ticket that identifies the call.
-                let command = Ticket::unwrap(command).map_or(&command[..], |(_, command)| command);
-                let Some(text) = self.app.describe_command(command) else { continue };
-                let answer_text = self.app.describe_answer(command, answer);
-                let suffix = answer_text.map(|answer_text| format!(": {answer_text}")).unwrap_or_default();
-                picture.event(
-                    self.now,
-                    Lane::Node(host_number),
-                    Kind::Output,
-                    format!("executes {text}{suffix}"),
-                );
-            }
-        });
-        if self.app.releases() > 1 && executed_commands.iter().any(|executed| executed.version > 1) {
+        self.trace
+            .draw(|picture| add_to_timeline(picture, &self.app, self.now, host_number, &executed_commands));
+        let has_upgrade = self.app.releases() > 1;
+        if has_upgrade && executed_commands.iter().any(|executed| executed.version > 1) {
             reachable!(self.coverage, VersionRaised);
         }
         self.checkers.on_sessions_ended(node_id, &process.take_ended_sessions());
@@ -110,10 +124,13 @@ impl<A: Application> World<A> {
         if let Some(soft_state) = process.standing()
             && process.has_committed_in_its_term()
         {
+            // The term of such a leader is its fencing token.
             self.checkers.check_token(node_id, soft_state.term);
         }
         let Some(running_node) = process.node() else {
-            return self.checkers.check_old_replicas(node_id, &process.released_replicas());
+            // The process runs an earlier release, which shows only the states of its replicas.
+            self.checkers.check_old_replicas(node_id, &process.released_replicas());
+            return;
         };
         if checks_all_partitions {
             running_node.assert_invariants();

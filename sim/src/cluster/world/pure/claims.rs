@@ -1,7 +1,8 @@
 //! Tracks the requests for records that a process has not answered yet, so that the checkers learn what each answer means.
 //!
-//! A request has one or more *questions*, each for one partition. A tag identifies a question within the session of its
-//! client.
+//! A request has one or more *questions*, each for one partition. It is either a single question (`Request::Ask`), or
+//! an *exchange*: a set of questions in a session of the client, where a tag identifies each one. A later reply in the
+//! same session may carry the answer.
 
 use rivven_cluster::id::{LeaderEpoch, PartitionId, RequestId};
 use rivven_cluster::node::{Reply, Request};
@@ -15,13 +16,14 @@ use crate::cluster::observe::questions::{answers, questions};
 
 /// What the answer to a question claims about committed records.
 enum Claim {
-    /// The batch with this producer sequence is committed.
+    /// The batch with this producer ID and sequence number is committed.
     Committed(Stamp),
-    /// These are the records from an offset on. `request_epoch` is the epoch in which the node led when the request arrived.
+    /// These are the records that `consume` asks for. `request_epoch` is the epoch in which the node led when the request
+    /// arrived, or `None` if it did not lead or the request was no exchange.
     Records { consume: Consume, request_epoch: Option<LeaderEpoch> },
-    /// The partition ends at the high watermark in the answer.
+    /// The partition ends at the high watermark in the answer. `request_epoch` is as for `Records`.
     End { request_epoch: Option<LeaderEpoch> },
-    /// The records before an offset are deleted.
+    /// The records before the start offset in the answer are deleted.
     Deleted,
 }
 
@@ -30,7 +32,13 @@ enum Claim {
 pub(super) struct Claims {
     /// The session of each request. A request outside of a session uses its own ID as the session.
     sessions: SortedMap<RequestId, u64>,
-    pending: SortedMap<QuestionId, (PartitionId, Claim)>,
+    pending: SortedMap<QuestionId, PendingClaim>,
+}
+
+/// The claim of an unanswered question, and the partition that it is about.
+struct PendingClaim {
+    partition: PartitionId,
+    claim: Claim,
 }
 
 /// Identifies a question among those of all clients.
@@ -54,10 +62,10 @@ impl Claims {
         let session = request.exchange().map_or(request_id.value(), |exchange| exchange.session);
         self.sessions.insert(request_id, session);
         for (tag, partition, question) in questions(request) {
-            let request_epoch =
-                if matches!(request, Request::Ask { .. }) { None } else { leader_epoch(partition) };
+            let is_single_question = matches!(request, Request::Ask { .. });
+            let request_epoch = if is_single_question { None } else { leader_epoch(partition) };
             if let Some(claim) = Claim::for_question(&question, request_epoch) {
-                self.pending.insert(QuestionId { session, tag }, (partition, claim));
+                self.pending.insert(QuestionId { session, tag }, PendingClaim { partition, claim });
             }
         }
     }
@@ -67,10 +75,13 @@ impl Claims {
         let Some(session) = self.sessions.remove(&request_id) else { return Vec::new() };
         let mut responses = Vec::new();
         for (tag, answer) in answers(reply) {
-            if let Some((partition, claim)) = self.pending.remove(&QuestionId { session, tag })
+            // A question that has failed has no answer, but its claim is removed, too.
+            let pending_claim = self.pending.remove(&QuestionId { session, tag });
+            if let Some(PendingClaim { partition, claim }) = pending_claim
                 && let Some(answer) = answer
+                && let Some(response) = claim.into_response(partition, answer)
             {
-                responses.extend(claim.into_response(partition, answer));
+                responses.push(response);
             }
         }
         responses
@@ -80,12 +91,15 @@ impl Claims {
 impl Claim {
     /// Returns what the answer to a question will claim, if anything.
     fn for_question(question: &Question, request_epoch: Option<LeaderEpoch>) -> Option<Claim> {
+        // An epoch lookup, a dry run of a produce request and a search by timestamp claim nothing.
         if matches!(question, Question::Epoch(_) | Question::Admits(..) | Question::Search(_)) {
             return None;
         }
         if matches!(question, Question::Delete(_)) {
             return Some(Claim::Deleted);
         }
+        // Each other question is a variation of a plain produce, consume or offsets request. A produce request claims
+        // something only with `Acks::All` and a stamp, by which the checkers find its batch.
         match question.plain() {
             PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Committed),
             PartitionRequest::Consume(consume) => Some(Claim::Records { consume, request_epoch }),
@@ -97,15 +111,16 @@ impl Claim {
     /// Returns what a client learns about a partition from `answer`, if anything.
     fn into_response(self, partition: PartitionId, answer: Answer) -> Option<ClientResponse> {
         match (self, answer) {
-            (Claim::Committed(stamp), Answer::Produced { first }) => {
-                Some(ClientResponse::Acknowledged { partition, first: first?, stamp })
+            (Claim::Committed(stamp), Answer::Produced { first: Some(first) }) => {
+                Some(ClientResponse::Acknowledged { partition, first, stamp })
             }
             (Claim::Records { consume, .. }, Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                 Some(ClientResponse::Read { partition, from: consume.from, batches })
             }
             (Claim::Records { consume, request_epoch }, Answer::Consumed { high_watermark: end, .. }) => {
-                // An empty answer shows the end only if it must come from the leader.
-                let shows_end = consume.from >= end && !consume.from_anybody;
+                // An empty answer shows the end only if it comes from the leader, because a follower may lag.
+                let is_from_leader = !consume.from_anybody;
+                let shows_end = is_from_leader && consume.from >= end;
                 shows_end.then_some(ClientResponse::End { partition, end, request_epoch })
             }
             (Claim::End { request_epoch }, Answer::Offsets { high_watermark: end, .. }) => {

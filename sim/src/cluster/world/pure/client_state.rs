@@ -1,4 +1,7 @@
-//! The state of the clients, which `clients` and `worker` drive.
+//! The state of the clients, which the modules `clients` and `worker` drive.
+//!
+//! A *call* is a command or a query of the application. It takes one or more *requests*, and each request takes one or
+//! more *attempts*. Times of type `u64` are in nanoseconds since the start of the run.
 
 use core::time::Duration;
 
@@ -26,14 +29,14 @@ pub(super) struct Worker<M> {
     pub(super) session: Option<LogIndex>,
     /// Time of the next call.
     pub(super) next_call_at: u64,
-    /// Lifetime of most of its sessions.
+    /// Lifetime of its sessions, except for the brief ones that it may open during the faults.
     pub(super) session_lifetime: Duration,
 }
 
 /// A call without an answer.
 pub(super) struct PendingCall {
     pub(super) call: Call,
-    /// Whether the session for it is being opened or renewed.
+    /// Whether the session for the call is being opened or renewed.
     pub(super) is_opening_session: bool,
     /// Time at which the call times out.
     pub(super) deadline: Instant,
@@ -41,18 +44,27 @@ pub(super) struct PendingCall {
     pub(super) cancels_at: u64,
 }
 
-/// One client.
+/// One client: a worker, and the state machine that sends its requests.
 pub(super) struct Client<M> {
+    /// Number of the client, from 1.
     pub(super) number: u64,
+    /// The sans-IO client of the library, which is under test.
     pub(super) machine: ClientMachine,
     pub(super) worker: Worker<M>,
+    /// Checks when and where `machine` sends each attempt.
     pub(super) attempt_checker: Attempts,
-    /// The last attempt, if it was a command in a session.
-    pub(super) last_command: Option<(Attempt, Request)>,
-    /// Time until which it is paused.
+    /// The last attempt, if it was a command in a session. A duplicate of it may be delivered later.
+    pub(super) last_command: Option<SentCommand>,
+    /// End of its latest pause, which is in the past while the client runs.
     pub(super) paused_until: u64,
     /// Time of its next timer, or [`NEVER`].
     pub(super) wakes_at: u64,
-    /// Node in the process of the client.
+    /// The node in whose process the client runs, or `None` for a remote client.
     pub(super) local_node: Option<u64>,
+}
+
+/// An attempt to send a command, with its request.
+pub(super) struct SentCommand {
+    pub(super) attempt: Attempt,
+    pub(super) request: Request,
 }

@@ -3,12 +3,13 @@
 //! [`ClientMachine`] decides where a request goes, and when it is sent again. Some clients pause for a while.
 
 use rivven_cluster::client::{ClientInput, ClientMachine, ClientOutput, Failure, Nodes};
+use rivven_cluster::id::PeerName;
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{Reply, Request};
 use rivven_cluster::session::Proposal;
 use rivven_cluster::time::Instant;
 
-use super::client_state::{Client, NEVER, Worker};
+use super::client_state::{Client, NEVER, SentCommand, Worker};
 use super::event::{Attempt, Event, FIRST_PROGRAM_CLIENT};
 use super::requests::IDLE_TIMEOUT;
 use super::{World, client_key, index_of};
@@ -26,13 +27,14 @@ const ABANDONED_REQUEST_NUMBER: u64 = 0;
 impl<A: Application> World<A> {
     pub(super) fn add_client(&mut self, client_number: u64) {
         let node_count = self.scenario.shape.nodes;
-        // Each client begins with another node.
-        let host_order = (0..node_count).map(|step| (client_number + step) % node_count + 1);
-        let mut nodes = Nodes::new(host_order.map(|node| Names::default().own(node).name()).collect());
-        // Every third client runs in the process of a node.
+        let name_of = |node| Names::default().own(node).name();
+        // Each client lists the nodes, which are numbered from 1, in another rotation.
+        let node_order = (0..node_count).map(|position| (client_number + position) % node_count + 1);
+        let mut nodes = Nodes::new(node_order.map(name_of).collect());
+        // Every third client runs in the process of the first node on its list.
         let local_node = client_number.is_multiple_of(3).then_some(client_number % node_count + 1);
         if let Some(local_node) = local_node {
-            nodes.set_own(Names::default().own(local_node).name());
+            nodes.set_own(name_of(local_node));
         }
         let machine = ClientMachine::new(nodes, self.seed.child("client", client_number));
         let worker = Worker::new(
@@ -42,8 +44,7 @@ impl<A: Application> World<A> {
         );
         // The clients start a millisecond apart.
         let wakes_at = client_number * MILLISECOND;
-        let attempt_checker =
-            Attempts::new(local_node.map(|local_node| Names::default().own(local_node).name()));
+        let attempt_checker = Attempts::new(local_node.map(name_of));
         self.clients.push(Client {
             number: client_number,
             machine,
@@ -64,7 +65,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Wakes all clients, because the time of their work is over.
+    /// Wakes all clients, so that they notice that the workload has ended.
     pub(super) fn wake_clients(&mut self) {
         for client in &self.clients {
             self.queue.push(self.now, Event::ClientTimer { client: client.number });
@@ -81,8 +82,10 @@ impl<A: Application> World<A> {
         let now = self.client_time();
         let client = &mut self.clients[index_of(client_number)];
         if client.paused_until > self.now {
-            return self.queue.push(client.paused_until, Event::ClientTimer { client: client_number });
+            self.queue.push(client.paused_until, Event::ClientTimer { client: client_number });
+            return;
         }
+        // The scheduled timer has fired, unless this is an extra wake-up before it.
         if client.wakes_at <= self.now {
             client.wakes_at = NEVER;
         }
@@ -94,80 +97,89 @@ impl<A: Application> World<A> {
     pub(super) fn on_client_outcome(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
         let now = self.client_time();
         let Attempt { client: client_number, request_number, number: attempt_number, .. } = attempt;
-        // The clients of programs are not in `clients`, and never pause.
+        // The clients of programs, which use the library's async API, are not in `clients` and never pause.
         if let Some(client) = self.clients.get(index_of(client_number))
             && client.paused_until > self.now
         {
-            return self.queue.push(client.paused_until, Event::ClientOutcome { attempt, outcome });
+            self.queue.push(client.paused_until, Event::ClientOutcome { attempt, outcome });
+            return;
         }
+        // Add the outcome to the HTML timeline.
         self.trace.draw(|picture| {
             picture.client_hears(self.now, attempt.timeline_lane(), attempt.timeline_id(), &outcome)
         });
         if client_number >= FIRST_PROGRAM_CLIENT {
-            return self.on_program_outcome(attempt, outcome);
+            self.on_program_outcome(attempt, outcome);
+            return;
         }
         if attempt_number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
             reachable!(self.coverage, Retried);
         }
-        self.clients[index_of(client_number)].attempt_checker.on_response(
-            now,
-            (request_number, attempt_number),
-            &outcome,
-        );
-        self.clients[index_of(client_number)]
+        let client = &mut self.clients[index_of(client_number)];
+        client.attempt_checker.on_response(now, (request_number, attempt_number), &outcome);
+        client
             .machine
             .handle(now, ClientInput::Answered { id: request_number, attempt: attempt_number, outcome });
         self.drive_client(index_of(client_number));
     }
 
-    /// Lets a worker take its next steps, and carries out what its client wants.
+    /// Runs the worker of a client, handles the outputs of its state machine, and schedules its next timer.
     fn drive_client(&mut self, client_index: usize) {
-        let mut wakes_at = self.maybe_pause_and_run_worker(client_index);
+        let mut worker_wakes_at = self.maybe_pause_and_run_worker(client_index);
         while let Some(output) = self.clients[client_index].machine.poll() {
             match output {
                 ClientOutput::Send { id: request_number, attempt: attempt_number, to, request } => {
-                    let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
-                    if attempt_number > 1 && is_in_session {
-                        reachable!(self.coverage, SentAgain);
-                    }
-                    let now = self.client_time();
-                    let node = Address::of(&to).node;
-                    let client = &mut self.clients[client_index];
-                    let verdict =
-                        client.attempt_checker.on_send(now, (request_number, attempt_number), &to, &request);
-                    self.checkers.record_verdict(verdict);
-                    let attempt = Attempt::new(client.number, request_number, attempt_number, node);
-                    client.last_command = is_in_session.then(|| (attempt, request.clone()));
-                    // If its own node stays paused, the client counts as remote. Otherwise it would be paused, too.
-                    let is_local = client.local_node == Some(node) && !self.stays_paused(node);
-                    self.send_request(Attempt { is_local, ..attempt }, request, self.now + IDLE_TIMEOUT);
+                    self.send_attempt(client_index, request_number, attempt_number, &to, request);
                 }
                 ClientOutput::Done { id: request_number, result } => {
                     let now = self.client_time();
                     let client = &mut self.clients[client_index];
-                    self.checkers.record_verdict(client.attempt_checker.on_request_done(
-                        now,
-                        &result,
-                        &client.machine,
-                    ));
-                    if let Some((attempt, request)) = client.last_command.take()
+                    let verdict = client.attempt_checker.on_request_done(now, &result, &client.machine);
+                    self.checkers.record_verdict(verdict);
+                    if let Some(SentCommand { attempt, request }) = client.last_command.take()
                         && result.is_ok()
                     {
                         self.maybe_duplicate_later(attempt, request);
                     }
                     self.on_call_done(client_index, request_number, result);
-                    wakes_at = self.maybe_pause_and_run_worker(client_index);
+                    worker_wakes_at = self.maybe_pause_and_run_worker(client_index);
                 }
             }
         }
         let client = &mut self.clients[client_index];
-        let deadline = client.machine.deadline().map_or(NEVER, Instant::as_nanos);
+        let machine_wakes_at = client.machine.deadline().map_or(NEVER, Instant::as_nanos);
         // The next timer is at least a nanosecond away, so that time advances.
-        let wakes_at = wakes_at.min(deadline).max(self.now + 1);
+        let wakes_at = worker_wakes_at.min(machine_wakes_at).max(self.now + 1);
         if wakes_at < client.wakes_at {
             client.wakes_at = wakes_at;
             self.queue.push(wakes_at, Event::ClientTimer { client: client.number });
         }
+    }
+
+    /// Checks an attempt of a client, and sends it to the node with the name `to`.
+    fn send_attempt(
+        &mut self,
+        client_index: usize,
+        request_number: u64,
+        attempt_number: u64,
+        to: &PeerName,
+        request: Request,
+    ) {
+        let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
+        if attempt_number > 1 && is_in_session {
+            reachable!(self.coverage, SentAgain);
+        }
+        let now = self.client_time();
+        let node = Address::of(to).node;
+        let client = &mut self.clients[client_index];
+        let verdict = client.attempt_checker.on_send(now, (request_number, attempt_number), to, &request);
+        self.checkers.record_verdict(verdict);
+        let attempt = Attempt::new(client.number, request_number, attempt_number, node);
+        client.last_command = is_in_session.then(|| SentCommand { attempt, request: request.clone() });
+        // A client in a process that a lasting fault pauses would be paused, too. So it counts as remote.
+        let is_local = client.local_node == Some(node) && !self.stays_paused(node);
+        let connect_deadline = self.now + IDLE_TIMEOUT;
+        self.send_request(Attempt { is_local, ..attempt }, request, connect_deadline);
     }
 
     /// Sometimes lets a copy of a command that was executed arrive much later, as an abandoned attempt may.
@@ -176,11 +188,9 @@ impl<A: Application> World<A> {
         let rng = self.choices.stream(Draw::Pause, client_key(attempt.client));
         if self.now < shape.faults_until * MILLISECOND && rng.chance(1, 6) {
             let node = if rng.chance(1, 2) { attempt.node } else { rng.between(1, shape.nodes + 1) };
-            let attempt = Attempt { request_number: ABANDONED_REQUEST_NUMBER, node, ..attempt };
-            self.queue.push(
-                self.now + rng.between(1, 2000) * MILLISECOND,
-                Event::Request { node, attempt, request },
-            );
+            let duplicate = Attempt { request_number: ABANDONED_REQUEST_NUMBER, node, ..attempt };
+            let arrives_at = self.now + rng.between(1, 2000) * MILLISECOND;
+            self.queue.push(arrives_at, Event::Request { node, attempt: duplicate, request });
         }
     }
 
@@ -188,6 +198,7 @@ impl<A: Application> World<A> {
     fn maybe_pause_and_run_worker(&mut self, client_index: usize) -> u64 {
         let now = self.now;
         let shape = &self.scenario.shape;
+        // A run that tests a graceful procedure has no faults.
         let is_fault_phase = now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful);
         let is_work_over = now >= shape.work_until * MILLISECOND;
         let client = &mut self.clients[client_index];

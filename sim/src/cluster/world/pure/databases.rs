@@ -1,4 +1,6 @@
-//! The faults of a state on disk in the pure world.
+//! Faults and checks, in the pure world, for the database in which a state machine keeps its state on disk.
+
+use core::ops::Range;
 
 use rivven_cluster::driver::backup::{BackupError, verify_database};
 use rivven_cluster::driver::{FileBytes as _, Folder as _};
@@ -9,7 +11,7 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::host::Host;
-use super::{World, fault_key};
+use super::{World, fault_key, index_of};
 use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::faults::damaged_nodes;
@@ -20,14 +22,16 @@ use crate::kit::faults::{FaultKind, Substitute, Window};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::{Draw, pick};
 
-/// Number of calls that clients have made in another cluster.
-const FOREIGN_CALLS: u64 = 60;
+/// Numbers of the calls that fill the database of another cluster. They also serve as log indexes, so they begin after
+/// that of the initial snapshot.
+const FOREIGN_CALL_NUMBERS: Range<u64> = 2..60;
 
 impl<A: Application> World<A> {
-    /// Restarts a node with another database, if the cluster can do without its state.
+    /// Carries out the fault in `window`: restarts a node with another database, if the cluster can do without its state.
     pub(super) fn replace_database(&mut self, node: u64, substitute: Substitute, window: &Window) {
         let all_have_state =
             self.hosts.iter().filter_map(Host::node).all(|running_node| !running_node.lacks_state());
+        // `stored` returns the database of a state machine, if it has one.
         let has_database = self
             .host(node)
             .node()
@@ -49,15 +53,18 @@ impl<A: Application> World<A> {
         self.start_soon(node);
     }
 
-    /// Checks on a copy of its database that a node which has had a state could continue alone, wherever it has stopped.
+    /// Checks that a node that has once had a complete state could be recovered as the only member, wherever its
+    /// last process has crashed. The check runs on a copy of the database.
     pub(super) fn check_could_continue_alone(&mut self, node: u64, release: u16, durable: &Durable) {
-        let database = &self.hosts[super::index_of(node)].disk.database;
+        let database = &self.hosts[index_of(node)].disk.database;
         if !database.must_have_state || durable.snapshot.is_none() {
             return;
         }
-        // Without space for two states, a node deletes the old one.
-        if self.app.has_hoarders() || !damaged_nodes(&self.scenario.faults).is_empty() {
-            return self.checkers.exempt(Exemption::UncheckedCopy);
+        // The state may rightly be lost: a node without space for two states deletes the old one, and faults damage disks.
+        let may_fill_disk = self.app.has_hoarders();
+        if may_fill_disk || !damaged_nodes(&self.scenario.faults).is_empty() {
+            self.checkers.exempt(Exemption::UncheckedCopy);
+            return;
         }
         let mut copy = DatabaseDisk::default();
         copy.replace(database.image());
@@ -69,20 +76,22 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// If the quorum awaits a large state, adds the space that it needs and records its progress on a slow link.
+    /// Handles a leader that has no quorum until followers have fetched its large state: enlarges the disks on
+    /// which the state does not fit, and records the progress of the transfer on a slow link.
     pub(super) fn handle_awaited_state_transfer(&mut self) {
         let Some(disk_settings) = self.scenario.shape.on_disk else { return };
-        if !disk_settings.fills {
+        let clients_fill_disks = disk_settings.fills;
+        if !clients_fill_disks {
             return;
         }
-        let mut leader_index = None;
+        let mut leader_host_index = None;
         let mut hosts_out_of_space = Vec::new();
         let mut fetched_bytes = 0;
         for (host_index, host) in self.hosts.iter().enumerate() {
             let Some(running_node) = host.node() else { continue };
             let health = running_node.health();
             if health.problems.iter().any(|problem| matches!(problem, Problem::QuorumAwaitsState { .. })) {
-                leader_index = Some(host_index);
+                leader_host_index = Some(host_index);
             }
             // A node without space fetches again and again, which is no progress. Once space was added, its fetch
             // counts, even though it still reports the problem for a while.
@@ -94,22 +103,24 @@ impl<A: Application> World<A> {
                 fetched_bytes += health.state_bytes_fetched.unwrap_or(0);
             }
         }
-        let Some(leader_index) = leader_index else { return };
-        // No deletion can commit, so only an operator can add space.
+        let Some(leader_host_index) = leader_host_index else { return };
+        // Without a quorum no deletion can commit, so only an operator can add space. The estimate is for a transfer of
+        // rows, not of the database file.
         for host_index in hosts_out_of_space {
             if !disk_settings.copies_file
-                && let Some(new_row_bytes) = self.row_bytes(leader_index)
-                && self
-                    .estimate_needed_capacity(host_index, new_row_bytes)
-                    .is_some_and(|needed| needed > disk_settings.capacity)
+                && let Some(new_row_bytes) = self.row_bytes(leader_host_index)
+                && let Some(needed_capacity) = self.estimate_needed_capacity(host_index, new_row_bytes)
+                && needed_capacity > disk_settings.capacity
             {
+                let enlarged_capacity = 2 * disk_settings.capacity;
                 let database = &mut self.hosts[host_index].disk.database;
-                database.enlarged_capacity = Some(2 * disk_settings.capacity);
-                database.device.set_capacity(2 * disk_settings.capacity);
+                database.enlarged_capacity = Some(enlarged_capacity);
+                database.device.set_capacity(enlarged_capacity);
                 self.checkers.exempt(Exemption::SpaceAdded);
             }
         }
-        if self.scenario.shape.link_kbits > 0 {
+        let is_bandwidth_limited = self.scenario.shape.link_kbits > 0;
+        if is_bandwidth_limited {
             self.phases.record_state_transfer(
                 self.workload.initial_shape(),
                 fetched_bytes,
@@ -125,12 +136,14 @@ impl<A: Application> World<A> {
     fn estimate_needed_capacity(&self, host_index: usize, new_row_bytes: u64) -> Option<u64> {
         let old_row_bytes = self.row_bytes(host_index)?;
         let device = &self.hosts[host_index].disk.database.device;
-        let overhead = device.used_bytes().saturating_sub(old_row_bytes);
+        let overhead_bytes = device.used_bytes().saturating_sub(old_row_bytes);
+        // The node holds back some space in this file, which may not exist.
         let reserve_file = device.attach().files().open("state.reserve");
         let reserve_bytes = reserve_file.and_then(|file| file.length()).unwrap_or(0);
         let growth_bytes = new_row_bytes.saturating_sub(old_row_bytes);
+        // The margin allows for the imprecision of the estimate.
         let margin_bytes = RESERVE_BYTES / 4;
-        Some(new_row_bytes + growth_bytes + overhead + reserve_bytes + margin_bytes)
+        Some(new_row_bytes + growth_bytes + overhead_bytes + reserve_bytes + margin_bytes)
     }
 
     /// Returns the size of the rows in a host's database, unless they are incomplete or the disk cannot be read.
@@ -139,23 +152,26 @@ impl<A: Application> World<A> {
         if host.disk.database.device.disk_faults().is_unreadable {
             return None;
         }
-        let (_, _, rows) = host.node()?.state_machine().stored()?.contents()?;
+        let database = host.node()?.state_machine().stored()?;
+        let (.., rows) = database.contents()?;
         Some(rows.iter().map(|(key, value)| to_u64(key.len() + value.len())).sum())
     }
 
     /// Returns the database of a cluster with the same application and other commands.
     fn foreign_database(&mut self, window: &Window) -> DatabaseImage {
         let mut disk = DatabaseDisk::default();
-        let mut memory = A::Memory::default();
+        let mut client_memory = A::Memory::default();
         let first_release = 1;
         let Ok(mut machine) = disk.open(&self.app, first_release) else { return DatabaseImage::default() };
         let rng = self.choices.stream(Draw::Fault, fault_key(window.id));
         // The stride is the distance between the log indexes of two commands. With the larger one, the database is
         // ahead of the log of this cluster.
         let stride = *pick(rng, &[1, 1000]);
-        for operation in 2..FOREIGN_CALLS {
-            if let Call::Command(command) = self.app.call(&mut memory, Ticket { client: 1, operation }, rng) {
-                machine.apply_in(&Context::new(LogIndex::new(operation * stride), FEATURE_LEVEL), &command);
+        for call_number in FOREIGN_CALL_NUMBERS {
+            let ticket = Ticket { client: 1, operation: call_number };
+            if let Call::Command(command) = self.app.call(&mut client_memory, ticket, rng) {
+                let log_index = LogIndex::new(call_number * stride);
+                machine.apply_in(&Context::new(log_index, FEATURE_LEVEL), &command);
             }
         }
         drop(machine);
@@ -167,7 +183,8 @@ impl<A: Application> World<A> {
     /// operator deletes it.
     pub(super) fn on_database_failure(&mut self, node: u64, error: &str) {
         let database = &self.host(node).disk.database;
-        if database.may_be_foreign && error.contains("another cluster") {
+        let is_foreign_database_error = error.contains("another cluster");
+        if database.may_be_foreign && is_foreign_database_error {
             self.host(node).disk.database.replace(DatabaseImage::default());
             self.checkers.on_database_replaced(self.roster.id(node));
         } else if !database.may_fail {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_cluster::id::{Offset, PartitionId, RequestId};
+use rivven_cluster::id::RequestId;
 use rivven_cluster::node::{Caller, Input, Request};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::primitives::to_usize;
@@ -13,7 +13,7 @@ use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::identities::owner;
-use crate::cluster::world::inventory::Inventory;
+use crate::cluster::world::inventory::{BatchId, Inventory};
 use crate::kit::faults::{Fault, FaultKind};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
@@ -181,9 +181,9 @@ impl<A: Application> World<A> {
             .filter_map(|host| host.disk.inventory())
             .flat_map(Inventory::intact_batches)
             .collect();
-        let repair_task = |(partition, first): (PartitionId, Offset)| {
-            let original = inventory.original_batches.get(&(partition, first))?;
-            Some(Upkeep::Repair { partition, batches: vec![original.clone()] })
+        let repair_task = |id: BatchId| {
+            let original = inventory.original_batches.get(&id)?;
+            Some(Upkeep::Repair { partition: id.partition, batches: vec![original.clone()] })
         };
         inventory
             .lost_batches()
@@ -213,7 +213,7 @@ impl<A: Application> World<A> {
         let (node, inventory) = damaged_stores.find(|(_, inventory)| is_repairable(inventory))?;
         Some(format!(
             "the store of node {node} is still damaged, and has lost {:?}",
-            Vec::from_iter(inventory.lost_batches())
+            Vec::from_iter(inventory.lost_batches().map(|id| (id.partition, id.first_offset)))
         ))
     }
 }
