@@ -44,6 +44,11 @@ impl<T: Clone> Signal<T> {
         }
     }
 
+    /// Waits until `condition` holds for the current value.
+    pub(super) async fn wait_until(&self, mut condition: impl FnMut(T) -> bool) {
+        self.wait_for(|value| condition(value).then_some(())).await;
+    }
+
     /// Returns a guard that sets the value when it is dropped, even by a panic or a cancellation.
     pub(super) fn set_on_drop(&self, value: T) -> SetOnDrop<T> {
         SetOnDrop { signal: self.clone(), value }
@@ -53,7 +58,7 @@ impl<T: Clone> Signal<T> {
 impl Signal<bool> {
     /// Waits until the value is `true`.
     pub(super) async fn raised(&self) {
-        self.wait_for(|is_raised| is_raised.then_some(())).await;
+        self.wait_until(|is_raised| is_raised).await;
     }
 }
 

@@ -119,7 +119,7 @@ impl Cluster for Client {
     fn name(&self) -> ClusterName {
         match &self.shared.transport {
             Transport::Quic(connections) => connections.cluster_name.clone(),
-            Transport::Simulated(_, credentials) => credentials.identity().cluster.clone(),
+            Transport::Simulated { credentials, .. } => credentials.identity().cluster.clone(),
         }
     }
 

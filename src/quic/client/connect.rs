@@ -58,7 +58,7 @@ impl Client {
         config: ClientConfig,
         seed: Seed,
     ) -> Client {
-        let simulated_transport = Transport::Simulated(transport, Box::new(credentials));
+        let simulated_transport = Transport::Simulated { transport, credentials: Box::new(credentials) };
         Client::with_transport(simulated_transport, CertificateReloader::default(), config, seed)
     }
 

@@ -10,7 +10,8 @@ use crate::application::access::{Access, DenialKind, Grant, Resource};
 use crate::application::kv::{OPERATIONS_MAX, Operation, Range, Scan, Test, Transaction, system};
 use crate::client::{ClientError, GroupKeys, GroupMember, PartitionError, RecordPosition, StartAt};
 
-/// Number of positions that one transaction changes. Its remaining operation fences the running members.
+/// Number of positions that one transaction changes. One operation is reserved for [`GroupKeys::fence`], which deletes the
+/// keys of the running members, so that their commits fail.
 const POSITIONS_PER_TRANSACTION: usize = OPERATIONS_MAX - 1;
 
 /// Reads and resets the committed positions of a consumer group, without joining it.
@@ -21,6 +22,7 @@ const POSITIONS_PER_TRANSACTION: usize = OPERATIONS_MAX - 1;
 pub struct GroupPositions {
     pub(super) manager: Arc<PartitionManager>,
     pub(super) topic: String,
+    /// Builds the group's keys in the key-value store, and the operations on them.
     pub(super) keys: GroupKeys,
 }
 
@@ -29,7 +31,8 @@ impl GroupPositions {
     #[must_use]
     pub fn new(manager: Arc<PartitionManager>, group: &str, topic: impl Into<String>) -> GroupPositions {
         let topic = topic.into();
-        let keys = GroupKeys::new(&manager.client().namespace.name(group), &topic);
+        let prefixed_group = manager.client().namespace.name(group);
+        let keys = GroupKeys::new(&prefixed_group, &topic);
         GroupPositions { manager, topic, keys }
     }
 
@@ -40,7 +43,8 @@ impl GroupPositions {
     /// Fails if the cluster cannot be reached or has no key-value store.
     pub async fn list(client: &Client) -> Result<Vec<(String, String)>, ClientError> {
         let prefix = group_name_prefix(client);
-        // First try all groups of the client's namespace. If that is denied, list those of each of its grants.
+        // A `Grant` also serves to select groups. First try all groups in the client's namespace. If that is denied, list the
+        // groups of each grant that the client has.
         let namespace_grant = Grant::new(Access::Read, Resource::Group, prefix.clone());
         let denial = match GroupPositions::list_within(client, &namespace_grant).await {
             Err(error) if error.denial() == Some(DenialKind::Permission) => error,
@@ -48,8 +52,9 @@ impl GroupPositions {
         };
         let grants = match client.own_grants().await {
             Ok(Some(grants)) => grants,
-            // The client is unrestricted by now.
+            // The client's restrictions were lifted after the denial.
             Ok(None) => vec![namespace_grant],
+            // The cluster is too old to report grants.
             Err(ClientError::NotUpgraded(_)) => return Err(denial),
             Err(error) => return Err(error),
         };
@@ -66,7 +71,8 @@ impl GroupPositions {
     async fn list_within(client: &Client, grant: &Grant) -> Result<Vec<(String, String)>, ClientError> {
         let prefix = group_name_prefix(client);
         let mut groups = Vec::new();
-        let mut range = Range::prefix(system::groups_prefix("position", grant));
+        let key_kind = "position";
+        let mut range = Range::prefix(system::groups_prefix(key_kind, grant));
         loop {
             let page = client.without_prefix().scan(Scan::of(range.clone())).await?;
             for (key, _) in &page.entries {
@@ -76,7 +82,7 @@ impl GroupPositions {
                     groups.push((group.to_owned(), topic));
                 }
             }
-            // A group has one key for each partition.
+            // A group has one key for each partition, and those keys are adjacent.
             groups.dedup();
             let Some(next_key) = page.next else { return Ok(groups) };
             range = range.starting_at(next_key);
@@ -121,8 +127,11 @@ impl GroupPositions {
     pub async fn store(&self, positions: &[RecordPosition]) -> Result<(), ClientError> {
         let client = self.unprefixed_client().begin_compound_operation().await?;
         for chunk in positions.chunks(POSITIONS_PER_TRANSACTION) {
-            let writes = chunk.iter().map(|position| self.keys.store(position));
-            client.transact(&writes.fold(self.keys.fence(), Transaction::then)).await?;
+            let mut transaction = self.keys.fence();
+            for position in chunk {
+                transaction = transaction.then(self.keys.store(position));
+            }
+            client.transact(&transaction).await?;
         }
         Ok(())
     }
@@ -134,15 +143,15 @@ impl GroupPositions {
     /// Fails like [`Consumer::next`], including when the offset is out of range.
     pub async fn find(&self, partition: u32, start_at: StartAt) -> Result<RecordPosition, ConsumeFailure> {
         let mut consumer = Consumer::new(self.manager.clone(), &self.topic, partition, start_at);
+        // A probe is a minimal read. It can take several until the consumer knows its position.
         loop {
             consumer.probe().await?;
-            if let Some(position) = consumer.position() {
-                return Ok(if let StartAt::Offset(offset) = start_at {
-                    position.before(offset)
-                } else {
-                    position.clone()
-                });
+            let Some(position) = consumer.position() else { continue };
+            if let StartAt::Offset(offset) = start_at {
+                // The probe may have moved the consumer past `offset`, so rewind the position.
+                return Ok(position.before(offset));
             }
+            return Ok(position.clone());
         }
     }
 
@@ -157,8 +166,11 @@ impl GroupPositions {
         let client = self.unprefixed_client().begin_compound_operation().await?;
         let entries = client.range(self.keys.positions()).await?;
         for chunk in entries.chunks(POSITIONS_PER_TRANSACTION) {
-            let deletions = chunk.iter().map(|(key, _)| Operation::delete(key.clone()));
-            client.transact(&deletions.fold(self.keys.fence(), Transaction::then)).await?;
+            let mut transaction = self.keys.fence();
+            for (key, _) in chunk {
+                transaction = transaction.then(Operation::delete(key.clone()));
+            }
+            client.transact(&transaction).await?;
         }
         Ok(!entries.is_empty())
     }
@@ -171,22 +183,26 @@ impl GroupPositions {
             return Ok(());
         }
         let mut end_positions = Vec::new();
-        for partition in 0..self.manager.partitions(&self.topic)? {
-            end_positions.push((self.keys.position(partition), self.find(partition, StartAt::Latest).await?));
+        let partition_count = self.manager.partitions(&self.topic)?;
+        for partition in 0..partition_count {
+            let position_key = self.keys.position(partition);
+            end_positions.push((position_key, self.find(partition, StartAt::Latest).await?));
         }
         let client =
             self.unprefixed_client().begin_compound_operation().await.map_err(PartitionError::from)?;
         for chunk in end_positions.chunks(OPERATIONS_MAX) {
             let mut transaction = Transaction::new();
-            for (key, end_position) in chunk {
-                transaction = transaction.when(key.clone(), Test::Absent).then(self.keys.store(end_position));
+            // If another member has stored any of these positions meanwhile, the transaction changes nothing.
+            for (position_key, end_position) in chunk {
+                transaction =
+                    transaction.when(position_key.clone(), Test::Absent).then(self.keys.store(end_position));
             }
             client.transact(&transaction).await.map_err(PartitionError::from)?;
         }
         Ok(())
     }
 
-    /// Returns a client without a prefix.
+    /// Returns the client for requests with `self.keys`, which contain the client's prefix already.
     pub(super) fn unprefixed_client(&self) -> Client {
         self.manager.client().without_prefix()
     }
@@ -194,5 +210,6 @@ impl GroupPositions {
 
 /// Returns the prefix that a client adds to the names of groups.
 fn group_name_prefix(client: &Client) -> String {
+    // The prefixed form of an empty name is the prefix itself.
     client.namespace.name("")
 }

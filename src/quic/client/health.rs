@@ -19,7 +19,7 @@ use crate::quic::{Client, ClientError};
 
 /// Time after which a member counts as not answering.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Difference between the wall clocks of two members from which a cluster is unhealthy, in seconds.
+/// A cluster is unhealthy if the wall clocks of two members differ by at least this many seconds.
 const CLOCK_SKEW_SECONDS_MAX: u64 = 300;
 
 /// The health of a cluster, as returned by [`Client::cluster_health`].
@@ -67,7 +67,7 @@ pub struct CrowdedPartition {
 pub struct MemberHealth {
     /// ID of the member.
     pub node: NodeId,
-    /// Its role.
+    /// Its role, such as voter or learner.
     pub part: Part,
     /// Its address, if known.
     pub address: Option<PeerName>,
@@ -79,7 +79,7 @@ pub struct MemberHealth {
     pub alarms: Vec<String>,
     /// Why it must not be stopped now, or `None` if the cluster can spare it.
     pub stop_obstacle: Option<StopObstacle>,
-    /// The number of committed entries that it has not applied. If it does not answer, those that the leader knows it to lack.
+    /// The number of committed entries that it has not applied. If it does not answer, the number after its match index.
     pub lag: Option<u64>,
     /// Its answer to [`Client::status`], or `None` if it does not answer.
     #[serde(skip)]
@@ -102,15 +102,15 @@ pub enum StopObstacle {
     /// A joint membership change is in progress, or the voters may have changed during the call.
     #[error("a membership change is in progress")]
     MembershipChanges,
-    /// The other voters that are ready, and connected to one of them, are no quorum.
+    /// Without the node, no ready voter would be connected to a quorum of ready voters.
     #[error("only {ready} of the other voters are ready and reach each other, and a quorum needs {needed}")]
     Quorum {
-        /// Number of those voters.
+        /// Number of ready voters that the best connected one reaches, including itself.
         ready: usize,
         /// Size of a quorum.
         needed: usize,
     },
-    /// This many partitions would have fewer in-sync replicas on ready nodes than their `min_in_sync`.
+    /// Some partitions would have fewer in-sync replicas on ready nodes than their `min_in_sync`.
     #[error(
         "partition {partition} of topic {topic:?}{} would have too few in-sync replicas",
         if *.count > 1 { format!(" and {} more", .count - 1) } else { String::new() }
@@ -131,9 +131,9 @@ struct MemberView {
     pending_joins: Vec<PendingJoin>,
     /// The nodes to which it has a connection.
     connected_nodes: BTreeSet<NodeId>,
-    /// The voters, if it has applied every entry that it knows to be committed.
+    /// The voters in its configuration; `None` unless it has applied every entry that it knows to be committed.
     voters: Option<Vec<NodeId>>,
-    /// Time at which its health has arrived; `None` if it has reported none.
+    /// Time at which its answer to [`Client::health`] arrived; `None` without one.
     health_received_at: Option<Instant>,
 }
 
@@ -175,7 +175,7 @@ impl ClusterHealth {
 }
 
 impl MemberHealth {
-    /// Returns the release, the load and the host of the member, if it has reported them.
+    /// Returns the software version, the load and the host of the member, if it has reported them.
     #[must_use]
     pub fn vitals(&self) -> Option<&Vitals> {
         self.health.as_ref()?.vitals.as_ref()
@@ -203,16 +203,11 @@ impl Client {
     /// client has no access.
     pub async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
         let member_list = self.members().await?;
-        let mut requests = JoinSet::new();
-        for member in member_list.members.iter().cloned() {
-            let client = self.clone();
-            requests.spawn(async move { client.examine_member(member).await });
-        }
-        let mut reports = requests.join_all().await;
-        reports.sort_by_key(|(member, _)| member.node);
+        let reports = self.examine_members(&member_list).await;
         let is_list_from_leader = is_from_leader(&member_list);
         // The metadata is read last, so that its ISRs are at least as recent as the members' answers.
         let metadata = if is_list_from_leader { self.metadata_unless_down().await? } else { None };
+        // Only a successful read confirms that the listed leader still leads.
         let leader = if metadata.is_some() { member_list.leader } else { None };
         let mut members = Vec::new();
         let mut pending_joins = Vec::new();
@@ -237,14 +232,13 @@ impl Client {
         // A leader lists a committed membership change only once it has applied it, so `member_list` may be stale. Reading the
         // metadata has waited until the change is applied, so a second list would show it.
         let may_stop_some_member = members.iter().any(|member| member.stop_obstacle.is_none());
-        if may_stop_some_member
-            && !has_leader_confirmed_voters
-            && !confirms_voters(&self.members().await?, &member_list)
-        {
+        let needs_second_list = may_stop_some_member && !has_leader_confirmed_voters;
+        if needs_second_list && !confirms_voters(&self.members().await?, &member_list) {
             for member in &mut members {
                 member.stop_obstacle = Some(StopObstacle::MembershipChanges);
             }
         }
+        // The members have read their clocks at different times. Advancing each reading to now makes them comparable.
         for (member, health_received_at) in members.iter_mut().zip(health_receipt_times) {
             if let Some(health_received_at) = health_received_at {
                 member.advance_wall_clock(health_received_at.elapsed());
@@ -275,11 +269,24 @@ impl Client {
         })
     }
 
+    /// Examines all members concurrently, and returns the results in ascending order of ID.
+    async fn examine_members(&self, member_list: &Members) -> Vec<(MemberHealth, MemberView)> {
+        let mut requests = JoinSet::new();
+        for member in member_list.members.iter().cloned() {
+            let client = self.clone();
+            requests.spawn(async move { client.examine_member(member).await });
+        }
+        let mut reports = requests.join_all().await;
+        reports.sort_by_key(|(member, _)| member.node);
+        reports
+    }
+
     /// Reads the metadata. Returns `None` during an outage, and an error if access is denied.
     async fn metadata_unless_down(&self) -> Result<Option<Metadata>, ClientError> {
         match self.metadata().await {
             Err(error @ ClientError::Rejected(Rejection::Denied(_) | Rejection::Forbidden)) => Err(error),
-            result => Ok(result.ok().map(|(_, metadata)| metadata)),
+            Err(_) => Ok(None),
+            Ok((_applied_index, metadata)) => Ok(Some(metadata)),
         }
     }
 
@@ -298,33 +305,39 @@ impl Client {
             machine: None,
             health: None,
         };
-        let reason = match timeout(MEMBER_TIMEOUT, self.request_health(&mut report)).await {
+        let failure_reason = match timeout(MEMBER_TIMEOUT, self.request_health(&mut report)).await {
             Ok(Ok(view)) => return (report, view),
             Ok(Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason))) => reason,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
+            Err(_elapsed) => "no answer in time".to_owned(),
         };
-        report.not_ready = Some(format!("it does not answer ({reason})"));
+        report.not_ready = Some(format!("it does not answer ({failure_reason})"));
         (report, MemberView::default())
     }
 
-    /// Fills in the report of a member from its answers.
+    /// Asks a member for its status and health, and fills in `report`. Returns what the member knows about the cluster.
     async fn request_health(&self, report: &mut MemberHealth) -> Result<MemberView, ClientError> {
-        let unavailable = |reason: String| ClientError::Unavailable(reason);
-        let address =
-            report.address.clone().ok_or_else(|| unavailable("its address is unknown".to_owned()))?;
+        let Some(address) = report.address.clone() else {
+            return Err(ClientError::Unavailable("its address is unknown".to_owned()));
+        };
         let status = self.status(&address).await?;
         if status.node != report.node {
-            return Err(unavailable(format!("node {} has its address", status.node)));
+            return Err(ClientError::Unavailable(format!("node {} has its address", status.node)));
         }
         let connected_peers = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
         let connected_nodes = connected_peers.filter_map(|peer| peer.node).collect();
-        let caught_up_raft = status.raft.as_ref().filter(|raft| raft.indexes.applied >= raft.indexes.commit);
-        let voters = caught_up_raft.map(|raft| raft.voters.clone());
-        report.alarms.extend(status.refusal.iter().map(ToString::to_string));
-        if let Ok(Some(machine)) = self.state_machine_status(&address).await {
-            report.alarms.extend(machine.difference.iter().map(ToString::to_string));
-            report.machine = Some(machine);
+        let voters = match &status.raft {
+            Some(raft) if raft.indexes.applied >= raft.indexes.commit => Some(raft.voters.clone()),
+            Some(_) | None => None,
+        };
+        if let Some(peer_conflict) = &status.refusal {
+            report.alarms.push(peer_conflict.to_string());
+        }
+        if let Ok(Some(machine_status)) = self.state_machine_status(&address).await {
+            if let Some(divergence) = &machine_status.difference {
+                report.alarms.push(divergence.to_string());
+            }
+            report.machine = Some(machine_status);
         }
         let mut view = MemberView { connected_nodes, voters, ..MemberView::default() };
         report.health = self.health(&address).await?;
@@ -344,12 +357,12 @@ impl Client {
     }
 }
 
-/// Returns whether the leader has sent this list. A follower's list has no match indexes, and may be stale.
+/// Returns whether the leader has sent this list. Only its list has match indexes; a follower's list may be stale.
 fn is_from_leader(member_list: &Members) -> bool {
     member_list.members.iter().any(|member| member.matched.is_some())
 }
 
-/// Returns whether a later list from the leader has the same voters as an earlier one.
+/// Returns whether the later list is from the leader, and shows no membership change since the earlier one.
 fn confirms_voters(later_list: &Members, earlier_list: &Members) -> bool {
     is_from_leader(later_list) && !later_list.is_joint && voters_of(later_list) == voters_of(earlier_list)
 }
@@ -362,6 +375,7 @@ fn voters_of(member_list: &Members) -> Vec<NodeId> {
     member_list.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node).collect()
 }
 
+/// Sets the lag of each member, relative to the highest commit index that any member has reported.
 fn fill_in_lags(members: &mut [MemberHealth], member_list: &Members) {
     let indexes_of = |member: &MemberHealth| Some(member.status.as_ref()?.raft.as_ref()?.indexes);
     let commit_indexes = members.iter().filter_map(indexes_of).map(|indexes| indexes.commit);
@@ -372,7 +386,7 @@ fn fill_in_lags(members: &mut [MemberHealth], member_list: &Members) {
         let match_index = listed_member.and_then(|listed_member| listed_member.matched);
         let reached_index = match (indexes_of(member), match_index) {
             (Some(indexes), _) => Some(indexes.applied),
-            // A new leader starts at 0 for each member, until that member has answered.
+            // A match index of 0 only means that the member has not answered the new leader yet.
             (None, Some(match_index)) if match_index.value() > 0 => Some(match_index),
             (None, _) => None,
         };
@@ -382,10 +396,11 @@ fn fill_in_lags(members: &mut [MemberHealth], member_list: &Members) {
 
 /// Returns how many nodes the quorum and each partition can spare.
 ///
-/// The voters and each ISR are counted pessimistically: as the fewest of them that any of their ready nodes reaches.
+/// Any ready node could become the leader, so the voters and each ISR are counted from their worst connected node.
 fn spare_node_count(ready_members: &ReadyMembers, member_list: &Members, metadata: &Metadata) -> usize {
     let spare_count = |nodes: &[NodeId], needed: usize| {
-        reachable_counts(nodes, ready_members).min().unwrap_or(0).saturating_sub(needed)
+        let reachable_min = reachable_counts(nodes, ready_members).min().unwrap_or(0);
+        reachable_min.saturating_sub(needed)
     };
     let voters = voters_of(member_list);
     let mut spare_min = spare_count(&voters, quorum_size(&voters));
@@ -416,7 +431,7 @@ fn examine_partitions(metadata: &Metadata) -> PartitionFindings {
     PartitionFindings { under_replicated, crowded }
 }
 
-/// Returns, for each of these nodes that is ready, how many of them it could replicate to, including itself.
+/// Returns, for each ready node in `nodes`, how many ready nodes in `nodes` have a two-way connection with it, including itself.
 fn reachable_counts<'a>(
     nodes: &'a [NodeId],
     ready_members: &'a ReadyMembers,
@@ -448,28 +463,31 @@ fn stop_obstacle(
     // Raft elects a voter that reaches a quorum, so the best connected voter counts.
     let reachable_voters = reachable_counts(&without_node(&voters), ready_members).max().unwrap_or(0);
     let needed = quorum_size(&voters);
-    // The quorum is checked even if `node` is a learner. That the metadata could be read proves no quorum, because the leader
-    // may have answered under its lease.
+    // The quorum is checked even if `node` is a learner. The successful read of the metadata does not prove a quorum, because
+    // the leader may have answered under its lease.
     if reachable_voters < needed {
         return Some(StopObstacle::Quorum { ready: reachable_voters, needed });
     }
     let mut endangered_count = 0;
     let mut first_endangered = None;
-    for id in metadata.partitions_of(node) {
-        let Some(partition_state) = metadata.partition(id) else { continue };
-        let Some(topic) = metadata.topic(id.topic) else { continue };
+    for partition_id in metadata.partitions_of(node) {
+        let Some(partition_state) = metadata.partition(partition_id) else { continue };
+        let Some(topic) = metadata.topic(partition_id.topic) else { continue };
         let remaining_isr = without_node(&partition_state.in_sync);
         // The controller may elect any replica in the ISR, so the worst connected one counts.
         let reachable_replicas = reachable_counts(&remaining_isr, ready_members).min().unwrap_or(0);
         if reachable_replicas < partition_state.min_in_sync(topic.spec.min_in_sync) {
             endangered_count += 1;
             if first_endangered.is_none() {
-                first_endangered = Some((&topic.spec.name, id.number));
+                first_endangered = Some((&topic.spec.name, partition_id.number));
             }
         }
     }
-    let (topic, partition) = first_endangered?;
-    Some(StopObstacle::Partitions { count: endangered_count, topic: topic.clone(), partition })
+    first_endangered.map(|(topic, partition)| StopObstacle::Partitions {
+        count: endangered_count,
+        topic: topic.clone(),
+        partition,
+    })
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! Sends a request to the leader of a partition, and retries until it is answered or times out.
 //!
-//! [`PartitionCall`] decides when to retry. An attempt has no timeout of its own: it ends with its answer, its connection or its
-//! leader.
+//! [`PartitionCall`] decides when to retry. An attempt has no timeout of its own: it ends when it is answered, when its connection
+//! is lost, or when the leader changes.
 //!
-//! The client's metadata may be stale. So a request refreshes it before it reports an unknown topic or partition, and follows a
-//! topic that was recreated. It fails instead if it was meant for the old topic, or may have changed it.
+//! The client's metadata may be stale. So a request refreshes it before it reports an unknown topic or partition. If the topic
+//! was recreated, the request goes to the new topic, unless it was meant for the old one or may have changed it.
 //!
 //! A partition that refuses requests must cost next to nothing. So the backoff between attempts doubles, until the metadata shows a
-//! change. A batch is not sent while the metadata shows too few in-sync replicas, and after a refusal, a small request first
-//! asks whether the leader would accept it.
+//! change. A batch is not sent while the metadata shows too few in-sync replicas. After a refusal, a *probe* first asks whether the
+//! leader would accept the batch: it is a dry run without the records.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use crate::quic::{PartitionManager, Route, RouteBy};
 
 /// Delay before the next attempt.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(30), Duration::from_secs(1));
-/// Size in bytes up to which a refused batch is sent again without asking first.
+/// Size in bytes up to which a refused batch is sent again without a probe.
 const UNPROBED_BATCH_BYTES_MAX: usize = 1024;
 /// Interval at which an attempt checks that its node is still the leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Reason for the failure of an attempt whose node no longer leads.
 const LEADER_CHANGED_REASON: &str = "no answer before the leader changed";
 
-/// A partition, by the name of its topic.
+/// The partition to which a request goes. It names the topic, so it also matches a recreated one.
 pub(super) struct TargetPartition {
     pub(super) manager: Arc<PartitionManager>,
     pub(super) topic: String,
@@ -59,8 +59,10 @@ impl TargetPartition {
             let partition = topic.partitions.get(to_usize(self.number))?;
             let in_sync = partition.in_sync.len();
             let min_in_sync = partition.min_in_sync(topic.spec.min_in_sync);
-            (in_sync < min_in_sync)
-                .then_some(PartitionRequestError::NotEnoughReplicas { in_sync, min_in_sync })
+            if in_sync >= min_in_sync {
+                return None;
+            }
+            Some(PartitionRequestError::NotEnoughReplicas { in_sync, min_in_sync })
         })
     }
 
@@ -78,12 +80,12 @@ struct PartitionView {
     is_below_min_isr: bool,
 }
 
-/// The log for which a request is meant.
+/// The partition ID and the leader epoch that a request requires. A field that is `None` accepts any value.
 #[derive(Clone, Copy)]
 pub(super) struct ExpectedLog {
-    /// ID of the partition. The request fails with [`PartitionError::TopicReplaced`] if it has another one.
+    /// The request fails with [`PartitionError::TopicReplaced`] if the target has another ID.
     pub(super) partition: Option<PartitionId>,
-    /// The leader epoch. The request fails with [`PartitionRequestError::EpochFenced`] in any other.
+    /// The request fails with [`PartitionRequestError::EpochFenced`] if the target has another leader epoch.
     pub(super) epoch: Option<LeaderEpoch>,
 }
 
@@ -108,6 +110,7 @@ pub(super) struct RequestOutcome {
 
 /// A request in progress.
 pub(super) struct LeaderRequest {
+    /// What the leader is asked to do, such as to read, append or delete records.
     question: Question,
     /// The records, if the request appends a batch.
     payload: Option<Payload>,
@@ -121,21 +124,21 @@ pub(super) struct LeaderRequest {
     next_leader_check_at: Instant,
     /// Length of the last backoff; zero until an attempt has failed.
     backoff: Duration,
-    /// Whether the leader has refused the batch, and has not admitted it since.
+    /// Whether the leader has refused the batch, and no probe has succeeded since.
     is_batch_refused: bool,
-    /// The request's one refresh of the metadata: before it reports an unknown topic or partition, it fetches metadata that is
-    /// newer than this time, at which it began. `None` once that refresh has started.
+    /// Start time of the request. An unknown topic or partition is reported only from metadata that was fetched after this time.
+    /// `None` once that refresh has started, so that a request refreshes at most once.
     refresh_needed_since: Option<Instant>,
 }
 
 enum State {
     /// Waits for the answer to an attempt.
     Waiting(PendingOutcome),
-    /// Waits for the answer to whether the leader admits the batch.
+    /// Waits for the answer to a probe.
     Probing(PendingOutcome),
     /// Waits until the time `until`, or until the metadata differs from `metadata_view`.
     BackingOff { until: Instant, metadata_view: PartitionView },
-    /// Waits for metadata from after this time, because the local copy lacks the partition.
+    /// Waits for metadata that was fetched after `since`, because the local copy lacks the partition.
     Refreshing { since: Instant },
     /// Has its result. `cluster_id` is the one in the answer, if there is one.
     Ended { cluster_id: Option<ClusterId>, result: Result<Answer, Unanswered> },
@@ -146,9 +149,9 @@ pub(super) struct NewBatch {
     pub(super) payload: Payload,
     /// The producer ID and sequence number of the batch in flight that this one must follow in the log.
     pub(super) predecessor: Option<Stamp>,
-    /// Time during which it may be sent again once a node may have written it.
+    /// How long the batch can still be retried after an attempt with an unknown outcome.
     pub(super) retry_window: Duration,
-    /// Whether the partition has refused the last batch.
+    /// Whether the partition has refused the producer's previous batch, so that this one may start with a probe.
     pub(super) is_batch_refused: bool,
 }
 
@@ -162,7 +165,7 @@ impl LeaderRequest {
     ) -> LeaderRequest {
         let unlimited_retry_window = Duration::MAX;
         let mut request = LeaderRequest::new(expected_log, question, deadline, unlimited_retry_window);
-        request.attempt(target, None);
+        request.attempt(target);
         request
     }
 
@@ -175,8 +178,9 @@ impl LeaderRequest {
     ) -> LeaderRequest {
         let mut request = LeaderRequest::new(ExpectedLog::ANY, question, deadline, batch.retry_window);
         request.payload = Some(batch.payload);
+        // A batch that follows one in flight is never delayed by a probe.
         request.is_batch_refused = batch.is_batch_refused && batch.predecessor.is_none();
-        request.attempt(target, batch.predecessor);
+        request.attempt_after(target, batch.predecessor);
         request
     }
 
@@ -186,7 +190,8 @@ impl LeaderRequest {
         deadline: time::Instant,
         retry_window: Duration,
     ) -> LeaderRequest {
-        let call = PartitionCall::new(&question.plain(), deadline, retry_window);
+        let standalone_request = question.plain();
+        let call = PartitionCall::new(&standalone_request, deadline, retry_window);
         let now = Instant::now();
         LeaderRequest {
             question,
@@ -230,35 +235,50 @@ impl LeaderRequest {
         self.payload.as_ref().map_or(0, Payload::count)
     }
 
-    /// Makes an attempt. A batch must follow its `predecessor`, if that is still in flight.
-    fn attempt(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) {
+    /// Makes an attempt that does not depend on another batch.
+    fn attempt(&mut self, target: &TargetPartition) {
+        let predecessor = None;
+        self.attempt_after(target, predecessor);
+    }
+
+    /// Makes an attempt. With a `predecessor`, the leader appends the batch only if its log contains that batch.
+    fn attempt_after(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) {
         if target.manager.client().has_reached(Stage::Stopping) {
             return self.on_not_sent(target, ClientError::Closed.into());
         }
         if let Err(unanswered) = self.call.begin(target.manager.client().now()) {
             return self.fail(unanswered);
         }
-        // A standalone request is sent by itself, not batched in an exchange.
+        // An *exchange* bundles the requests for one node. In an older cluster, each request is sent by itself.
         let is_standalone = !target.manager.supports_exchanges();
-        let error = match target.route() {
-            Ok(route) if self.bound_partition().is_some_and(|partition| partition != route.partition) => {
-                PartitionError::TopicReplaced(target.topic.clone())
-            }
-            Ok(route) if self.expected_log.epoch.is_some_and(|epoch| epoch != route.epoch) => {
-                return self
-                    .fail(Unanswered::Refused(PartitionRequestError::EpochFenced { current: route.epoch }));
-            }
-            // Only an exchange can name a predecessor.
-            Ok(_) if is_standalone && predecessor.is_some() => return self.back_off(target),
-            Ok(_) if is_standalone && self.is_deletion() => {
-                ClientError::NotUpgraded("deleting records needs feature level 5".to_owned()).into()
-            }
-            Ok(route) => return self.send(target, route, predecessor, is_standalone),
-            Err(error) => error,
+        let route = match target.route() {
+            Ok(route) => route,
+            Err(error) => return self.on_no_route(target, error),
         };
+        if self.required_partition().is_some_and(|partition| partition != route.partition) {
+            return self.on_not_sent(target, PartitionError::TopicReplaced(target.topic.clone()));
+        }
+        if self.expected_log.epoch.is_some_and(|epoch| epoch != route.epoch) {
+            return self
+                .fail(Unanswered::Refused(PartitionRequestError::EpochFenced { current: route.epoch }));
+        }
+        // Only an exchange can name a predecessor.
+        if is_standalone && predecessor.is_some() {
+            return self.back_off(target);
+        }
+        if is_standalone && self.is_deletion() {
+            let error = ClientError::NotUpgraded("deleting records needs feature level 5".to_owned());
+            return self.on_not_sent(target, error.into());
+        }
+        self.send(target, route, predecessor, is_standalone);
+    }
+
+    /// Refreshes the metadata the first time that it lacks the topic or the partition. Otherwise the attempt has failed.
+    fn on_no_route(&mut self, target: &TargetPartition, error: PartitionError) {
         if let PartitionError::TopicUnknown(_) | PartitionError::PartitionUnknown { .. } = error
             && let Some(since) = self.refresh_needed_since.take()
         {
+            // The refresh counts as a backoff, so `has_failed` reports it.
             self.backoff = self.backoff.max(BACKOFF.min);
             self.state = State::Refreshing { since };
             return;
@@ -274,14 +294,14 @@ impl LeaderRequest {
         }
     }
 
-    /// Returns the partition ID to which the request is bound: by its caller, or by an attempt that may have changed that log.
-    fn bound_partition(&self) -> Option<PartitionId> {
+    /// Returns the ID that the target must have: the one that the caller expects, or the one whose log an attempt may have changed.
+    fn required_partition(&self) -> Option<PartitionId> {
         if self.expected_log.partition.is_some() {
             return self.expected_log.partition;
         }
         let last_route = self.route.as_ref()?;
         let may_have_written = self.payload.is_some() && self.may_have_taken_effect();
-        (self.is_deletion() || may_have_written).then_some(last_route.partition)
+        if self.is_deletion() || may_have_written { Some(last_route.partition) } else { None }
     }
 
     /// Sends the request to a leader. Backs off instead if the metadata shows that the leader would refuse the batch.
@@ -293,7 +313,7 @@ impl LeaderRequest {
         is_standalone: bool,
     ) {
         let acks = self.question.produce().map(|produce| produce.acks);
-        // A batch that may have been written is sent despite a shortage, because the leader can confirm that it is committed.
+        // A batch that may have been written is sent even if the ISR is too small, because the leader can confirm that it is committed.
         if acks == Some(Acks::All)
             && let Some(shortage) = target.isr_shortage()
             && !self.may_have_taken_effect()
@@ -315,9 +335,11 @@ impl LeaderRequest {
             && target.manager.supports_batch_fencing();
         self.state = if needs_probe && let Some(acks) = acks {
             let probe = Question::Admits(acks, saturating_u32(batch_bytes));
-            State::Probing(send_question(probe, None))
+            let payload = None;
+            State::Probing(send_question(probe, payload))
         } else {
-            State::Waiting(send_question(self.question.clone().after(predecessor), self.payload.clone()))
+            let question = self.question.clone().after(predecessor);
+            State::Waiting(send_question(question, self.payload.clone()))
         };
         self.next_leader_check_at = Instant::now() + LEADER_CHECK_INTERVAL;
         self.route = Some(route);
@@ -347,10 +369,10 @@ impl LeaderRequest {
         let (cluster_id, mut reply) = outcome;
         if matches!(self.state, State::Probing(_)) {
             reply = match reply {
-                // The leader would accept the batch.
+                // A successful partition reply: the leader would accept the batch.
                 Ok(Reply::Told(Ok(_))) => {
                     self.is_batch_refused = false;
-                    return self.attempt(target, None);
+                    return self.attempt(target);
                 }
                 // A probe has no records, so the batch was not sent even if the probe is lost.
                 Err(Failure::Lost(reason)) => Err(Failure::NotSent(reason)),
@@ -358,6 +380,7 @@ impl LeaderRequest {
                 refusal => refusal,
             };
         }
+        // The node has refused the client's certificate. If most nodes do, a retry is pointless.
         if matches!(reply, Err(Failure::Refused(_)))
             && let Some(denial) = target.manager.client().certificate_denial()
         {
@@ -384,8 +407,8 @@ impl LeaderRequest {
 
     /// Waits until the request has ended. This is cancel safe.
     ///
-    /// The request must be a read. It may take `wait_timeout` from now, and from the last records that its node has sent. After that
-    /// it fails, but stays in progress, so that a later call can still get the answer.
+    /// The request must not be a batch. This fails after `wait_timeout`, which restarts whenever the node sends records. The
+    /// request then stays in progress, so that a later call can still get the answer.
     pub(super) async fn wait(
         &mut self,
         target: &TargetPartition,
@@ -400,7 +423,7 @@ impl LeaderRequest {
 
     /// Waits for the next event of the request, such as an answer or the end of a backoff. This is cancel safe.
     ///
-    /// `wait_timeout` is that of [`wait`](Self::wait), and `None` for a batch. Only a request that has one can fail here.
+    /// `wait_timeout` is `None` for a batch, and this then never fails. Otherwise it is as for [`wait`](Self::wait).
     pub(super) async fn advance(
         &mut self,
         target: &TargetPartition,
@@ -412,13 +435,14 @@ impl LeaderRequest {
             State::Ended { .. } => return Ok(()),
             State::Waiting(pending_outcome) | State::Probing(pending_outcome) => pending_outcome,
             State::Refreshing { since } => {
-                match timeout_at(deadline, Box::pin(target.manager.refresh_with_retries(*since))).await {
-                    Ok(Ok(())) => self.attempt(target, None),
+                let refresh = Box::pin(target.manager.refresh_with_retries(*since));
+                match timeout_at(deadline, refresh).await {
+                    Ok(Ok(())) => self.attempt(target),
                     Ok(Err(error)) => {
                         let unanswered = self.call.error_after_client_failure(error);
                         self.fail(unanswered);
                     }
-                    Err(_) => {
+                    Err(_elapsed) => {
                         let unanswered = self.call.timeout_error(NO_METADATA_REASON.to_owned());
                         self.fail(unanswered);
                     }
@@ -429,28 +453,37 @@ impl LeaderRequest {
                 tokio::select! {
                     biased;
                     () = sleep_until(deadline.min(*until)) => {}
-                    // The backoff doubles before its next use, so this restarts it at its minimum.
-                    () = target.manager.wait_until(|| target.metadata_view() != *metadata_view) => self.backoff = BACKOFF.min / 2,
+                    () = target.manager.wait_until(|| target.metadata_view() != *metadata_view) => {
+                        // `back_off` doubles this, so the next backoff is the minimum.
+                        self.backoff = BACKOFF.min / 2;
+                    }
                     () = client.reached(Stage::Stopping) => {}
                 }
-                self.attempt(target, None);
+                self.attempt(target);
                 return Ok(());
             }
         };
         let wake_at = deadline.min(self.next_leader_check_at);
-        if let Ok(outcome_unless_closed) =
-            timeout_at(wake_at, client.unless_closed(&mut *pending_outcome)).await
-        {
-            let outcome =
-                outcome_unless_closed.unwrap_or_else(|_| withdraw_attempt(pending_outcome, CLOSED_REASON));
-            self.on_outcome(target, outcome);
-            return Ok(());
-        }
+        let outcome = match timeout_at(wake_at, client.unless_closed(&mut *pending_outcome)).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_closed)) => withdraw_attempt(pending_outcome, CLOSED_REASON),
+            Err(_elapsed) => return self.check_unanswered_attempt(target, wait_timeout),
+        };
+        self.on_outcome(target, outcome);
+        Ok(())
+    }
+
+    /// Gives up waiting for an attempt if the leader has changed or the deadline has passed.
+    fn check_unanswered_attempt(
+        &mut self,
+        target: &TargetPartition,
+        wait_timeout: Option<Duration>,
+    ) -> Result<(), Unanswered> {
+        let client = target.manager.client();
         self.next_leader_check_at = Instant::now() + LEADER_CHECK_INTERVAL;
-        // While the node keeps sending records, the answer may be queued behind them, so the deadline is extended. That does
-        // not apply to a deletion, which waits for its replicas.
-        let is_deletion = matches!(self.question, Question::Delete(_));
-        if !is_deletion
+        // While the node keeps sending records, the answer may be queued behind them, so the deadline is extended. A deletion
+        // gets no extension, because it waits for the replicas instead.
+        if !self.is_deletion()
             && let Some(wait_timeout) = wait_timeout
             && let Some(route) = &self.route
             && let Some(last_progress_at) = target.manager.exchanges().last_progress_at(&route.address)
@@ -462,21 +495,25 @@ impl LeaderRequest {
             return Ok(());
         }
         let reason = if has_same_leader { "no answer in time" } else { LEADER_CHANGED_REASON };
-        // A read that has timed out stays in progress for a later call.
-        let is_read = wait_timeout.is_some();
-        if is_read
+        // After a timeout, only a batch is withdrawn. Any other request stays in progress for a later call.
+        let is_batch = wait_timeout.is_none();
+        if !is_batch
             && self.call.deadline() <= client.now()
             && let Some(route) = &self.route
         {
-            let reason = if is_deletion && let Some(shortage) = target.isr_shortage() {
+            let reason = if self.is_deletion()
+                && let Some(shortage) = target.isr_shortage()
+            {
                 shortage.to_string()
             } else {
                 reason.to_owned()
             };
             return Err(Unanswered::TooLate(format!("{}: {reason}", route.address)));
         }
-        let outcome = withdraw_attempt(pending_outcome, reason);
-        self.on_outcome(target, outcome);
+        if let State::Waiting(pending_outcome) | State::Probing(pending_outcome) = &mut self.state {
+            let outcome = withdraw_attempt(pending_outcome, reason);
+            self.on_outcome(target, outcome);
+        }
         Ok(())
     }
 
@@ -494,8 +531,9 @@ impl LeaderRequest {
             }
         }
         if matches!(self.state, State::BackingOff { .. }) {
+            // Clearing the flag skips the probe.
             self.is_batch_refused = false;
-            self.attempt(target, predecessor);
+            self.attempt_after(target, predecessor);
         }
         matches!(self.state, State::Waiting(_) | State::Ended { result: Ok(_), .. })
     }
@@ -513,11 +551,13 @@ impl LeaderRequest {
         {
             self.on_outcome(target, outcome);
         }
+        // This is `None` if an earlier attempt may have taken effect.
         let last_failure = self.call.failure_without_effect()?;
         match &self.state {
             State::Waiting(pending_outcome) => {
-                let is_unsent = pending_outcome.keep_last_records(kept_count);
-                if !is_unsent {
+                // The attempt has its own copy of the batch, which can be trimmed only until it is sent.
+                let was_trimmed = pending_outcome.keep_last_records(kept_count);
+                if !was_trimmed {
                     return None;
                 }
             }

@@ -72,9 +72,9 @@ pub struct Lease {
     session: ClientSession,
     /// Whether the lease is no longer renewed.
     renewal_stopped: Signal<bool>,
-    /// For the lease of a guard: whether the guard's key was deleted, which counts as a loss of the lease.
+    /// Set in the clone that a `LockGuard` holds: whether the guard's key was deleted, which counts as a loss of that clone.
     key_deleted: Option<Signal<bool>>,
-    /// Maximum time to wait in the queue of a lock or another recipe; `None` waits indefinitely.
+    /// Maximum time to wait in the queue of a lock, election, semaphore or barrier; `None` waits indefinitely.
     wait_timeout: Option<Duration>,
     shared: Arc<Shared>,
 }
@@ -82,9 +82,9 @@ pub struct Lease {
 /// State that all clones of a lease share. Dropping the last clone stops the renewal.
 struct Shared {
     renewal_task: AbortHandle,
-    /// Number of queue entries that were created with this lease.
+    /// Number of times that this lease has entered a queue, such as that of a lock.
     queue_entry_count: AtomicU64,
-    /// Runtime of the renewal task. Guards are released on it, whichever thread drops them.
+    /// Runtime of the renewal task. Lock guards are released on it, whichever thread drops them.
     runtime: Handle,
 }
 
@@ -108,6 +108,7 @@ impl Client {
     /// Returns [`ClientError::NotUpgraded`] if the cluster does not support leases. Otherwise fails like
     /// [`Client::open_session`].
     pub async fn lease(&self, lifetime: Duration) -> Result<Lease, ClientError> {
+        // Leases need the feature level of transactions.
         self.raise_feature_level().await?;
         let deadline = self.now() + self.request_timeout();
         let mut session = self.open_session(lifetime).await?;
@@ -117,8 +118,10 @@ impl Client {
         }
         let renewal_stopped = Signal::new(false);
         let runtime = Handle::current();
-        let renewal_task = self.spawn(&runtime, renew(session.clone(), renewal_stopped.set_on_drop(true)));
+        let renewal = renew(session.clone(), renewal_stopped.set_on_drop(true));
+        let renewal_task = self.spawn(&runtime, renewal);
         let shared = Shared { renewal_task, queue_entry_count: AtomicU64::new(0), runtime };
+        // Dropping the last clone of this session revokes the lease. The task's earlier clone does not count.
         let session = session.with_end_on_drop();
         Ok(Lease {
             session,
@@ -130,20 +133,22 @@ impl Client {
     }
 }
 
-/// Renews a session until it is lost. `_renewal_stopped` is raised when this returns or is aborted.
+/// Renews a session until it is lost. `_renewal_stopped` sets its signal when this returns or is aborted.
 async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
     let client = session.client();
     // A slow renewal is not cancelled when the next one is sent, because the next one may be just as slow.
     let mut renewals_in_flight = Vec::new();
+    // Time at which another renewal is sent if those in flight are still unanswered.
     let mut resend_at = client.now();
     while let Some(valid_until) = session.lease_time().until()
         && client.now() < valid_until
     {
-        // Each command of the session renews it, too.
         let lease_time = session.lease_time();
-        if client.now() < lease_time.due() {
+        // Each command of the session also renews it, and so postpones this time.
+        let renewal_due_at = lease_time.due();
+        if client.now() < renewal_due_at {
             renewals_in_flight.clear();
-            sleep_until(client.to_tokio_instant(lease_time.due())).await;
+            sleep_until(client.to_tokio_instant(renewal_due_at)).await;
             continue;
         }
         if renewals_in_flight.is_empty() || resend_at <= client.now() {
@@ -154,10 +159,11 @@ async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
         let wake_at = client.to_tokio_instant(valid_until.min(resend_at));
         match timeout_at(wake_at, take_first_ready(&mut renewals_in_flight)).await {
             Ok(Ok(())) => {}
+            // The certificate is revoked or invalid, or an operator has ended the session.
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
             Ok(Err(_)) => sleep(RETRY_DELAY).await,
             // No answer in time. The node may be gone although its connection is still open, so try another node next.
-            Err(_) => client.prefer_node(None),
+            Err(_elapsed) => client.prefer_next_node(),
         }
     }
 }
@@ -232,7 +238,7 @@ impl Lease {
         }
         let valid_until = self.session.lease_time().until()?;
         let remaining = valid_until.saturating_since(self.session.client().now());
-        (!remaining.is_zero()).then_some(remaining)
+        if remaining.is_zero() { None } else { Some(remaining) }
     }
 
     /// Waits until the lease is lost or ended.
@@ -260,7 +266,7 @@ impl Lease {
     }
 }
 
-/// Waits until the key of a guard is deleted. Never completes for a guard that was released, or without a guard.
+/// Waits until the key of a lock guard is deleted. Never completes if the guard was released, or if there is no guard.
 async fn wait_for_key_deletion(key_deleted: Option<&Signal<bool>>) {
     match key_deleted {
         Some(key_deleted) => key_deleted.raised().await,

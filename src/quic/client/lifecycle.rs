@@ -2,12 +2,14 @@
 //!
 //! | Stage | New writes | Retries, reads and releases | Attempts in flight | Leases |
 //! |---|---|---|---|---|
-//! | `Open` | yes | yes | continue | valid |
+//! | before the shutdown | yes | yes | continue | valid |
 //! | `Draining` | no | yes | continue | reported as lost |
 //! | `Stopping` | no | no | continue | reported as lost |
 //! | `Closed` | no | no | are lost | reported as lost |
 //!
-//! `Stopping` keeps outcomes known: a write that finds no leader ends between two attempts, and not in the middle of one.
+//! A *release* is a write that gives up a lock, a lease or a group membership.
+//!
+//! `Stopping` avoids unknown outcomes: a write that finds no leader ends between two attempts, and not in the middle of one.
 //!
 //! A lease that the application still holds is not revoked, because the work that it protects may be running.
 
@@ -18,7 +20,9 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// Time in which the application can drop the guards and leases that were reported as lost.
+// Each timeout counts from the start of the shutdown.
+
+/// Time in which the application can drop the lock guards and leases that were reported as lost.
 const LEASE_DROP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after which writes and releases are no longer retried. It covers a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,13 +32,16 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How far a client has come in its shutdown.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Stage {
+    /// New writes are refused.
     Draining,
+    /// No further attempts are made.
     Stopping,
+    /// Attempts in flight are abandoned.
     Closed,
 }
 
 impl Stage {
-    /// Returns the position of the stage in a shutdown. An open client has the rank 0.
+    /// Returns the position of the stage in a shutdown, counted from 1.
     fn rank(self) -> u8 {
         match self {
             Stage::Draining => 1,
@@ -44,12 +51,13 @@ impl Stage {
     }
 }
 
+/// The stage of a client, and the work that its shutdown waits for.
 #[derive(Default)]
 pub(super) struct Lifecycle {
-    /// The [rank](Stage::rank) of the last stage that was reached.
+    /// The [rank](Stage::rank) of the last stage that was reached; 0 before the shutdown.
     stage_rank: AtomicU8,
     stage_advanced: Notify,
-    /// The writes, records and releases that have not ended.
+    /// The writes, releases and produced records that have no outcome yet.
     pub(super) pending_writes: PendingCounter,
     /// The leases that the application has not dropped.
     pub(super) held_leases: PendingCounter,
@@ -60,6 +68,7 @@ impl Lifecycle {
         self.stage_rank.load(SeqCst) >= stage.rank()
     }
 
+    /// Waits until the shutdown has reached `stage`.
     pub(super) async fn reached(&self, stage: Stage) {
         wait_until(&self.stage_advanced, || self.has_reached(stage)).await;
     }
@@ -69,9 +78,9 @@ impl Lifecycle {
         self.stage_advanced.notify_waiters();
     }
 
-    /// Counts a new write, unless the shutdown has begun.
+    /// Counts a new write as pending until the guard is dropped. Returns `None` if the shutdown has begun.
     pub(super) fn admit_write(&self) -> Option<PendingGuard> {
-        // In this order, a shutdown either waits for the write or is seen by it.
+        // Count first and check second, so that a concurrent shutdown cannot miss an admitted write.
         let write_guard = self.pending_writes.begin();
         if self.has_reached(Stage::Draining) { None } else { Some(write_guard) }
     }
@@ -85,7 +94,7 @@ impl Lifecycle {
         }
     }
 
-    /// Refuses new writes, and waits for the others.
+    /// Refuses new writes, and waits for the pending ones. Each step that times out just leads to the next.
     pub(super) async fn drain(&self) {
         let began_at = Instant::now();
         self.advance_to(Stage::Draining);
@@ -96,9 +105,11 @@ impl Lifecycle {
     }
 }
 
-/// Counts things that a shutdown waits for.
+/// Counts the live [`PendingGuard`]s, like a wait group.
 #[derive(Default)]
-pub(super) struct PendingCounter(Arc<CounterState>);
+pub(super) struct PendingCounter {
+    state: Arc<CounterState>,
+}
 
 #[derive(Default)]
 struct CounterState {
@@ -106,31 +117,34 @@ struct CounterState {
     reached_zero: Notify,
 }
 
-/// Counts in a [`PendingCounter`] until it is dropped.
-pub(super) struct PendingGuard(Arc<CounterState>);
+/// One unit of pending work. Dropping it decrements its [`PendingCounter`].
+pub(super) struct PendingGuard {
+    state: Arc<CounterState>,
+}
 
 impl PendingCounter {
     pub(super) fn begin(&self) -> PendingGuard {
-        self.0.count.fetch_add(1, SeqCst);
-        PendingGuard(Arc::clone(&self.0))
+        self.state.count.fetch_add(1, SeqCst);
+        PendingGuard { state: Arc::clone(&self.state) }
     }
 
     async fn wait_for_zero(&self) {
-        wait_until(&self.0.reached_zero, || self.0.count.load(SeqCst) == 0).await;
+        wait_until(&self.state.reached_zero, || self.state.count.load(SeqCst) == 0).await;
     }
 }
 
 impl Drop for PendingGuard {
     fn drop(&mut self) {
-        let previous_count = self.0.count.fetch_sub(1, SeqCst);
+        let previous_count = self.state.count.fetch_sub(1, SeqCst);
         if previous_count == 1 {
-            self.0.reached_zero.notify_waiters();
+            self.state.reached_zero.notify_waiters();
         }
     }
 }
 
 async fn wait_until(notify: &Notify, condition: impl Fn() -> bool) {
     loop {
+        // The future is created before the check, so that it cannot miss a notification.
         let changed = notify.notified();
         if condition() {
             return;

@@ -26,7 +26,8 @@ impl Client {
     /// Fails like [`Client::query`].
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
         let key = self.namespace.key(key.into());
-        // A plain read sends the bare key as its query. A key that the store would mistake for another query goes through the log.
+        // The query for a key is just the key's bytes. If the store would decode those as another kind of query, the key is read
+        // with a command in the Raft log instead.
         let answer = if kv::looks_like_a_query(&key) {
             self.require_store().await?;
             self.propose(Command::Get { key }.encode()).await?.answer
@@ -83,8 +84,8 @@ impl Client {
     ///
     /// Fails like [`Client::transact`].
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
-        let result = self.transact(&Transaction::new().then(Operation::delete(key))).await?;
-        Ok(matches!(result.outcomes[..], [Outcome::Deleted(count)] if count > 0))
+        let transacted = self.transact(&Transaction::new().then(Operation::delete(key))).await?;
+        Ok(matches!(transacted.outcomes[..], [Outcome::Deleted(deleted_count)] if deleted_count > 0))
     }
 
     /// Reads all keys of a range with their entries, in key order.
@@ -100,9 +101,9 @@ impl Client {
         let mut page = self.scan(Scan::of(range.clone())).await?;
         let mut entries = page.entries;
         while let Some(next_key) = page.next {
-            // Below feature level 5, the store has no history until its first transaction.
-            let has_history = page.at > LogIndex::default();
-            let revision = has_history.then_some(page.at);
+            // `page.at` is the revision that the page was read at. It is 0 while the store has no history, which below feature
+            // level 5 lasts until the first transaction. The next page is then read at the latest revision.
+            let revision = if page.at > LogIndex::default() { Some(page.at) } else { None };
             let scan = Scan { at: revision, ..Scan::of(range.clone().starting_at(next_key)) };
             page = self.scan(scan).await?;
             entries.append(&mut page.entries);
@@ -117,6 +118,7 @@ impl Client {
     /// Returns [`ClientError::Refused`] if [`Scan::at`] is no longer in the store's history. Otherwise fails like
     /// [`Client::query`].
     pub async fn scan(&self, scan: Scan) -> Result<Page, ClientError> {
+        // The namespace adds the client's prefix to the keys of a request, and removes it from those of a result.
         let prefixed_scan = self.namespace.scan(scan);
         let prefixed_page = self.query_store(&Query::Scan(prefixed_scan)).await?;
         Ok(self.namespace.page(prefixed_page))
@@ -174,14 +176,17 @@ impl Client {
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         self.require_store().await?;
         let command = self.namespace.transaction(transaction.clone()).encode();
-        let mut result = decode_transacted(self.propose(command.clone()).await?)?;
-        if result.is_none() {
-            self.raise_feature_level_uncached().await?;
-            result = decode_transacted(self.propose(command).await?)?;
-        }
-        Ok(self.namespace.transacted(require_support(result)?))
+        let prefixed_result = match decode_if_supported(self.propose(command.clone()).await?)? {
+            Some(prefixed_result) => prefixed_result,
+            None => {
+                self.raise_feature_level_uncached().await?;
+                decode_if_supported(self.propose(command).await?)?.ok_or_else(not_upgraded_error)?
+            }
+        };
+        Ok(self.namespace.transacted(prefixed_result))
     }
 
+    /// Sends a query to the store, and decodes its answer. This neither adds nor removes the client's prefix.
     pub(super) async fn query_store<T: DeserializeOwned>(&self, query: &Query) -> Result<T, ClientError> {
         decode(&self.query(query.encode()).await?.answer)
     }
@@ -211,31 +216,26 @@ impl ClientSession {
     ) -> Result<Transacted, ClientError> {
         self.client().require_store().await?;
         let command = transaction.encode();
-        if let Some(result) = decode_transacted(self.propose(command.clone()).await?)? {
+        if let Some(result) = decode_if_supported(self.propose(command.clone()).await?)? {
             return Ok(result);
         }
         self.client().raise_feature_level_uncached().await?;
-        require_support(decode_transacted(self.propose(command).await?)?)
+        decode_if_supported(self.propose(command).await?)?.ok_or_else(not_upgraded_error)
     }
 }
 
-/// Returns the result of a transaction; `None` if the feature level is too low, or the leader does not know
-/// transactions.
-fn decode_transacted(committed: Committed) -> Result<Option<Transacted>, ClientError> {
+/// Decodes the result of a transaction. Returns `None` if the cluster does not support transactions yet.
+fn decode_if_supported(committed: Committed) -> Result<Option<Transacted>, ClientError> {
     match kv::decode_answer(&committed.answer) {
         Ok(Ok(result)) => Ok(Some(result)),
         Ok(Err(Refusal::FeatureLevel { .. })) => Ok(None),
         Ok(Err(refusal)) => Err(refusal.into()),
+        // A leader of a release without transactions considers the command malformed.
         Err(_) if Answer::decode(&committed.answer) == Ok(Answer::Malformed) => Ok(None),
         Err(error) => Err(ClientError::Answer(error.to_string())),
     }
 }
 
-/// Fails if [`decode_transacted`] has found that the cluster does not support transactions.
-fn require_support(result: Option<Transacted>) -> Result<Transacted, ClientError> {
-    result.ok_or_else(|| {
-        ClientError::NotUpgraded(
-            "the leader runs a release without transactions; upgrade all nodes".to_owned(),
-        )
-    })
+fn not_upgraded_error() -> ClientError {
+    ClientError::NotUpgraded("the leader runs a release without transactions; upgrade all nodes".to_owned())
 }

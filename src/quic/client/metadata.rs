@@ -10,11 +10,11 @@ use crate::partition::metadata::{Command, Metadata, Outcome, Refusal};
 use crate::quic::{Client, ClientError};
 use crate::raft::Position;
 
-/// The result of a metadata command, returned by [`Client::propose_metadata`].
+/// The result of a committed metadata command, returned by [`Client::propose_metadata`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[doc(alias = "MetadataResult")]
 pub struct Ordered {
-    /// Position of the command in the log.
+    /// Position of the command in the Raft log.
     pub at: Position,
     /// The outcome of the command, or the reason why it was rejected.
     pub answer: Result<Outcome, Refusal>,
@@ -24,7 +24,7 @@ pub struct Ordered {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[doc(alias = "MetadataChanges")]
 pub struct Followed {
-    /// Index up to which `commands` is complete.
+    /// The node's applied index. `commands` is complete up to and including it, so pass it as `after` in the next call.
     pub applied: LogIndex,
     /// The commands with their log indexes. Rejected commands are omitted.
     pub commands: Vec<(LogIndex, Command)>,
@@ -42,10 +42,10 @@ impl Client {
     /// Fails like [`Client::query`].
     pub async fn metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
         match self.call(|| Request::Metadata).await? {
-            Reply::Metadata { applied, state: encoded_metadata } => {
+            Reply::Metadata { applied: applied_index, state: encoded_metadata } => {
                 let metadata = codec::decode_state(&encoded_metadata)
                     .map_err(|error| ClientError::Answer(error.to_string()))?;
-                Ok((applied, metadata))
+                Ok((applied_index, metadata))
             }
             other => Err(ClientError::unexpected(&other)),
         }
@@ -54,8 +54,8 @@ impl Client {
     /// Proposes a metadata command, and waits until it is applied.
     ///
     /// The client retries when the answer is lost. Each command names the version that it is based on, so a duplicate
-    /// changes nothing. However, you may receive the answer to the duplicate: an unknown topic or a different partition
-    /// count can be the effect of this very command.
+    /// changes nothing. However, you may receive the answer to the duplicate. A refusal for an unknown topic or a different
+    /// partition count can therefore mean that the first attempt has succeeded.
     ///
     /// A client certificate can change topics. Most other commands require an operator certificate. See
     /// `docs/operate/access.md#roles`.
@@ -82,9 +82,12 @@ impl Client {
     /// Fails like [`Client::query`].
     pub async fn watch_metadata(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
         let deadline = self.now() + self.request_timeout();
-        match self.call_until(deadline, &|| Request::FollowMetadata { after }, RequestKind::LongPoll).await {
-            Ok((Reply::Followed { applied, commands }, _)) => Ok(Some(Followed { applied, commands })),
-            Ok((other, _)) => Err(ClientError::unexpected(&other)),
+        let make_request = || Request::FollowMetadata { after };
+        match self.call_until(deadline, &make_request, RequestKind::LongPoll).await {
+            Ok((Reply::Followed { applied, commands }, _attempts)) => {
+                Ok(Some(Followed { applied, commands }))
+            }
+            Ok((other, _attempts)) => Err(ClientError::unexpected(&other)),
             // The node has compacted the commands.
             Err(ClientError::Rejected(Rejection::Forgotten)) => Ok(None),
             Err(error) => Err(error),

@@ -1,7 +1,7 @@
 //! The connection of a client to one address: its streams, and when it is dialled again.
 //!
 //! A node processes a limited number of requests per stream at a time, so long polls use separate streams and never delay a
-//! write. Exchanges of records have a stream for each direction, with a low priority.
+//! write. An *exchange* bundles the requests of producers or of consumers. Each of these two directions has a low-priority stream.
 
 use core::time::Duration;
 use std::sync::{Arc, Weak};
@@ -20,8 +20,8 @@ use crate::quic::connection::dial::DialError;
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify, rotation};
 
-/// Maximum number of streams per connection that are kept for long polls. A node without exchanges allows a client four
-/// streams in all.
+/// Maximum number of streams per connection that are kept for long polls. A node of a release without exchanges allows a client
+/// four streams, and one of them is the main stream.
 const LONG_POLL_STREAMS_MAX: usize = 3;
 /// Time between two dials of a node that refuses the client's certificate.
 const REDIAL_DELAY: Duration = Duration::from_secs(1);
@@ -29,14 +29,16 @@ const REDIAL_DELAY: Duration = Duration::from_secs(1);
 /// When a new connection counts as established.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Confirmation {
+    /// When the TLS handshake has completed on the client's side.
     Handshake,
-    /// A node can still refuse a connection whose handshake has completed on this side.
+    /// When the node has answered a request. Until then, it can still refuse the client's certificate.
     FirstReply,
 }
 
 /// The kinds of requests that have streams of their own.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum StreamKind {
+    /// Plain requests, which use the main stream.
     Requests,
     LongPolls,
     Exchanges(Direction),
@@ -44,14 +46,20 @@ pub(super) enum StreamKind {
 
 impl StreamKind {
     pub(super) fn of(request: &Request) -> StreamKind {
+        if matches!(request, Request::FollowMetadata { .. }) {
+            return StreamKind::LongPolls;
+        }
+        // Only requests to partitions have a direction.
+        let Some(direction) = request.direction() else { return StreamKind::Requests };
         // `Ask` is a request to one partition that is not part of an exchange.
         let is_standalone = matches!(request, Request::Ask { .. });
-        match request.direction() {
-            Some(direction) if !is_standalone => StreamKind::Exchanges(direction),
-            // A standalone read may wait for records.
-            Some(Direction::Read) => StreamKind::LongPolls,
-            _ if matches!(request, Request::FollowMetadata { .. }) => StreamKind::LongPolls,
-            _ => StreamKind::Requests,
+        if !is_standalone {
+            return StreamKind::Exchanges(direction);
+        }
+        match direction {
+            // A read may wait for records.
+            Direction::Read => StreamKind::LongPolls,
+            Direction::Write => StreamKind::Requests,
         }
     }
 }
@@ -59,6 +67,7 @@ impl StreamKind {
 /// Connection to one address. The caller that dials holds the lock, so only callers of the same address wait.
 pub(super) type ConnectionSlot = AsyncMutex<NodeConnection>;
 
+/// The streams of the current connection to an address, and the result of the last dial.
 #[derive(Default)]
 pub(super) struct NodeConnection {
     /// The node that has answered at this address; `None` until a dial has succeeded.
@@ -73,7 +82,7 @@ pub(super) struct NodeConnection {
 
 struct LastDial {
     ended_at: Instant,
-    /// Generation of the client's certificate.
+    /// Identifies the client's certificate in this dial. It increases whenever the certificate is replaced.
     certificate_generation: u64,
     /// `None` if the dial has succeeded.
     error: Option<DialError>,
@@ -83,7 +92,6 @@ struct LastDial {
 #[derive(Clone)]
 pub(super) struct FailedDial {
     pub(super) ended_at: Instant,
-    /// Generation of the client's certificate.
     pub(super) certificate_generation: u64,
     pub(super) error: DialError,
 }
@@ -96,22 +104,19 @@ pub(super) struct CertificateRefusal {
 }
 
 impl FailedDial {
-    /// Returns the refusal, if the node had refused this generation of the certificate by `not_after`.
-    pub(super) fn refusal(
-        self,
-        certificate_generation: u64,
-        not_after: Instant,
-    ) -> Option<CertificateRefusal> {
-        let is_refused = self.error.is_refused
-            && self.certificate_generation == certificate_generation
-            && self.ended_at <= not_after;
-        is_refused
-            .then_some(CertificateRefusal { redial_at: self.ended_at + REDIAL_DELAY, error: self.error })
+    /// Returns the refusal, if the node has refused this generation of the certificate in a dial that had ended by `as_of`.
+    pub(super) fn refusal(self, certificate_generation: u64, as_of: Instant) -> Option<CertificateRefusal> {
+        let is_same_certificate = self.certificate_generation == certificate_generation;
+        if self.error.is_refused && is_same_certificate && self.ended_at <= as_of {
+            Some(CertificateRefusal { redial_at: self.ended_at + REDIAL_DELAY, error: self.error })
+        } else {
+            None
+        }
     }
 }
 
 impl NodeConnection {
-    /// Returns the last dial if it has failed.
+    /// Returns the last dial if it has failed, or if the node has refused its connection since.
     pub(super) fn failed_dial(&self) -> Option<FailedDial> {
         let LastDial { ended_at, certificate_generation, error } = self.last_dial.as_ref()?;
         let error = match error {
@@ -122,7 +127,7 @@ impl NodeConnection {
         Some(FailedDial { ended_at: *ended_at, certificate_generation: *certificate_generation, error })
     }
 
-    /// Returns a stream of the connection of `main_stream` for this kind of request.
+    /// Returns a stream for this kind of request. A new stream is opened on the same connection as `main_stream`.
     pub(super) async fn stream_for(
         &mut self,
         stream_kind: StreamKind,
@@ -144,7 +149,7 @@ impl NodeConnection {
         }
     }
 
-    /// Picks the least loaded stream for long polls, or opens another one.
+    /// Returns an idle stream for long polls, or else opens one. At the stream limit, returns the least loaded one instead.
     async fn long_poll_stream(&mut self, main_stream: &RequestStream) -> Result<RequestStream, Failure> {
         self.long_poll_streams.retain(RequestStream::is_open);
         let least_loaded =
@@ -173,23 +178,30 @@ pub(super) struct Dialer {
     pub(super) endpoint: Endpoint,
     pub(super) address: PeerName,
     pub(super) cluster_name: ClusterName,
+    /// What is known about the cluster: the lineage (its ID and generation) that a node must have, and the local node's addresses.
     pub(super) expectations: Expectations,
 }
 
+/// A new connection that is not in use yet.
+struct NewConnection {
+    node: NodeId,
+    main_stream: RequestStream,
+}
+
 impl Dialer {
-    /// Dials, and records the result in the slot.
+    /// Dials, and records the result in the slot. Returns the main stream of the new connection.
     pub(super) async fn dial(
         self,
-        slot: &mut OwnedMutexGuard<NodeConnection>,
+        locked_slot: &mut OwnedMutexGuard<NodeConnection>,
     ) -> Result<RequestStream, DialError> {
         let certificate_generation = self.endpoint.generation.get();
         // A node can refuse the certificate after the handshake, so only a reply disproves an earlier refusal.
-        let was_refused = slot.failed_dial().is_some_and(|failed_dial| failed_dial.error.is_refused);
+        let was_refused = locked_slot.failed_dial().is_some_and(|failed_dial| failed_dial.error.is_refused);
         let confirmation = if was_refused { Confirmation::FirstReply } else { Confirmation::Handshake };
-        let (node, stream) = match self.connect(confirmation).await {
-            Ok(node_and_stream) => node_and_stream,
+        let new_connection = match self.connect(confirmation).await {
+            Ok(new_connection) => new_connection,
             Err(error) => {
-                slot.last_dial = Some(LastDial {
+                locked_slot.last_dial = Some(LastDial {
                     ended_at: Instant::now(),
                     certificate_generation,
                     error: Some(error.clone()),
@@ -197,24 +209,26 @@ impl Dialer {
                 return Err(error);
             }
         };
-        self.install(slot, node, stream.clone());
-        Ok(stream)
+        let main_stream = new_connection.main_stream.clone();
+        self.install(locked_slot, new_connection);
+        Ok(main_stream)
     }
 
-    /// Makes new requests use the connection of `stream`, and schedules its replacement for when it is outdated.
+    /// Makes new requests use this connection, and schedules its replacement for when its certificates are outdated.
     ///
     /// The previous connection closes when its requests have been answered.
-    fn install(self, slot: &mut OwnedMutexGuard<NodeConnection>, node: NodeId, stream: RequestStream) {
-        let connection = stream.connection().clone();
-        let certificate_generation = stream.certificate_generation();
-        let weak_slot = Arc::downgrade(OwnedMutexGuard::mutex(slot));
-        stream.spawn(async move {
+    fn install(self, locked_slot: &mut OwnedMutexGuard<NodeConnection>, new_connection: NewConnection) {
+        let NewConnection { node, main_stream } = new_connection;
+        let connection = main_stream.connection().clone();
+        let certificate_generation = main_stream.certificate_generation();
+        let weak_slot = Arc::downgrade(OwnedMutexGuard::mutex(locked_slot));
+        main_stream.spawn(async move {
             rotation::wait_until_outdated(&self.endpoint, certificate_generation, &connection).await;
             self.replace_connection(weak_slot).await;
         });
-        **slot = NodeConnection {
+        **locked_slot = NodeConnection {
             node: Some(node),
-            main_stream: Some(stream),
+            main_stream: Some(main_stream),
             last_dial: Some(LastDial { ended_at: Instant::now(), certificate_generation, error: None }),
             ..NodeConnection::default()
         };
@@ -222,18 +236,19 @@ impl Dialer {
 
     /// Opens a new connection, and installs it. The old one stays in use until then.
     async fn replace_connection(self, slot: Weak<ConnectionSlot>) {
-        let (node, stream) = loop {
+        let new_connection = loop {
             match self.connect(Confirmation::FirstReply).await {
-                Ok(node_and_stream) => break node_and_stream,
+                Ok(new_connection) => break new_connection,
                 Err(_) => sleep(rotation::RETRY_DELAY).await,
             }
         };
         if let Some(slot) = slot.upgrade() {
-            self.install(&mut slot.lock_owned().await, node, stream);
+            self.install(&mut slot.lock_owned().await, new_connection);
         }
     }
 
-    async fn connect(&self, confirmation: Confirmation) -> Result<(NodeId, RequestStream), DialError> {
+    /// Connects to the address, and checks that the peer is a trusted node of the expected cluster.
+    async fn connect(&self, confirmation: Confirmation) -> Result<NewConnection, DialError> {
         let Dialer { endpoint, address, cluster_name, expectations } = self;
         let certificate_generation = endpoint.generation.get();
         let connection = expectations.dial(endpoint, address, cluster_name).await?;
@@ -248,11 +263,11 @@ impl Dialer {
             .trust
             .admit(&connection)
             .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
-        let stream = RequestStream::open(connection, trusted_peer, certificate_generation).await?;
+        let main_stream = RequestStream::open(connection, trusted_peer, certificate_generation).await?;
         if confirmation == Confirmation::FirstReply || expectations.lineage.is_some() {
-            // This sends the first request, which asks for the node's lineage.
-            expectations.check_node(&stream).await?;
+            // This asks for the node's lineage, so one request serves both purposes.
+            expectations.check_node(&main_stream).await?;
         }
-        Ok((node, stream))
+        Ok(NewConnection { node, main_stream })
     }
 }

@@ -17,7 +17,7 @@ use crate::cluster_state::session::{Release, SESSIONS_PER_PAGE, SessionSelector}
 use crate::node::Request;
 use crate::node::protocol::request::{AccessAnswer, AccessQuery};
 
-/// Delay before the leader is asked again whether sessions have left its table.
+/// Delay before the leader is asked again whether an ended session has left the session table.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A session and what it holds, returned by [`Client::sessions`].
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub struct SessionStatus {
     /// ID of the session.
     pub id: LogIndex,
-    /// The caller that it belongs to. One from before feature level 5 may have none.
+    /// The caller that it belongs to. A session that was opened below feature level 5 may have no owner.
     pub owner: Option<Principal>,
     /// Its lifetime (TTL).
     pub lifetime: Duration,
@@ -54,10 +54,10 @@ pub struct SessionPlace {
     pub is_waiting: bool,
 }
 
-/// The keys of the holders of each lock or election that was read, by the prefix of its queue.
+/// The keys of the entries that hold a lock or lead an election, by the key prefix of the queue.
 type HolderKeysByQueue = SortedMap<String, Vec<Bytes>>;
 
-/// A position in the ephemeral keys, which are ordered by their sessions.
+/// The inclusive start of a page of ephemeral keys, which are ordered by session ID and then by key.
 #[derive(Default, Eq, Ord, PartialEq, PartialOrd)]
 struct KeyCursor {
     session: LogIndex,
@@ -77,6 +77,7 @@ impl Client {
         let mut sessions = self.read_session_table(selector).await?;
         match self.require_store().await {
             Ok(()) => self.without_prefix().read_ephemeral_keys(&mut sessions).await?,
+            // Without a key-value store, sessions have no keys.
             Err(ClientError::NoMap) => {}
             Err(error) => return Err(error),
         }
@@ -86,7 +87,7 @@ impl Client {
     /// Ends the selected sessions that are open now, and returns their IDs.
     ///
     /// From then on, the cluster refuses their renewals and commands, and they count against no limit. Their owner can open
-    /// new ones, unless you [revoke](Self::revoke) it first.
+    /// new ones, unless you [revoke](Self::revoke) it first. `release` selects when their locks and keys are released.
     ///
     /// # Errors
     ///
@@ -100,7 +101,11 @@ impl Client {
         let ids: Vec<LogIndex> =
             client.read_session_table(selector).await?.iter().map(|session| session.id).collect();
         for chunk in ids.chunks(SESSIONS_PER_PAGE) {
-            client.send_access_change(ACCESS_CHANGES, Request::end_sessions(chunk.to_vec(), release)).await?;
+            let required_feature_level = ACCESS_CHANGES;
+            client
+                .send_access_change(required_feature_level, Request::end_sessions(chunk.to_vec(), release))
+                .await?;
+            // Sessions that are ended together leave the table in the order of their IDs, so waiting for the last is enough.
             if matches!(release, Release::UnsafeImmediate)
                 && let Some(last_id) = chunk.last()
             {
@@ -110,7 +115,7 @@ impl Client {
         Ok(ids)
     }
 
-    /// Waits until an ended session has left the table. Sessions that were ended together leave in the order of their IDs.
+    /// Waits until an ended session has left the session table, which releases its keys.
     async fn wait_for_release(&self, session_id: LogIndex) -> Result<(), ClientError> {
         let deadline = self.now() + self.request_timeout();
         while !self.read_session_table(SessionSelector::Id(session_id)).await?.is_empty() {
@@ -124,21 +129,15 @@ impl Client {
         Ok(())
     }
 
+    /// Reads the selected sessions page by page, without their keys.
     async fn read_session_table(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
         let mut sessions = Vec::new();
-        let mut next_id = Some(LogIndex::default());
+        let mut page_start_id = LogIndex::default();
         let mut first_applied_index = None;
-        while let Some(page_start_id) = next_id {
+        loop {
             let (applied_index, answer) =
                 self.query_access(AccessQuery::Sessions(selector, page_start_id)).await?;
             let AccessAnswer::Sessions(page) = answer else { return Err(ClientError::unexpected(&answer)) };
-            // A session's ID is a log index. Paging stops at the index of the first answer, so that it ends even if a client
-            // keeps opening sessions.
-            let id_max = *first_applied_index.get_or_insert(applied_index);
-            next_id = match page.next {
-                Some(id) if id <= id_max => Some(id),
-                Some(_) | None => None,
-            };
             sessions.extend(page.rows.into_iter().map(|row| SessionStatus {
                 id: row.id,
                 owner: row.owner,
@@ -149,33 +148,42 @@ impl Client {
                 places: Vec::new(),
                 keys: Vec::new(),
             }));
+            // A session's ID is the log index at which it was opened. Paging stops at the applied index of the first answer, so
+            // that it ends even if a client keeps opening sessions.
+            let id_max = *first_applied_index.get_or_insert(applied_index);
+            match page.next {
+                Some(next_id) if next_id <= id_max => page_start_id = next_id,
+                Some(_) | None => return Ok(sessions),
+            }
         }
-        Ok(sessions)
     }
 
     /// Reads the ephemeral keys page by page, and adds them to `sessions`, which must be sorted by ID.
-    async fn read_ephemeral_keys(&self, mut sessions: &mut [SessionStatus]) -> Result<(), ClientError> {
+    async fn read_ephemeral_keys(&self, sessions: &mut [SessionStatus]) -> Result<(), ClientError> {
+        let mut remaining_sessions = sessions;
         let mut cursor = KeyCursor::default();
         let mut holder_cache = HolderKeysByQueue::new();
-        while let Some(first_session) = sessions.first()
-            && let Some(last_session) = sessions.last()
+        while let Some(first_session) = remaining_sessions.first()
+            && let Some(last_session) = remaining_sessions.last()
         {
-            // Skip the keys of the sessions before the first one that is left.
-            let start = cursor.max(KeyCursor { session: first_session.id, key: Bytes::new() });
-            let page: Vec<(LogIndex, Bytes)> = self
-                .query_store(&Query::Held { sessions: start.session..=last_session.id, from: start.key })
-                .await?;
-            let Some((last_id, last_key)) = page.last() else { break };
+            // Skip ahead to the first remaining session, past the keys of sessions that were not selected.
+            let first_session_start = KeyCursor { session: first_session.id, key: Bytes::new() };
+            let page_start = cursor.max(first_session_start);
+            let query = Query::Held { sessions: page_start.session..=last_session.id, from: page_start.key };
+            let page: Vec<(LogIndex, Bytes)> = self.query_store(&query).await?;
+            let Some((last_session_id, last_key)) = page.last() else { break };
             // A key followed by a zero byte is its immediate successor.
-            let successor_key = [last_key, &[0][..]].concat();
-            cursor = KeyCursor { session: *last_id, key: successor_key.into() };
+            let mut successor_key = last_key.to_vec();
+            successor_key.push(0);
+            cursor = KeyCursor { session: *last_session_id, key: successor_key.into() };
             for (session_id, key) in page {
-                if let Ok(index) = sessions.binary_search_by_key(&session_id, |session| session.id) {
-                    self.add_key(&mut sessions[index], key, &mut holder_cache).await?;
+                if let Ok(index) = remaining_sessions.binary_search_by_key(&session_id, |session| session.id)
+                {
+                    self.add_key(&mut remaining_sessions[index], key, &mut holder_cache).await?;
                 }
             }
-            let finished_count = sessions.partition_point(|session| session.id < cursor.session);
-            sessions = &mut sessions[finished_count..];
+            let finished_count = remaining_sessions.partition_point(|session| session.id < cursor.session);
+            remaining_sessions = &mut remaining_sessions[finished_count..];
         }
         Ok(())
     }
@@ -187,10 +195,12 @@ impl Client {
         key: Bytes,
         holder_cache: &mut HolderKeysByQueue,
     ) -> Result<(), ClientError> {
-        if key == system::description(session.id) {
+        let description_key = system::description(session.id);
+        if key == description_key {
             session.description = self.get(key).await?;
         } else if let Some((queue, name)) = Queue::of_key(&key) {
             let prefix = queue.prefix(name);
+            // Only locks and elections distinguish between holders and waiters.
             let has_holders = matches!(queue, Queue::Lock | Queue::Election);
             if has_holders && !holder_cache.contains_key(&prefix) {
                 holder_cache.insert(prefix.clone(), self.holder_keys(queue, name).await?);
@@ -211,7 +221,7 @@ impl Client {
         } else {
             0
         };
-        // Without shared holders, the first entry holds the lock or leads.
+        // The shared entries at the front of a lock's queue hold it together. If there are none, the first entry is the holder.
         let holder_count = shared_holder_count.max(1);
         Ok(entries.into_iter().take(holder_count).map(|(key, _)| key).collect())
     }

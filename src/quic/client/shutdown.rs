@@ -56,7 +56,7 @@ impl Client {
         crate::base::primitives::lock(&self.shared.tasks).abort_all();
         match &self.shared.transport {
             Transport::Quic(connections) => connections.close(),
-            Transport::Simulated(transport, _) => {
+            Transport::Simulated { transport, .. } => {
                 transport.close();
                 None
             }

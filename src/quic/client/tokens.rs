@@ -223,7 +223,7 @@ impl Client {
     pub(in crate::quic) fn credentials(&self) -> Credentials {
         match &self.shared.transport {
             Transport::Quic(connections) => connections.credentials(),
-            Transport::Simulated(_, credentials) => Credentials::clone(credentials),
+            Transport::Simulated { credentials, .. } => Credentials::clone(credentials),
         }
     }
 
@@ -240,7 +240,7 @@ impl Client {
                     .map_err(|_| tls_error("the system has no random numbers"))?;
                 endpoint.own_authority_hash()
             }
-            Transport::Simulated(..) => {
+            Transport::Simulated { .. } => {
                 self.random_stream("join token").fill(&mut secret);
                 credentials.authorities.first().and_then(authority_hash)
             }

@@ -1,4 +1,6 @@
-//! The state of a group member that the application and its tasks share.
+//! The state of a group member that the application shares with the member's background task.
+//!
+//! A *session* is the membership under one lease. When the lease is lost, the task rejoins the group in a new session.
 
 use core::task::Poll;
 use std::sync::{Mutex, MutexGuard};
@@ -21,12 +23,14 @@ use crate::quic::client::group_positions::GroupPositions;
 use crate::quic::client::lease::Lease;
 use crate::quic::client::lifecycle::Stage;
 
-/// State that the application and the task share.
 pub(super) struct Shared {
+    /// The group's committed positions. It also has the topic and the partition manager.
     pub(super) positions: GroupPositions,
     pub(super) options: GroupOptions,
     pub(super) state: Mutex<State>,
+    /// Wakes the background task after the application has changed `state`.
     pub(super) task_wakeup: Notify,
+    /// Wakes the application in [`wait_for`](Self::wait_for).
     pub(super) application_wakeup: Notify,
     pub(super) events: Events<GroupEvent>,
 }
@@ -42,17 +46,19 @@ pub(super) struct State {
     pub(super) is_closing: bool,
     /// Result of leaving the group; `None` until the task has ended.
     pub(super) close_result: Option<Result<(), GroupFailure>>,
-    /// Time at which the last call for records has ended; `None` during a call.
+    /// Time at which the application's last poll for records returned; `None` during a poll.
     pub(super) last_polled_at: Option<Instant>,
-    /// Whether processed records were lost with a session, and the application has got no records since.
+    /// Whether the application has processed records that can no longer be committed. The next delivery clears it.
     pub(super) has_lost_progress: bool,
-    /// Position after the last records that the application has got from each partition, in any session.
+    /// Position after the last records that were delivered to the application in any session, by partition number.
     pub(super) delivered_positions: SortedMap<u32, RecordPosition>,
+    /// The consumer lag of each partition.
     pub(super) lags: LagTracker,
 }
 
 /// The membership in the group during one session.
 pub(super) struct Member {
+    /// This member's side of the group protocol.
     pub(super) group: Group,
     pub(super) lease: Lease,
 }
@@ -89,13 +95,16 @@ impl Shared {
         Ok(self.client().fail_if_reached(Stage::Draining).await?)
     }
 
-    /// Returns the time at which the member is evicted, unless the application calls for records.
+    /// Returns the time at which the member is evicted if the application does not poll again.
+    ///
+    /// Returns `None` during a poll, and if the poll interval is unlimited.
     pub(super) fn eviction_deadline(&self, state: &State) -> Option<Instant> {
         let last_polled_at = state.last_polled_at?;
         let poll_interval_max = self.options.poll_interval_max?;
         Some(last_polled_at + poll_interval_max)
     }
 
+    /// Passes an input to the group, and wakes the task to execute the outputs. Between sessions, the input is dropped.
     pub(super) fn handle_input(&self, state: &mut State, input: GroupInput) {
         if let Some(Member { group, .. }) = &mut state.member {
             group.handle(self.now(), input);
@@ -103,20 +112,22 @@ impl Shared {
         self.task_wakeup.notify_one();
     }
 
+    /// Stores a failure for the application. A temporary failure never replaces a permanent one.
     pub(super) fn report_failure(&self, failure: GroupFailure) {
-        // A temporary failure must not hide one that the application has to act on.
         let mut state = self.state();
         let has_permanent_failure =
-            state.unreported_failure.as_ref().is_some_and(|unseen_failure| !unseen_failure.is_temporary());
-        if !has_permanent_failure || !failure.is_temporary() {
+            state.unreported_failure.as_ref().is_some_and(|unreported| !unreported.is_temporary());
+        let would_hide_permanent_failure = has_permanent_failure && failure.is_temporary();
+        if !would_hide_permanent_failure {
             state.unreported_failure = Some(failure);
         }
         self.application_wakeup.notify_one();
     }
 
-    /// Waits until `poll_state` is ready. It is called at once, and then whenever the application is woken.
+    /// Calls `poll_state` now and after each `application_wakeup`, until it returns `Ready`.
     pub(super) async fn wait_for<T>(&self, mut poll_state: impl FnMut(&mut State) -> Poll<T>) -> T {
         loop {
+            // The separate statement releases the lock before the wait.
             let readiness = poll_state(&mut self.state());
             match readiness {
                 Poll::Ready(value) => return value,

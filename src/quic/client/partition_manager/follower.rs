@@ -1,4 +1,4 @@
-//! Local copy of the metadata that follows the cluster's log.
+//! Keeps a client's copy of the metadata up to date, by replaying the metadata commands of the Raft log.
 
 use core::time::Duration;
 use std::sync::{Arc, OnceLock, RwLock};
@@ -27,25 +27,34 @@ pub enum MetadataEvent {
     FetchedAnew(LogIndex),
 }
 
-/// Copy of the metadata, and the log index that it corresponds to.
+/// The metadata as of the log index `applied_index`.
 pub(super) struct MetadataCopy {
     pub(super) applied_index: LogIndex,
     pub(super) metadata: Metadata,
 }
 
-/// Task that keeps the copy up to date.
+/// Who chooses the number of virtual nodes on the hash ring.
+pub(super) enum RingSize {
+    /// The cluster prescribes it.
+    Prescribed { virtual_nodes: u32 },
+    /// Each client uses its own setting.
+    ChosenByClient,
+}
+
+/// Keeps the copy up to date. Clones share all state.
 #[derive(Clone)]
 pub(super) struct MetadataFollower {
     pub(super) client: Client,
     pub(super) local_copy: Arc<RwLock<MetadataCopy>>,
-    /// Virtual nodes of the cluster's ring. It is set once the number is final, and to `None` if each client decides.
-    pub(super) virtual_nodes: Arc<OnceLock<Option<u32>>>,
-    /// The index of the local copy, for tasks that wait for it.
+    /// Unset until [`fetch_ring_size`](Self::fetch_ring_size) has asked the cluster.
+    pub(super) ring_size: Arc<OnceLock<RingSize>>,
+    /// Mirrors the applied index of `local_copy`, for tasks that wait for it.
     pub(super) applied_index_signal: Signal<LogIndex>,
     pub(super) events: Arc<Events<MetadataEvent>>,
 }
 
 impl MetadataFollower {
+    /// Updates the copy until the client is closed.
     pub(super) async fn run(self) {
         let _ = self.client.unless_closed(self.follow()).await;
         self.events.close();
@@ -56,9 +65,8 @@ impl MetadataFollower {
             if self.fetch_ring_size().await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
-            let applied_index = self.applied_index_signal.get();
-            match self.client.watch_metadata(applied_index).await {
-                Ok(Some(followed)) => self.apply_commands(followed),
+            match self.client.watch_metadata(self.applied_index_signal.get()).await {
+                Ok(Some(changes)) => self.apply_commands(changes),
                 // The node no longer has the commands, so a full copy is needed.
                 Ok(None) => match self.client.metadata().await {
                     Ok((applied_index, metadata)) => self.replace(applied_index, metadata),
@@ -69,36 +77,47 @@ impl MetadataFollower {
         }
     }
 
-    /// Asks for the size of the ring, as soon as the feature level makes that final.
+    /// Asks for the size of the hash ring, unless it is known. Below feature level `SIZED_RINGS`, the size is not final, and this
+    /// does nothing.
     pub(super) async fn fetch_ring_size(&self) -> Result<(), ClientError> {
         let feature_level = unpoisoned(self.local_copy.read()).metadata.feature_level();
-        if self.virtual_nodes.get().is_none() && feature_level >= SIZED_RINGS {
+        if self.ring_size.get().is_none() && feature_level >= SIZED_RINGS {
             let reply = self.client.call(|| NodeRequest::VirtualNodes.into()).await?;
-            let virtual_nodes = reply.node_answer().ok_or_else(|| ClientError::unexpected(&reply))?;
-            let _ = self.virtual_nodes.set(virtual_nodes);
+            let prescribed_count: Option<u32> =
+                reply.node_answer().ok_or_else(|| ClientError::unexpected(&reply))?;
+            let ring_size = match prescribed_count {
+                Some(virtual_nodes) => RingSize::Prescribed { virtual_nodes },
+                None => RingSize::ChosenByClient,
+            };
+            // The size is final, so it does not matter if it has been set meanwhile.
+            let _ = self.ring_size.set(ring_size);
         }
         Ok(())
     }
 
-    /// Returns the number of virtual nodes that the cluster prescribes, if it does and the number is known.
+    /// Returns the number of virtual nodes that the cluster prescribes; `None` if it prescribes none, or has not been asked yet.
     pub(super) fn cluster_virtual_nodes(&self) -> Option<u32> {
-        self.virtual_nodes.get().copied().flatten()
+        match self.ring_size.get() {
+            Some(RingSize::Prescribed { virtual_nodes }) => Some(*virtual_nodes),
+            Some(RingSize::ChosenByClient) | None => None,
+        }
     }
 
-    fn apply_commands(&self, followed: Followed) {
-        let Followed { applied, commands } = followed;
+    fn apply_commands(&self, changes: Followed) {
+        let Followed { applied: node_applied_index, commands } = changes;
         let mut local_copy = unpoisoned(self.local_copy.write());
         for (index, command) in commands {
             // A node that is behind may return commands that the copy has already applied.
             if index > local_copy.applied_index {
-                let (_, deltas) = local_copy.metadata.replay(index, &command);
+                let (_outcome, deltas) = local_copy.metadata.replay(index, &command);
                 local_copy.applied_index = index;
                 for delta in deltas {
                     self.events.send(MetadataEvent::Changed(index, delta));
                 }
             }
         }
-        local_copy.applied_index = local_copy.applied_index.max(applied);
+        // The entries between the last command and the node's applied index do not change the metadata.
+        local_copy.applied_index = local_copy.applied_index.max(node_applied_index);
         self.applied_index_signal.set(local_copy.applied_index);
     }
 

@@ -27,9 +27,10 @@ use self::follower::{MetadataCopy, MetadataFollower, RETRY_DELAY};
 use super::budget::{Budget, MemoryShare};
 use super::events::Events;
 use super::exchanges::Exchanges;
+use crate::base::features::{EXCHANGES, FENCING};
 use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
 use crate::base::knobs::Knob;
-use crate::base::primitives::{saturating_u32, unpoisoned};
+use crate::base::primitives::{saturating_u32, to_usize, unpoisoned};
 use crate::base::sorted_map::SortedMap;
 use crate::client::{ClientError, PartitionError};
 use crate::partition::controller::{Explanation, schedule};
@@ -49,14 +50,13 @@ use crate::quic::signal::Signal;
 use crate::quic::task::spawn;
 
 pub use self::follower::MetadataEvent;
-use crate::base::features::{EXCHANGES, FENCING};
 
 /// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
 const PROPOSAL_ATTEMPTS_MAX: u32 = 5;
 /// Reason for the timeout of a call that needs current metadata.
 pub(super) const NO_METADATA_REASON: &str = "the metadata has not arrived in time";
 
-/// Turns an opaque batch into records.
+/// Turns a batch in an application's own format into records.
 pub(super) type Decoder = dyn Fn(&OpaqueBatch) -> Result<Vec<Record>, String> + Send + Sync;
 
 /// The configuration of a [`PartitionManager`], including its defaults for new topics.
@@ -64,7 +64,7 @@ pub(super) type Decoder = dyn Fn(&OpaqueBatch) -> Result<Vec<Record>, String> + 
 pub struct PartitionSettings {
     /// The number of virtual nodes per unit of weight on the [hash ring](PartitionManager::ring). Defaults to 128.
     ///
-    /// A cluster that was founded with another `partitioning.virtual_nodes` has that number for all its clients.
+    /// If the cluster was created with another `partitioning.virtual_nodes`, that number overrides this one.
     pub virtual_nodes: u32,
     /// The number of replicas of each partition of a new topic. Defaults to 3.
     pub replication_factor: u16,
@@ -153,9 +153,13 @@ pub struct Route {
     pub epoch: LeaderEpoch,
 }
 
-/// Describes the settings in which a topic differs from the requested ones. The text is empty if there are none.
-fn describe_differences(topic: &Topic, requested: &TopicSpec, partition_count: u32) -> String {
-    let spec = &topic.spec;
+/// Describes each setting in which a topic differs from the requested ones.
+fn describe_differences(
+    topic: &Topic,
+    requested_spec: &TopicSpec,
+    requested_partition_count: u32,
+) -> Vec<String> {
+    let actual_spec = &topic.spec;
     let mut differences = Vec::new();
     let mut compare = |setting: &str, actual: &dyn fmt::Display, requested: &dyn fmt::Display| {
         let actual = actual.to_string();
@@ -166,12 +170,12 @@ fn describe_differences(topic: &Topic, requested: &TopicSpec, partition_count: u
     };
     let unclean_policy =
         |spec: &TopicSpec| if spec.recovery == Recovery::Unclean { "allowed" } else { "manual" };
-    compare("partitions", &topic.partitions.len(), &partition_count);
-    compare("replicas", &spec.replicas, &requested.replicas);
-    compare("minimum in-sync replicas", &spec.min_in_sync, &requested.min_in_sync);
-    compare("unclean elections", &unclean_policy(spec), &unclean_policy(requested));
-    compare("retention", &spec.retention, &requested.retention);
-    differences.join("; ")
+    compare("partitions", &topic.partitions.len(), &requested_partition_count);
+    compare("replicas", &actual_spec.replicas, &requested_spec.replicas);
+    compare("minimum in-sync replicas", &actual_spec.min_in_sync, &requested_spec.min_in_sync);
+    compare("unclean elections", &unclean_policy(actual_spec), &unclean_policy(requested_spec));
+    compare("retention", &actual_spec.retention, &requested_spec.retention);
+    differences
 }
 
 /// Manages the topics of a cluster, and finds the leaders of their partitions.
@@ -233,12 +237,8 @@ fn describe_differences(topic: &Topic, requested: &TopicSpec, partition_count: u
 pub struct PartitionManager {
     client: Client,
     settings: PartitionSettings,
-    local_copy: Arc<RwLock<MetadataCopy>>,
-    /// Log index that `local_copy` corresponds to.
-    applied_index_signal: Signal<LogIndex>,
-    events: Arc<Events<MetadataEvent>>,
     follower_task: JoinHandle<()>,
-    /// A clone of the follower in `follower_task`, through which a refresh updates the copy.
+    /// Has the local copy of the metadata. A clone of it runs in `follower_task`.
     follower: MetadataFollower,
     /// Time at which the last successful refresh began; `None` before the first. A refresh in progress holds the lock.
     last_refresh_began_at: tokio::sync::Mutex<Option<Instant>>,
@@ -264,20 +264,18 @@ impl PartitionManager {
     /// Fails like [`Client::metadata`].
     pub async fn open(client: Client, settings: PartitionSettings) -> Result<PartitionManager, ClientError> {
         let (applied_index, metadata) = client.metadata().await?;
-        let local_copy = Arc::new(RwLock::new(MetadataCopy { applied_index, metadata }));
-        let applied_index_signal = Signal::new(applied_index);
-        let events = Arc::new(Events::new());
         let follower = MetadataFollower {
             client: client.clone(),
-            local_copy: local_copy.clone(),
-            applied_index_signal: applied_index_signal.clone(),
-            events: events.clone(),
-            virtual_nodes: Arc::default(),
+            local_copy: Arc::new(RwLock::new(MetadataCopy { applied_index, metadata })),
+            applied_index_signal: Signal::new(applied_index),
+            events: Arc::new(Events::new()),
+            ring_size: Arc::default(),
         };
         follower.fetch_ring_size().await?;
+        let has_custom_ring_size = settings.virtual_nodes != VIRTUAL_NODES;
         if let Some(cluster_virtual_nodes) = follower.cluster_virtual_nodes()
             && settings.virtual_nodes != cluster_virtual_nodes
-            && settings.virtual_nodes != VIRTUAL_NODES
+            && has_custom_ring_size
         {
             tracing::warn!(
                 "`virtual_nodes` is {}, but the ring of this cluster has {cluster_virtual_nodes}",
@@ -290,9 +288,6 @@ impl PartitionManager {
         Ok(PartitionManager {
             client,
             settings,
-            local_copy,
-            applied_index_signal,
-            events,
             follower_task,
             follower,
             last_refresh_began_at: tokio::sync::Mutex::default(),
@@ -304,8 +299,8 @@ impl PartitionManager {
 
     /// Creates a topic, and places its replicas on the active nodes.
     ///
-    /// If those are too few, a minority of the replicas goes to the nodes that were active last. It catches up when they
-    /// return, or moves when other nodes replace them.
+    /// If too few nodes are active, a minority of the replicas goes to the nodes that were active last. Those replicas catch up
+    /// when their nodes return, or move when other nodes replace them.
     ///
     /// This is idempotent: it succeeds if an identical topic exists, for which `Recovery::Balanced` counts as
     /// `Manual`. On a new cluster, call [`wait_for_nodes`](Self::wait_for_nodes) first.
@@ -346,7 +341,8 @@ impl PartitionManager {
         let outcome = match creation_result {
             // The topic may exist already, even if there are too few active nodes for a new one.
             Err(error @ (PartitionError::Assign(_) | PartitionError::Refused(Refusal::TopicExists(_)))) => {
-                return self.find_identical_topic(&spec, partition_count)?.ok_or(error);
+                let existing_topic_id = self.find_identical_topic(&spec, partition_count)?;
+                return existing_topic_id.ok_or(error);
             }
             result => result?,
         };
@@ -376,10 +372,11 @@ impl PartitionManager {
             |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
         let old_count = saturating_u32(self.with_metadata(partition_count_of).ok_or_else(topic_unknown)?);
         let build_command = |metadata: &Metadata| {
-            let (topic, topic_record) = metadata.topic_named(name).ok_or_else(topic_unknown)?;
+            let (topic_id, topic) = metadata.topic_named(name).ok_or_else(topic_unknown)?;
+            let first_partition = old_count;
             let assignments =
-                planning::assign(metadata, name, (old_count, added_count), topic_record.spec.replicas)?;
-            Ok(Command::AddPartitions { topic, from: old_count, assignments })
+                planning::assign(metadata, name, (first_partition, added_count), topic.spec.replicas)?;
+            Ok(Command::AddPartitions { topic: topic_id, from: old_count, assignments })
         };
         match self.propose_assignment(&client, build_command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
@@ -404,11 +401,12 @@ impl PartitionManager {
         let client = self.begin_change_and_refresh().await?;
         let id_and_version =
             self.with_metadata(|metadata| metadata.topic_named(name).map(|(id, topic)| (id, topic.version)));
-        let (topic, version) = id_and_version.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
+        let (topic_id, version) =
+            id_and_version.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         let TopicChanges { min_in_sync, recovery, retention } = changes;
-        let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
+        let command = Command::ConfigureTopic { topic: topic_id, version, min_in_sync, recovery, retention };
         let is_applied = |metadata: &Metadata| {
-            metadata.topic(topic).is_some_and(|topic_record| changes.are_reflected_in(&topic_record.spec))
+            metadata.topic(topic_id).is_some_and(|topic| changes.are_reflected_in(&topic.spec))
         };
         match self.propose(&client, command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
@@ -429,9 +427,10 @@ impl PartitionManager {
     /// [`PartitionManager::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), PartitionError> {
         let client = self.begin_change_and_refresh().await?;
-        let topic_id = self.with_metadata(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
-        let topic = topic_id.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
-        match self.propose(&client, Command::DeleteTopic { topic }).await {
+        let topic_id = self
+            .with_metadata(|metadata| metadata.topic_named(name).map(|(id, _)| id))
+            .ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
+        match self.propose(&client, Command::DeleteTopic { topic: topic_id }).await {
             // The first copy of this command, or another command, has deleted the topic.
             Err(PartitionError::Refused(Refusal::TopicUnknown(_))) => Ok(()),
             result => result.map(|_| ()),
@@ -458,14 +457,16 @@ impl PartitionManager {
         for (part_index, part_changes) in changes.chunks(part_length_max).enumerate() {
             let first_index = part_index * part_length_max;
             let is_last = first_index + part_changes.len() == changes.len();
-            let last_plan = self.with_metadata(|metadata| metadata.last_plan());
+            let previous_plan_id = self.with_metadata(|metadata| metadata.last_plan());
             let part = match plan_id {
-                None => PlanPart::First { last: last_plan },
+                // The cluster rejects the first part if another plan has been submitted since `previous_plan_id`.
+                None => PlanPart::First { last: previous_plan_id },
                 Some(plan) => PlanPart::Further { plan, from: saturating_u32(first_index) },
             };
             let command = Command::SubmitPlan { part, changes: part_changes.to_vec(), is_last };
-            let Outcome::Planned(plan) = self.propose(&client, command).await? else { continue };
-            plan_id = Some(plan);
+            if let Outcome::Planned(assigned_id) = self.propose(&client, command).await? {
+                plan_id = Some(assigned_id);
+            }
         }
         Ok(plan_id)
     }
@@ -479,11 +480,11 @@ impl PartitionManager {
     /// Returns [`PartitionError::NoPlan`] if there is no plan. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn cancel_plan(&self) -> Result<PlanId, PartitionError> {
         let client = self.begin_change_and_refresh().await?;
-        let plan = self
+        let plan_id = self
             .with_metadata(|metadata| metadata.plan().map(|plan| plan.id))
             .ok_or(PartitionError::NoPlan)?;
-        self.propose(&client, Command::CancelPlan { plan }).await?;
-        Ok(plan)
+        self.propose(&client, Command::CancelPlan { plan: plan_id }).await?;
+        Ok(plan_id)
     }
 
     /// Starts or stops draining a node, which moves its replicas to other nodes.
@@ -515,7 +516,7 @@ impl PartitionManager {
     ///
     /// The copy is locked against updates during the call, so `read` must not block or call the manager.
     pub fn with_metadata<T>(&self, read: impl FnOnce(&Metadata) -> T) -> T {
-        read(&unpoisoned(self.local_copy.read()).metadata)
+        read(&unpoisoned(self.follower.local_copy.read()).metadata)
     }
 
     /// Returns the number of partitions of a topic, according to the local copy.
@@ -524,11 +525,10 @@ impl PartitionManager {
     ///
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist.
     pub fn partitions(&self, topic: &str) -> Result<u32, PartitionError> {
-        let count = self.with_metadata(|metadata| {
-            let (_, topic_record) = metadata.topic_named(topic)?;
-            u32::try_from(topic_record.partitions.len()).ok()
-        });
-        count.ok_or_else(|| PartitionError::TopicUnknown(topic.to_owned()))
+        self.with_metadata(|metadata| match metadata.topic_named(topic) {
+            Some((_, topic_record)) => Ok(saturating_u32(topic_record.partitions.len())),
+            None => Err(PartitionError::TopicUnknown(topic.to_owned())),
+        })
     }
 
     /// Returns the number of the partition that `by` selects, according to the local copy.
@@ -558,14 +558,12 @@ impl PartitionManager {
     /// Fails if the topic or the partition does not exist, or if the partition has no leader.
     pub fn route(&self, topic: &str, by: RouteBy<'_>) -> Result<Route, PartitionError> {
         let number = self.partition_for(topic, by)?;
-        // The topic may be deleted between the two reads.
+        // The topic may have been deleted or recreated since `partition_for` has read the copy.
         let topic_unknown = || PartitionError::TopicUnknown(topic.to_owned());
         self.with_metadata(|metadata| {
-            let (id, topic_record) = metadata.topic_named(topic).ok_or_else(topic_unknown)?;
-            let partition = PartitionId { topic: id, number };
-            let partition_state =
-                usize::try_from(number).ok().and_then(|number| topic_record.partitions.get(number));
-            let partition_state = partition_state.ok_or_else(topic_unknown)?;
+            let (topic_id, topic_record) = metadata.topic_named(topic).ok_or_else(topic_unknown)?;
+            let partition = PartitionId { topic: topic_id, number };
+            let partition_state = topic_record.partitions.get(to_usize(number)).ok_or_else(topic_unknown)?;
             let leader = partition_state.leader.ok_or(PartitionError::Leaderless(partition))?;
             let node = metadata.node(leader).ok_or(PartitionError::NodeUnknown(leader))?;
             Ok(Route {
@@ -610,9 +608,9 @@ impl PartitionManager {
     /// Fails if `hypothetical_nodes` contains a node that already exists.
     pub fn plan(&self, hypothetical_nodes: Vec<PlanNode>) -> Result<Plan, PlanError> {
         self.with_metadata(|metadata| {
-            // Only the controller knows which nodes have been down for too long.
-            let is_given_up = |_| false;
-            let mut nodes = planning::nodes(metadata, is_given_up);
+            // Only the controller knows which nodes have been down for too long, so assume that none has.
+            let is_down_too_long = |_node| false;
+            let mut nodes = planning::nodes(metadata, is_down_too_long);
             nodes.extend(hypothetical_nodes);
             planning::rebalance(metadata, &nodes)
         })
@@ -634,17 +632,17 @@ impl PartitionManager {
     /// again. The channel closes with the client.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<MetadataEvent> {
-        self.events.subscribe()
+        self.follower.events.subscribe()
     }
 
     /// Returns the current rebalance plan with its progress, or `None` if there is no plan.
     ///
-    /// Of the automatic moves, only an evacuation is a plan. [`moves`](Self::moves) lists all of them.
+    /// The controller's automatic moves are not a plan, unless they evacuate a node. [`moves`](Self::moves) lists all moves.
     #[must_use]
     pub fn progress(&self) -> Option<(ActivePlan, Schedule)> {
         self.with_metadata(|metadata| {
             let plan = metadata.plan()?;
-            // Only the controller knows which moves were refused.
+            // Only the controller knows which moves were refused, so assume that none was.
             let is_refused = |_| false;
             Some((plan.clone(), schedule(plan, metadata, steps::Limits::default(), is_refused)))
         })
@@ -684,21 +682,21 @@ impl PartitionManager {
         self.with_metadata(Metadata::feature_level) >= EXCHANGES
     }
 
-    /// Returns whether the cluster has the feature level at which a producer's batch fences its earlier ones.
+    /// Returns whether the cluster has the feature level at which a producer's batch fences its earlier ones. Probes need the same level.
     pub(super) fn supports_batch_fencing(&self) -> bool {
         self.with_metadata(Metadata::feature_level) >= FENCING
     }
 
     /// Waits until a condition holds, which is checked after each change of the metadata.
     pub(super) async fn wait_until(&self, condition: impl Fn() -> bool) {
-        self.applied_index_signal.wait_for(|_| condition().then_some(())).await;
+        self.follower.applied_index_signal.wait_until(|_applied_index| condition()).await;
     }
 
     /// Returns a share of this manager's memory, for one reader of this many partitions.
     #[doc(hidden)]
     #[must_use]
-    pub fn memory_share(&self, partitions: u32) -> MemoryShare {
-        self.budget.share(partitions)
+    pub fn memory_share(&self, partition_count: u32) -> MemoryShare {
+        self.budget.share(partition_count)
     }
 
     /// Returns the client that the manager uses.
@@ -712,13 +710,11 @@ impl PartitionManager {
         self.refresh_since(Instant::now()).await
     }
 
-    /// Refreshes a copy that lacks a topic or a partition. It retries through an outage, so the caller needs a deadline.
+    /// Like [`refresh_since`](Self::refresh_since), but retries throughout an outage, so the caller needs a deadline.
     pub(super) async fn refresh_with_retries(&self, since: Instant) -> Result<(), ClientError> {
         loop {
             match self.refresh_since(since).await {
-                Err(error @ ClientError::Unavailable(_)) if error.denial().is_none() => {
-                    sleep(RETRY_DELAY).await
-                }
+                Err(ClientError::Unavailable(_)) => sleep(RETRY_DELAY).await,
                 result => return result,
             }
         }
@@ -741,9 +737,9 @@ impl PartitionManager {
         Ok(())
     }
 
-    /// Registers a change so that a shutdown waits for it, and refreshes the local copy. Returns the client that sends the change.
+    /// Begins a compound operation, and refreshes the local copy. Returns the client that sends the operation's requests.
     ///
-    /// Refreshing only after a refusal would not do: a refusal cannot tell a stale copy from a command that was sent twice.
+    /// The refresh comes first because a later refusal would be ambiguous: either the copy was stale, or the command was sent twice.
     async fn begin_change_and_refresh(&self) -> Result<Client, ClientError> {
         let client = self.client.begin_compound_operation().await?;
         self.refresh().await?;
@@ -758,11 +754,14 @@ impl PartitionManager {
     ) -> Result<Option<TopicId>, PartitionError> {
         self.with_metadata(|metadata| {
             let Some((id, topic)) = metadata.topic_named(&spec.name) else { return Ok(None) };
-            let difference = describe_differences(topic, spec, partition_count);
-            if difference.is_empty() {
+            let differences = describe_differences(topic, spec, partition_count);
+            if differences.is_empty() {
                 Ok(Some(id))
             } else {
-                Err(PartitionError::TopicDiffers { topic: spec.name.clone(), difference })
+                Err(PartitionError::TopicDiffers {
+                    topic: spec.name.clone(),
+                    difference: differences.join("; "),
+                })
             }
         })
     }
@@ -773,15 +772,15 @@ impl PartitionManager {
         let result = client.propose_metadata(command).await?;
         let command_index = result.at.index;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
-        let copy_caught_up = self
-            .applied_index_signal
-            .wait_for(|applied_index| (applied_index >= command_index).then_some(()));
+        let copy_caught_up =
+            self.follower.applied_index_signal.wait_until(|applied_index| applied_index >= command_index);
         // A timeout is no error: the command has been executed, and only the local copy lags.
         let _ = timeout_at(deadline, self.client.unless_closed(copy_caught_up)).await;
         match result.answer {
-            // An earlier attempt of this very command can cause these refusals. The caller needs a current copy to tell.
+            // An earlier attempt of the same command can cause these refusals. Without a current copy, the caller cannot check
+            // whether it has, so the outcome is unknown.
             Err(refusal @ (Refusal::TopicExists(_) | Refusal::TopicVersionStale { .. }))
-                if self.applied_index_signal.get() < command_index =>
+                if self.follower.applied_index_signal.get() < command_index =>
             {
                 let reason = format!("{NO_METADATA_REASON}; the last answer was: {refusal}");
                 Err(ClientError::Unknown(reason).into())
@@ -790,8 +789,9 @@ impl PartitionManager {
         }
     }
 
-    /// Executes a command that is planned on the local copy. Plans again if nodes have come or gone, or the
-    /// replication factor has changed.
+    /// Executes a command that assigns replicas to nodes, which `build_command` picks from the local copy.
+    ///
+    /// Builds the command again if the cluster rejects it because the nodes or the replication factor have changed.
     async fn propose_assignment(
         &self,
         client: &Client,
