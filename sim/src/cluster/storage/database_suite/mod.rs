@@ -87,7 +87,8 @@ fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
     // Some engines write only when they sync, so they need synced commits. Other engines need unsynced commits, or
     // nearly every kill would hit the wait for the disk. So half of the children sync every commit.
     let always_syncs = plan.last_survived.is_multiple_of(2);
-    for transaction in 1.. {
+    // Only the kill ends this loop.
+    for transaction in 1..u64::MAX {
         apply_transaction::<R>(&mut database, seed, transaction);
         // All children sync transaction `last_survived - 1`, which the parent then expects to find.
         let syncs = always_syncs || transaction + 1 == plan.last_survived;
