@@ -10,9 +10,13 @@ use super::panics::CallError;
 /// [`StateMachine::freeze_query`](super::StateMachine::freeze_query) one that answers a query.
 pub struct Frozen(Writer);
 
+/// The function that produces the bytes: the encoded state, or the answer to a query.
 enum Writer {
+    /// From [`Frozen::new`].
     Returning(Box<dyn FnOnce() -> Bytes + Send>),
+    /// From [`Frozen::appending`].
     Appending(Box<AppendFn>),
+    /// From [`Frozen::fallible`].
     Fallible(Box<dyn FnOnce() -> Result<Bytes, CallError> + Send>),
 }
 
@@ -35,11 +39,12 @@ impl Frozen {
         Frozen(Writer::Appending(Box::new(write)))
     }
 
+    /// Wraps a function that can fail, such as a query of a database.
     pub(crate) fn fallible(write: impl FnOnce() -> Result<Bytes, CallError> + Send + 'static) -> Frozen {
         Frozen(Writer::Fallible(Box::new(write)))
     }
 
-    /// Encodes the state.
+    /// Runs the function, and returns the encoded state or the answer to the query.
     ///
     /// # Panics
     ///
@@ -49,6 +54,7 @@ impl Frozen {
         self.try_write().unwrap_or_else(|error| panic!("{error}"))
     }
 
+    /// Runs the function like [`write`](Frozen::write), but returns its error.
     pub(crate) fn try_write(self) -> Result<Bytes, CallError> {
         match self.0 {
             Writer::Returning(write) => Ok(write()),

@@ -24,9 +24,12 @@ use crate::base::id::LogIndex;
 /// [`RaftNode::from_file`](crate::RaftNode::from_file), and access it with [`Client::propose`](crate::Client::propose)
 /// and [`Client::query`](crate::Client::query).
 ///
-/// Inside `WithMap`, clients must wrap commands with [`own_command`](crate::kv::own_command), and queries with
-/// [`own_query`](crate::kv::own_query). This trait has no `needs`, so check `context.version` in `apply_in`. No
-/// snapshot is checked before the log is compacted unless you implement `verifier`.
+/// If the state machine is wrapped in [`WithMap`](crate::kv::WithMap), clients must wrap its commands with
+/// [`own_command`](crate::kv::own_command), and its queries with [`own_query`](crate::kv::own_query).
+///
+/// This trait has no counterpart of [`Replicated::needs`](super::Replicated::needs), which holds back a command until its
+/// version is active, so check `context.version` in `apply_in`. No snapshot is verified before the log is compacted
+/// unless you implement `verifier`.
 ///
 /// # Example
 ///
@@ -74,8 +77,8 @@ use crate::base::id::LogIndex;
 ///   deploy a fix. Report an invalid command in its result.
 /// * All nodes must start from the same initial state, and equal states must produce identical snapshots.
 ///
-/// A `RaftNode` calls the methods one at a time, and drops the state machine, outside of its task. They may block: a slow
-/// state machine slows its clients down, and causes no election.
+/// A `RaftNode` calls the methods one at a time. Both these calls and the final drop run outside of the node's task, so they
+/// may block: a slow state machine slows its clients down, but causes no election.
 ///
 /// # Optional methods
 ///
@@ -92,7 +95,7 @@ use crate::base::id::LogIndex;
 /// | change the behavior in a rolling upgrade | [`rules`], [`raised`], [`restore_as`] |
 /// | keep a large state from stalling commands | [`freeze`], [`decoder`], [`exchange`], [`is_larger_than`] |
 /// | check each snapshot before the log is compacted | [`verifier`] |
-/// | wrap a state on disk | [`stored`] |
+/// | wrap a [`Stored`] state machine | [`stored`] |
 /// | choose which commands are rejected when the disk is full | [`grows`] |
 ///
 /// The module [`history`](crate::proto::history) has an example with sessions and watches.
@@ -129,7 +132,7 @@ pub trait StateMachine {
         Rules::default()
     }
 
-    /// Called when a new version becomes active. [`Context::version`] is the new version.
+    /// Called when the cluster has raised the active version of the state machine to [`Context::version`].
     ///
     /// Every node makes this call at the same log index, so it may change the state. To avoid stalling commands,
     /// migrate a large state incrementally, with later commands.
@@ -158,11 +161,10 @@ pub trait StateMachine {
         Ok(self.apply_in(context, command))
     }
 
-    /// Returns the check of the commands and queries of restricted clients.
+    /// Returns the authorizer, which decides which commands and queries a [restricted client](crate::access) may send.
     ///
-    /// The module [`access`](crate::access) explains it.
-    ///
-    /// A node calls this only once. The default denies them all. A wrapper must forward this method.
+    /// A node calls this only once. The default denies all of them. A state machine that wraps another one must forward this
+    /// method.
     #[must_use]
     fn authorizer(&self) -> Authorizer {
         Authorizer::default()
@@ -180,8 +182,8 @@ pub trait StateMachine {
     /// Called when [`Context::time`] has reached the [next deadline](StateMachine::next_deadline).
     ///
     /// The leader appends an entry at that time, so every node makes this call at the same log index. Commands with a
-    /// later time can come before it. Handle what is due, or a part of it: the call is repeated until the next deadline
-    /// is in the future.
+    /// time after the deadline can precede that entry. The call may handle only a part of what is due, because it is repeated
+    /// until the next deadline is in the future.
     fn deadline_reached(&mut self, _context: &Context) {}
 
     /// Called when a client session ends, so that the state machine can release the client's resources.
@@ -220,7 +222,7 @@ pub trait StateMachine {
         None
     }
 
-    /// Answers a query that has been waiting.
+    /// Answers a long poll again, after it has waited.
     ///
     /// No key that the query [waits for](StateMachine::waits_for) has changed up to the index `seen`, so the result
     /// does not depend on older history. The default calls [`query`](StateMachine::query).
@@ -282,13 +284,13 @@ pub trait StateMachine {
     #[must_use]
     fn snapshot(&self) -> Bytes;
 
-    /// Returns whether a [`snapshot`](StateMachine::snapshot) would exceed roughly `bytes` bytes, or `None` if unknown.
+    /// Returns whether a [`snapshot`](StateMachine::snapshot) would exceed roughly `limit_bytes`, or `None` if unknown.
     ///
-    /// To detect divergence, nodes compare hashes of their states every second while the state is small. They call this method
-    /// first, so it must not take longer than encoding `bytes` bytes would. With `None`, the default, a node encodes
+    /// To detect divergence, nodes compare hashes of their states every second while the state is small. They call this
+    /// method first, so it must not take longer than encoding that many bytes. With `None`, the default, a node encodes
     /// the state to find out, which stalls commands once after the state has become large.
     #[must_use]
-    fn is_larger_than(&self, _bytes: usize) -> Option<bool> {
+    fn is_larger_than(&self, _limit_bytes: usize) -> Option<bool> {
         None
     }
 
@@ -332,7 +334,7 @@ pub trait StateMachine {
     /// Installs a state that the [`decoder`](StateMachine::decoder) has produced, typically with [`Decoded::swap`].
     ///
     /// The effect must equal that of [`restore_as`](StateMachine::restore_as). Leave the old state in `decoded`, which
-    /// the node drops on another thread. Returns `false` if the state is unchanged.
+    /// the node drops on another thread. Returns whether the state was installed. After `false`, it must be unchanged.
     fn exchange(&mut self, _decoded: &mut Decoded) -> bool {
         false
     }
@@ -352,24 +354,24 @@ pub trait StateMachine {
         None
     }
 
-    /// Returns the source of the recorded results that no other method returns. Only the replay of a flight recording has one.
+    /// Returns the recorded results, if this is the stand-in that replays a flight recording of a node.
     #[doc(hidden)]
     fn replay(&self) -> Option<&dyn Replay> {
         None
     }
 
-    /// Returns the hashes that a node computed during a flight recording. Only a replay implements this.
+    /// Returns the recorded hashes of the node, if this is the stand-in that replays a flight recording.
     #[doc(hidden)]
     fn recorded_hashes(&self) -> Option<Hashes> {
         None
     }
 }
 
-/// The results in a flight recording that a node does not get from one call of [`StateMachine`].
+/// Supplies the results in a flight recording that no single method of [`StateMachine`] returns.
 ///
 /// Each call of a method consumes the next recorded result.
 pub trait Replay {
-    /// Returns the answer to a command, a timer, the end of a session or a new version.
+    /// Returns the result of the next change of the state: a command, a timer, the end of a session or a new version.
     fn change(&self) -> Bytes;
 
     /// Returns the verdict of the authorizer.
@@ -379,7 +381,7 @@ pub trait Replay {
     /// The recorded denial.
     fn verdict(&self) -> Result<(), Denial>;
 
-    /// Returns the numbers of the waiting queries that a change of the state has woken.
+    /// Returns the IDs of the waiting queries that a change of the state has woken.
     fn released(&self) -> Vec<u64>;
 }
 

@@ -1,7 +1,11 @@
 //! A database as a sequence of parts, for a backup.
 //!
-//! The parts are the header, the records after the node's snapshot, and the rows. The database counts as incomplete until
-//! the last part is restored. A database that is copied as a file has only the chunks of that file.
+//! The parts are the revision of the rows, the journal records after the node's snapshot, and the rows. The database
+//! counts as incomplete until the last part is restored. A database that is copied as a file has only the chunks of that
+//! file.
+//!
+//! The Raft log of a backup normally *leads to* the rows: its snapshot and its entries produce them. If the node was fetching
+//! its state, it does not, and the backup begins with an [anchor](journal::Anchor).
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -16,7 +20,8 @@ use super::error::DatabaseError;
 use super::handle::DatabaseHandle;
 use super::import::ImportPhase;
 use super::journal::{
-    self, Header, Phase, Record, Revision, decode_checksummed, encode_checksummed, len_u64,
+    self, FROM_BACKUP, Header, Phase, Record, Revision, UNKNOWN_TIME, decode_checksummed, encode_checksummed,
+    len_u64,
 };
 use super::messages::{FileChunk, Rows};
 use super::readers::{DatabaseReader, Reader};
@@ -36,26 +41,30 @@ const CORRUPT_JOURNAL_MESSAGE: &str = "its journal is corrupt";
 enum Part {
     /// Revision of the rows.
     Head(Revision),
+    /// A record of the journal.
     Record(Record),
     Rows {
         rows: Rows,
         is_last: bool,
     },
     File(FileChunk),
-    /// Comes first if the log of the backup does not lead to the rows, which have this version and cluster time.
+    /// Comes first if the log of the backup does not lead to the rows.
     Anchor {
+        /// Revision of the node's snapshot.
         snapshot: Revision,
+        /// Version of the rows.
         version: u16,
+        /// Cluster time of the rows.
         time: Duration,
     },
 }
 
-/// A view of a database, and how far it was read.
+/// Reads a view of a database as the parts of a backup.
 pub(crate) struct Archive {
     reader: Arc<Reader>,
-    /// The revision of the node's snapshot, if its log does not lead to the rows. It is taken for the first part.
+    /// The revision of the node's snapshot, if its log does not lead to the rows. `None` once the anchor is read.
     anchor_snapshot: Option<Revision>,
-    /// Number of calls before the next record to be read. They were read already, or the backup does not need them.
+    /// Position in the journal: the number of calls before the next record to be read.
     cursor_call_count: u64,
     next_stage: Stage,
 }
@@ -64,20 +73,24 @@ pub(crate) struct Archive {
 #[derive(Clone)]
 enum Stage {
     Head,
-    /// The remaining records, and then the rows after this key.
-    Rows(Option<Bytes>),
-    /// The file from this offset on.
-    File(u64),
+    /// The remaining records of the journal, and then the rows.
+    RecordsThenRows {
+        after_key: Option<Bytes>,
+    },
+    File {
+        offset: u64,
+    },
     End,
 }
 
 impl Archive {
     /// Reads the next part, with about `target_bytes` bytes of rows. Returns `None` at the end.
     pub(crate) fn next_part(&mut self, target_bytes: usize) -> Result<Option<Bytes>, CallError> {
-        Ok(catch_failure(|| self.read_part(target_bytes))?.map(|part| encode_checksummed(&part).into()))
+        let part = catch_failure(|| self.read_part(target_bytes))?;
+        Ok(part.map(|part| encode_checksummed(&part).into()))
     }
 
-    /// Returns whether the node has taken the view away. An error of `next_part` then does not mean that the database failed.
+    /// Returns whether the node has revoked the view. An error of `next_part` then does not mean that the database failed.
     pub(crate) fn is_dropped(&self) -> bool {
         self.reader.is_revoked()
     }
@@ -86,37 +99,52 @@ impl Archive {
         if let Some(snapshot) = self.anchor_snapshot.take() {
             return Ok(Some(Part::Anchor { snapshot, version: self.reader.version, time: self.reader.time }));
         }
-        Ok(Some(match self.next_stage.clone() {
+        let part = match self.next_stage.clone() {
             Stage::Head => {
-                self.next_stage = Stage::Rows(None);
+                self.next_stage = Stage::RecordsThenRows { after_key: None };
                 Part::Head(self.reader.revision)
             }
-            Stage::Rows(_) if self.cursor_call_count < self.reader.revision.call_count => {
+            Stage::RecordsThenRows { .. } if self.has_unread_records() => {
                 Part::Record(self.read_next_record()?)
             }
-            Stage::Rows(after_key) => {
+            Stage::RecordsThenRows { after_key } => {
                 let chunk = read_rows(&self.reader, after_key, target_bytes)?;
-                self.next_stage = if chunk.is_last { Stage::End } else { Stage::Rows(chunk.last_key()) };
+                self.next_stage = if chunk.is_last {
+                    Stage::End
+                } else {
+                    Stage::RecordsThenRows { after_key: chunk.last_key() }
+                };
                 Part::Rows { rows: chunk.rows, is_last: chunk.is_last }
             }
-            Stage::File(offset) => {
+            Stage::File { offset } => {
                 // A restore needs the records in the file, too, so check that all of them are intact.
-                while self.cursor_call_count < self.reader.revision.call_count {
+                while self.has_unread_records() {
                     self.read_next_record()?;
                 }
                 let chunk = read_file(&self.reader, BACKUP_FILE_ID, offset, target_bytes)?;
                 let end_offset = offset + len_u64(&chunk.bytes);
-                self.next_stage =
-                    if end_offset < chunk.file.length { Stage::File(end_offset) } else { Stage::End };
+                self.next_stage = if end_offset < chunk.file.length {
+                    Stage::File { offset: end_offset }
+                } else {
+                    Stage::End
+                };
                 Part::File(chunk)
             }
             Stage::End => return Ok(None),
-        }))
+        };
+        Ok(Some(part))
+    }
+
+    fn has_unread_records(&self) -> bool {
+        self.cursor_call_count < self.reader.revision.call_count
     }
 
     fn open(engine: &mut Engine, cursor_call_count: u64) -> DatabaseResult<Archive> {
-        let next_stage =
-            if engine.settings.copy_method == CopyMethod::File { Stage::File(0) } else { Stage::Head };
+        let next_stage = if engine.settings.copy_method == CopyMethod::File {
+            Stage::File { offset: 0 }
+        } else {
+            Stage::Head
+        };
         Ok(Archive {
             reader: engine.open_reader(DatabaseReader::Backup)?,
             anchor_snapshot: None,
@@ -132,7 +160,8 @@ impl Archive {
     }
 
     fn record_after(&self, call_count: u64) -> DatabaseResult<Option<Record>> {
-        journal::record_after(&**self.reader.view()?, call_count)
+        let view = self.reader.view()?;
+        journal::record_after(&view, call_count)
     }
 
     /// Skips the records that end at or before a log index, by bisection.
@@ -149,6 +178,7 @@ impl Archive {
                     self.cursor_call_count = record.end.call_count;
                     is_last_skipped_intact = true;
                 }
+                // The record is corrupt, so its end is unknown. Skip one call.
                 None => {
                     self.cursor_call_count = middle_call_count + 1;
                     is_last_skipped_intact = false;
@@ -164,19 +194,19 @@ pub(crate) struct Restorer {
     handle: DatabaseHandle,
     /// Version of the rows, if the backup has an anchor.
     anchored_version: Option<u16>,
-    /// Cluster time of the rows, or zero if the backup has no anchor.
+    /// Cluster time of the rows, or [`UNKNOWN_TIME`] if the backup has no anchor.
     anchored_time: Duration,
 }
 
 impl Restorer {
-    /// Stores the next part. The parts replace everything, even a later state. `version_at` returns the active version at an
+    /// Stores the next part. The backup replaces all rows, even newer ones. `version_at` returns the active version at an
     /// index of the backup's log.
     pub(crate) fn restore_part(
         &mut self,
-        part: &[u8],
+        encoded_part: &[u8],
         version_at: impl FnOnce(LogIndex) -> DatabaseResult<u16>,
     ) -> Result<(), DatabaseError> {
-        let part = decode_checksummed(part);
+        let part = decode_checksummed(encoded_part);
         let is_file = matches!(part, Some(Part::File(_)));
         let result = self.handle.run_guarded(|engine| {
             match part.ok_or("the backup has an unknown format")? {
@@ -191,18 +221,18 @@ impl Restorer {
                         None => version_at(head.index)?,
                     };
                     engine.discard_spool()?;
-                    engine.begin_copy(head, version, self.anchored_time, None)?;
+                    engine.begin_copy(head, version, self.anchored_time, FROM_BACKUP)?;
                     if self.anchored_version.is_some() {
                         engine.write_anchor()?;
                     }
                 }
                 Part::Record(record) => {
                     let encoded = encode_checksummed(&record);
+                    // The journal begins at the first record of the backup.
                     engine.header.base_call_count =
                         engine.header.base_call_count.min(record.start.call_count);
                     engine.header.journal_bytes += len_u64(&encoded);
-                    engine
-                        .commit_with_journal(vec![(record.end.call_count, Some(encoded))], SyncMode::IfDue)?;
+                    engine.commit_record(record.end.call_count, encoded, SyncMode::IfDue)?;
                 }
                 Part::Rows { rows, is_last } => {
                     let phase = if is_last { Phase::Complete } else { engine.header.phase.clone() };
@@ -215,6 +245,7 @@ impl Restorer {
             engine.position.distrust();
             Ok(())
         });
+        // If a file cannot be installed, the cause may be the backup rather than the database's disk.
         result.map_err(|error| if is_file { DatabaseError::Restore(error.message) } else { error.into() })
     }
 }
@@ -224,8 +255,7 @@ impl Engine {
         if !self.space.is_user_directory {
             return Err("the backup has the file of a database, which needs `Stored::directory`".into());
         }
-        let source_node = None;
-        let is_stored = self.receive_file(source_node, chunk)?;
+        let is_stored = self.receive_file(FROM_BACKUP, chunk)?;
         if !is_stored {
             return Err(match self.incoming.missing_bytes {
                 Some(missing_bytes) => format!(
@@ -236,7 +266,7 @@ impl Engine {
             });
         }
         if self.is_installing() {
-            // A successful installation writes an anchor, which makes the database trusted again.
+            // The spool has the whole file now. Only a successful installation makes the database trusted again.
             self.position.distrust();
             if let Err(error) = self.install_spool() {
                 // No later start may install a file that the database has refused.
@@ -252,15 +282,17 @@ impl Engine {
 }
 
 impl DatabaseHandle {
-    /// Opens an archive for the backup of a stopped node, whose snapshot has been restored and whose log ends at `last_index`.
+    /// Opens an archive for the backup of a stopped node, whose snapshot has been restored and whose log ends at
+    /// `last_index`.
     pub(crate) fn archive_stopped_node(&self, last_index: LogIndex) -> Result<Archive, CallError> {
         self.run_guarded(|engine| match engine.find_gap(last_index)? {
             None => Archive::open(engine, engine.position.revision().call_count),
             // The log does not lead to the rows, so the backup gets an anchor instead of records.
-            Some(_gap) => Ok(Archive {
-                anchor_snapshot: Some(engine.position.revision()),
-                ..Archive::open(engine, engine.header.head.call_count)?
-            }),
+            Some(_gap) => {
+                let mut archive = Archive::open(engine, engine.header.head.call_count)?;
+                archive.anchor_snapshot = Some(engine.position.revision());
+                Ok(archive)
+            }
         })
     }
 
@@ -284,10 +316,10 @@ impl DatabaseHandle {
     }
 
     pub(crate) fn restorer(&self) -> Restorer {
-        Restorer { handle: self.clone(), anchored_version: None, anchored_time: Duration::ZERO }
+        Restorer { handle: self.clone(), anchored_version: None, anchored_time: UNKNOWN_TIME }
     }
 
-    /// Lets the [importer](super::import) get the snapshot and all calls from now on.
+    /// Redirects the next snapshot and all further calls to the [importer](super::import).
     pub(crate) fn begin_import(&self) {
         self.lock().import_phase = ImportPhase::Started;
     }
@@ -300,25 +332,24 @@ impl DatabaseHandle {
             }
             let Some(importer) = &mut engine.importer else { return Ok(()) };
             // Replacing a file cannot be rolled back, so a failed import would lose the old state.
-            if engine.settings.copy_method == CopyMethod::File && engine.header.head.call_count > 0 {
+            if engine.settings.copy_method == CopyMethod::File && engine.header.head.has_calls() {
                 return Err("an import needs an empty database; move this one away".into());
             }
-            let state = importer.snapshot();
-            engine.move_to_snapshot(
-                Revision { call_count: 1, chain_hash: xxh3_64_with_seed(&state, index.value()), index },
-                version,
-            );
+            let chain_hash = xxh3_64_with_seed(&importer.snapshot(), index.value());
+            engine.move_to_snapshot(Revision { call_count: 1, chain_hash, index }, version);
             Ok(())
         })
     }
 
-    /// Replaces the rows and the journal by the initial data and the importer's state, for the backup of a state in memory.
+    /// Restores a backup that has no database: resets the database to its initial data, and imports the importer's state,
+    /// if any.
     pub(crate) fn reset_and_import(&self) -> Result<(), DatabaseError> {
         let is_import = self.lock().import_phase == ImportPhase::Loaded;
         let result = self.run_guarded(|engine| {
             engine.discard_spool()?;
             if engine.settings.copy_method == CopyMethod::Rows {
-                engine.begin_copy(Revision::default(), FIRST_VERSION, Duration::ZERO, None)?;
+                // An empty copy deletes the rows and the journal.
+                engine.begin_copy(Revision::INITIAL, FIRST_VERSION, UNKNOWN_TIME, FROM_BACKUP)?;
                 engine.initialize()?;
             } else {
                 let is_emptied = engine.replace_with_empty_file()?;
@@ -326,24 +357,22 @@ impl DatabaseHandle {
                     return Err("it is still being read".into());
                 }
             }
-            let import_phase = core::mem::take(&mut engine.import_phase);
+            let import_phase = core::mem::replace(&mut engine.import_phase, ImportPhase::Off);
             if import_phase == ImportPhase::Loaded
                 && let Some(mut importer) = engine.importer.take()
                 && let Some(database) = &mut engine.database
             {
+                let revision = engine.position.revision();
                 let version = engine.position.snapshot_version();
                 if version > FIRST_VERSION {
-                    let context = Context::from_index(engine.position.revision().index);
+                    let context = Context::from_index(revision.index);
                     database.raised(&Context { version, ..context })?;
                 }
-                importer.import(&mut **database, version)?;
-                engine.header = Header {
-                    head: engine.position.revision(),
-                    base_call_count: engine.position.revision().call_count,
-                    ..Header::default()
-                };
+                importer.import(database.as_mut(), version)?;
+                engine.header =
+                    Header { head: revision, base_call_count: revision.call_count, ..Header::default() };
             }
-            engine.commit_with_journal(Vec::new(), SyncMode::Force)
+            engine.commit_header(SyncMode::Force)
         });
         result.map_err(|error| if is_import { DatabaseError::Restore(error.message) } else { error.into() })
     }

@@ -17,7 +17,7 @@ use crate::base::id::LogIndex;
 /// The result of a call of a [`Database`] or a [`View`]. The `?` operator converts any error into it.
 pub type DatabaseResult<T> = Result<T, Box<dyn core::error::Error + Send + Sync>>;
 
-/// A change of the journal: the number of a record, and its new content or `None` to delete it.
+/// A change of the journal: the key of a record (its *number*), and its new content or `None` to delete it.
 pub type JournalChange = (u64, Option<Vec<u8>>);
 
 /// A deterministic state machine whose state is in a transactional database, such as redb, SQLite or RocksDB.
@@ -25,7 +25,7 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 /// Pass it to [`Stored::open`](super::Stored::open). See `docs/develop/on-disk-state.md`.
 ///
 /// The database holds two things. The *rows* are your state, in any schema. The *journal* is a table from `u64` to
-/// bytes, in which the node records its progress. You only store it. Its numbers fit into an `i64`.
+/// bytes, in which the node records its progress. You only store it. Its keys fit into an `i64`.
 ///
 /// The node ends a transaction after about 1 MiB of commands, before a query, or after a second. It asks for a sync at
 /// least every 64 MiB, and before it compacts its log.
@@ -37,7 +37,7 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 /// - **A commit is atomic**, and includes the journal. A crash may lose the latest commits, but none that was synced,
 ///   and none without all later ones.
 /// - **A restart builds only on what is on the disk.** After a failed sync, the page cache can have more. Call
-///   [`Stored::prepare_directory`](super::Stored::prepare_directory) before you open the engine.
+///   [`Stored::prepare_directory`](super::Stored::prepare_directory) before you open the storage engine.
 /// - **Changes are deterministic**, as for any [`StateMachine`](crate::StateMachine).
 /// - **A new database has no rows** before [`initialize`](Database::initialize).
 /// - **It can be copied**, by one [`CopyMethod`].
@@ -45,7 +45,7 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 /// An error or a panic in any of these methods halts the node, which makes no further call. Report an invalid command in
 /// its result instead. `rivven_sim::database_suite!` tests an implementation against this contract.
 ///
-/// # Notes on engines
+/// # Notes on storage engines
 ///
 /// - **SQL.** One transaction has the commands of many clients. Give each command a savepoint, refuse `ROLLBACK` in any
 ///   form, and use no deferred constraints, which would fail in `commit`. Refuse the clock and `random()` in commands.
@@ -67,7 +67,7 @@ pub trait Database: Send + 'static {
         Err("a copy of rows needs `Database::insert`".into())
     }
 
-    /// Adds a row like [`insert`](Database::insert), which the default calls. It was listed under `version`.
+    /// Adds a row like [`insert`](Database::insert), which the default calls. The row has the schema of `version`.
     fn insert_as(&mut self, _version: u16, key: &[u8], value: &[u8]) -> DatabaseResult<()> {
         self.insert(key, value)
     }
@@ -84,7 +84,7 @@ pub trait Database: Send + 'static {
         self.clear()
     }
 
-    /// Returns how this database travels to other nodes and into backups. The default is [`CopyMethod::Rows`].
+    /// Returns how this database is copied to other nodes and into backups. The default is [`CopyMethod::Rows`].
     #[must_use]
     fn copy_method(&self) -> CopyMethod {
         CopyMethod::Rows
@@ -106,7 +106,7 @@ pub trait Database: Send + 'static {
         Ok(())
     }
 
-    /// Applies `journal` in the open transaction, and commits it.
+    /// Writes the changes of the journal in the open transaction, and commits that transaction.
     ///
     /// If `sync` is true, this commit and all earlier ones must become durable, either here or in
     /// [`sync_commits`](Database::sync_commits).
@@ -121,8 +121,8 @@ pub trait Database: Send + 'static {
 
     /// Returns the bytes that the engine's files occupy on the disk, but that it would reuse before it lets them grow.
     ///
-    /// If its files do not shrink, this is how a deletion ends a full disk. A node asks only while space is short, at
-    /// least once a second, and no transaction is open. So this is also the place to release space, such as a
+    /// If its files do not shrink, this is how the node learns that a deletion has made space. It asks only while space is
+    /// short, at least once a second, and between transactions. So this is also the place to release space, such as a
     /// write-ahead log that readers have retained. The default is 0. See `docs/develop/on-disk-state.md#disk-space`.
     ///
     /// Do not count free pages if the engine may fill the holes of a sparse file first, as redb does. The disk could then run
@@ -133,10 +133,11 @@ pub trait Database: Send + 'static {
 
     /// Returns a view of the last commit. Neither the open transaction nor later commits may change it.
     ///
-    /// Each reader gets its own, so about 40 can be open, and one more for each node that fetches the state.
+    /// Each running query, backup or comparison of replicas has its own view, so about 40 can be open at a time, and one more
+    /// for each node that fetches the state.
     fn view(&self) -> DatabaseResult<Box<dyn View>>;
 
-    /// See [`StateMachine::rules`](crate::StateMachine::rules).
+    /// Returns the name and the supported versions. See [`StateMachine::rules`](crate::StateMachine::rules).
     #[must_use]
     fn rules(&self) -> Rules {
         Rules::default()
@@ -148,7 +149,7 @@ pub trait Database: Send + 'static {
         Authorizer::default()
     }
 
-    /// See [`StateMachine::raised`](crate::StateMachine::raised).
+    /// Called when a new version becomes active. See [`StateMachine::raised`](crate::StateMachine::raised).
     fn raised(&mut self, _context: &Context) -> DatabaseResult<()> {
         Ok(())
     }
@@ -168,18 +169,20 @@ pub trait Database: Send + 'static {
         Ok(())
     }
 
-    /// See [`StateMachine::recovered`](crate::StateMachine::recovered).
+    /// Called after a forced recovery or a restore. See [`StateMachine::recovered`](crate::StateMachine::recovered).
     fn recovered(&mut self, _context: &Context) -> DatabaseResult<()> {
         Ok(())
     }
 
-    /// See [`StateMachine::grows`](crate::StateMachine::grows).
+    /// Returns whether a command can make the state larger. See [`StateMachine::grows`](crate::StateMachine::grows).
     #[must_use]
     fn grows(&self, command: &[u8]) -> bool {
         command.len() > SHORT_COMMAND_BYTES
     }
 
-    /// Returns whether a query waits for the next change, for at most 5 s. It must see the open transaction.
+    /// Returns whether a query is a long poll, which waits up to 5 s for the next change.
+    ///
+    /// This method must see the open transaction.
     fn waits(&mut self, _query: &[u8]) -> DatabaseResult<bool> {
         Ok(false)
     }
@@ -196,7 +199,7 @@ pub trait View: Send + Sync + 'static {
 
     /// Answers a query like [`query`](View::query), which the default calls, and stops when its deadline has passed.
     ///
-    /// Report that in the result, because the client would repeat the query after an error.
+    /// Report the timeout in the result, because the client would repeat the query after an error.
     fn query_until(
         &self,
         context: &QueryContext,
@@ -210,7 +213,7 @@ pub trait View: Send + Sync + 'static {
     ///
     /// Nodes use this to copy, compare and back up the state. Equal states must yield the same rows in the same order, and
     /// no two rows may have the same key. With several tables, begin each key with a byte that identifies its table.
-    /// That order need not be the one of the bytes. Between nodes that use [`CopyMethod::File`], `after` is always `None`.
+    /// The order need not be lexicographic. Between nodes that use [`CopyMethod::File`], `after` is always `None`.
     fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()>;
 
     /// Lists rows like [`rows`](View::rows), which the default calls. The state has the schema of `version`.
@@ -235,11 +238,11 @@ pub trait View: Send + Sync + 'static {
         Err("a copy of a file needs `View::read_file`".into())
     }
 
-    /// Returns the record of the journal with the lowest number that is at least `from`, and that number.
+    /// Returns the number and the content of the first journal record whose number is at least `from`.
     fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>>;
 }
 
-/// The form in which a [`Database`] travels to other nodes and into backups.
+/// The form in which a [`Database`] is copied to other nodes and into backups.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum CopyMethod {
@@ -280,10 +283,10 @@ impl<'a> ReceivedFile<'a> {
     }
 }
 
-/// Tells a query when to stop. The default never passes.
+/// Tells a query when to stop, like a cancellation token. The default never passes.
 ///
-/// It passes after the [timeout](super::Stored::query_timeout), when the query retains too much, and when the node
-/// replaces or closes its database. See `docs/develop/on-disk-state.md#disk-space`.
+/// It passes after the [timeout](super::Stored::query_timeout), when the query's view retains too many old pages, and
+/// when the node replaces or closes its database. See `docs/develop/on-disk-state.md#disk-space`.
 #[derive(Clone, Debug, Default)]
 pub struct Deadline(Arc<AtomicBool>);
 

@@ -2,19 +2,22 @@
 //!
 //! A *call* is a command, a timer, the end of a session, a new version or a recovery. The *head* is the revision of the
 //! database's rows. The *position* is the revision that the node's log has reached, which is lower during a replay.
+//! [`position`](super::position) defines when a database is *usable* and *trusted*.
+//!
+//! [`Engine`] is the node's wrapper of a database. The user's redb or SQLite is called the *storage engine*.
 
 use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::database::{Database, DatabaseResult, JournalChange, View};
+use super::database::{Database, DatabaseResult, JournalChange};
 use super::error::DatabaseError;
 use super::import::{AnyDatabase, ImportPhase, Importer, STATE_IN_MEMORY_ERROR};
 use super::incoming::IncomingTransfer;
 use super::journal::{
     self, ANCHOR_RECORD, Anchor, Call, CallKind, FORMAT_VERSION, HEADER_RECORD, Header, Phase, Record,
-    Revision, StateGap, decode_checksummed, encode_checksummed, len_u64,
+    Revision, StateGap, UNKNOWN_TIME, decode_checksummed, encode_checksummed, len_u64,
 };
 use super::position::ReplayPosition;
 use super::readers::{Allowance, DatabaseReader, Reader, Readers};
@@ -33,7 +36,7 @@ use crate::base::time::Instant;
 
 /// Total size of the unsynced commits that triggers a sync, in bytes. It bounds the stall of a sync, and what a crash loses.
 const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Lower bound of a reader's allowance, in bytes. The allowance is the configured size of the journal, if that is larger.
+/// Lower bound of a reader's [`Allowance`], in bytes, which is otherwise the target size of the journal.
 const READER_ALLOWANCE_BYTES_MIN: usize = 16 * 1024 * 1024;
 /// Maximum number of old records that one commit deletes.
 const TRIMMED_RECORDS_MAX: usize = 256;
@@ -55,7 +58,7 @@ pub(super) struct Engine {
     pub(super) header: Header,
     /// Version of the state machine at the head. `None` if the database has not recorded it, or that record is corrupt.
     pub(super) recorded_version: Option<u16>,
-    /// Cluster time at the head, or zero if the database has not recorded it.
+    /// Cluster time at the head, or [`UNKNOWN_TIME`] if the database has not recorded it.
     pub(super) head_time: Duration,
     /// The snapshots in the database's [`Anchor`], which are known to belong to the same history as its rows.
     anchored_snapshots: Vec<Revision>,
@@ -71,7 +74,7 @@ pub(super) struct Engine {
     /// Whether the node has a snapshot with at least one call. Only such a snapshot tells its cluster from others.
     pub(super) has_nonempty_snapshot: bool,
     pub(super) incoming: IncomingTransfer,
-    /// Whether this process has looked for the spool of an earlier one.
+    /// Whether this process has looked for a [spool](super::spool) that an earlier process has left.
     pub(super) has_loaded_spool: bool,
     pub(super) space: Space,
     /// `None` unless the database was opened with `Stored::open_with_import`, and after the import.
@@ -96,7 +99,7 @@ impl Engine {
             database: Some(database),
             header: Header::default(),
             recorded_version: None,
-            head_time: Duration::ZERO,
+            head_time: UNKNOWN_TIME,
             anchored_snapshots: Vec::new(),
             position: ReplayPosition::new(),
             transaction: None,
@@ -115,13 +118,15 @@ impl Engine {
             has_hit_trim_limit: false,
             failure: None,
         };
-        catch_panic(|| engine.load())?.map_err(|error| match error.downcast() {
+        let load_result = catch_panic(|| engine.load())?;
+        load_result.map_err(|error| match error.downcast::<DatabaseError>() {
             Ok(database_error) => *database_error,
             Err(error) => DatabaseError::from(CallError::new(error)),
         })?;
         // A new database has no gap: its head and the node's position are both before the first call.
-        if engine.header.phase == Phase::Complete && engine.header.head == Revision::default() {
-            engine.position.on_gap_checked(None);
+        if engine.header.phase == Phase::Complete && engine.header.head == Revision::INITIAL {
+            let gap = None;
+            engine.position.on_gap_checked(gap);
         }
         Ok(engine)
     }
@@ -130,37 +135,40 @@ impl Engine {
     pub(super) fn load(&mut self) -> DatabaseResult<()> {
         let view = self.committed_view()?;
         let Some((_, encoded_header)) = view.journal(HEADER_RECORD)? else {
-            let has_rows = has_rows(&**view)?;
+            let has_rows = has_rows(&view)?;
             drop(view);
             if has_rows {
                 return Err(DatabaseError::NotEmpty.into());
             }
             self.initialize()?;
-            return self.commit_with_journal(Vec::new(), SyncMode::IfDue);
+            return self.commit_header(SyncMode::IfDue);
         };
-        if let Some((format, _)) = journal::verify_checksum(&encoded_header)
-            && format != FORMAT_VERSION
+        if let Some(payload) = journal::verify_checksum(&encoded_header)
+            && payload.format != FORMAT_VERSION
         {
-            return Err(DatabaseError::Format(format).into());
+            return Err(DatabaseError::Format(payload.format).into());
         }
         self.header = decode_checksummed(&encoded_header)
             .unwrap_or(Header { phase: Phase::Corrupt, ..Header::default() });
         let anchor: Option<Anchor> =
             view.journal(ANCHOR_RECORD)?.and_then(|(_, record)| decode_checksummed(&record));
-        let last_record = journal::record_after(&**view, self.header.head.call_count.saturating_sub(1))?;
-        if let Some(last_call) = last_record.as_ref().and_then(|record| record.calls.last()) {
+        // The version and the time of the head come from the last call in the journal, or else from the anchor.
+        let calls_before_last = self.header.head.call_count.saturating_sub(1);
+        if let Some(last_record) = journal::record_after(&view, calls_before_last)?
+            && let Some(last_call) = last_record.calls.last()
+        {
             self.head_time = last_call.time;
             self.recorded_version = Some(last_call.version);
             self.anchored_snapshots = anchor.map(|anchor| anchor.snapshots).unwrap_or_default();
             return Ok(());
         }
-        self.head_time = anchor.as_ref().map(|anchor| anchor.time).unwrap_or_default();
+        self.head_time = anchor.as_ref().map_or(UNKNOWN_TIME, |anchor| anchor.time);
         let is_journal_empty = self.header.base_call_count == self.header.head.call_count;
         if is_journal_empty && let Some(anchor) = anchor {
             self.recorded_version = Some(anchor.version);
             self.anchored_snapshots = anchor.snapshots;
         } else {
-            // A corrupt record may have raised the rows beyond the version in the anchor.
+            // There is no anchor, or the last record is corrupt and may have had a later version than the anchor.
             self.recorded_version = None;
             self.anchored_snapshots.clear();
         }
@@ -171,7 +179,7 @@ impl Engine {
     pub(super) fn initialize(&mut self) -> DatabaseResult<()> {
         self.header = Header::default();
         self.recorded_version = None;
-        self.head_time = Duration::ZERO;
+        self.head_time = UNKNOWN_TIME;
         self.anchored_snapshots.clear();
         self.database()?.initialize()
     }
@@ -180,7 +188,7 @@ impl Engine {
         Ok(self.database.as_deref_mut().ok_or("it is closed")?)
     }
 
-    /// Commits the open transaction and drops the database, which jobs that are still running would keep open.
+    /// Commits the open transaction and drops the database. Otherwise, the handles of running jobs would keep it open.
     pub(super) fn close(&mut self) {
         // An error loses nothing, because the Raft log also has the calls of the open transaction.
         let _ = self.run_guarded(|engine| engine.commit(SyncMode::IfDue));
@@ -191,7 +199,7 @@ impl Engine {
         self.space.directory = None;
     }
 
-    /// Runs `work`, unless something has failed before. Its error or panic is final.
+    /// Runs `work`, unless the engine has failed. An error or a panic of `work` is stored, and fails all later runs.
     pub(super) fn run_guarded<T>(
         &mut self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
@@ -200,6 +208,7 @@ impl Engine {
             return Err(failure.clone());
         }
         catch_failure(|| work(self)).map_err(|mut failure| {
+            // The ballast is needed only on a full disk.
             let is_disk_full = self.space.release_ballast_if_needed();
             if is_disk_full {
                 failure = CallError::new(format!(
@@ -214,10 +223,11 @@ impl Engine {
     pub(super) fn move_to_snapshot(&mut self, revision: Revision, version: u16) {
         let is_trusted = self.position.is_trusted();
         if is_trusted {
+            // Pin the version of the rows, or `head_version` would fall back to the version of the new snapshot.
             self.recorded_version = Some(self.head_version());
         }
         self.position.restore_snapshot(revision, version);
-        if revision.call_count > 0 {
+        if revision.has_calls() {
             self.has_nonempty_snapshot = true;
         }
         // `run_guarded` stores any error in `failure`, where the node finds it later.
@@ -240,13 +250,13 @@ impl Engine {
             version: self.head_version(),
             time: self.head_time,
         };
-        self.commit_with_journal(vec![(ANCHOR_RECORD, Some(encode_checksummed(&anchor)))], SyncMode::Force)
+        self.commit_record(ANCHOR_RECORD, encode_checksummed(&anchor), SyncMode::Force)
     }
 
     /// Returns whether the anchor names the node's snapshot.
     pub(super) fn is_anchored(&self) -> bool {
         let revision = self.position.revision();
-        revision.call_count > 0 && self.anchored_snapshots.contains(&revision)
+        revision.has_calls() && self.anchored_snapshots.contains(&revision)
     }
 
     /// Checks that the database contains the node's revision, and no call after the `last_index` of its log.
@@ -254,21 +264,23 @@ impl Engine {
         let view = self.commit_and_view()?;
         let header = &self.header;
         let revision = self.position.revision();
-        Ok(Some(match header.phase {
+        let gap = match header.phase {
             Phase::Copying { .. } => StateGap::Incomplete,
             Phase::Corrupt => StateGap::Foreign,
-            Phase::Complete if header.head.call_count == 0 && revision.call_count > 0 => StateGap::Empty,
+            Phase::Complete if !header.head.has_calls() && revision.has_calls() => StateGap::Empty,
             Phase::Complete if header.head.call_count < revision.call_count => StateGap::Behind,
+            // The journal no longer has the answers to the calls after `revision`.
             Phase::Complete if header.base_call_count > revision.call_count => StateGap::Ahead,
-            Phase::Complete if journal::calls_after(&**view, header, revision)?.is_none() => {
-                StateGap::Foreign
-            }
+            // The journal has another revision with the same number of calls, or a corrupt record there.
+            Phase::Complete if journal::calls_after(&view, header, revision)?.is_none() => StateGap::Foreign,
             Phase::Complete if header.head.index > last_index => StateGap::Ahead,
-            Phase::Complete if !journal::leads_to_head(&**view, header, revision)? => StateGap::Foreign,
+            Phase::Complete if !journal::leads_to_head(&view, header, revision)? => StateGap::Foreign,
             Phase::Complete => return Ok(None),
-        }))
+        };
+        Ok(Some(gap))
     }
 
+    /// Returns the version of the state machine at the head. If none is recorded, that of the node's snapshot is assumed.
     pub(super) fn head_version(&self) -> u16 {
         self.recorded_version.unwrap_or(self.position.snapshot_version())
     }
@@ -320,14 +332,14 @@ impl Engine {
     fn read_journaled_calls(&mut self) -> DatabaseResult<()> {
         if self.position.next_journaled_call().is_none() {
             let view = self.commit_and_view()?;
-            let calls = journal::calls_after(&**view, &self.header, self.position.revision())?;
+            let calls = journal::calls_after(&view, &self.header, self.position.revision())?;
             // If the journal lacks the revision, no call follows it, and the replay reports the mismatch.
             self.position.set_journaled_calls(calls.unwrap_or_default());
         }
         Ok(())
     }
 
-    /// Returns the next deadline. During a replay, only a timer that is the next call has one.
+    /// Returns the next deadline. During a replay, there is one only if the next journaled call is a timer.
     pub(super) fn next_deadline(&mut self) -> DatabaseResult<Option<Duration>> {
         if self.import_phase != ImportPhase::Off {
             return Ok(self.use_importer()?.next_deadline());
@@ -356,7 +368,7 @@ impl Engine {
         let transaction = self.transaction.get_or_insert_with(|| OpenTransaction::new(previous_head));
         transaction.push(call);
         // Commit early if space is short: the pages that a deletion frees are not reusable in the same transaction, and the
-        // leader may have counted on them.
+        // leader may have accepted later commands because it expects that space.
         if transaction.is_full() || self.space.needs_sync() {
             self.commit(SyncMode::IfDue)?;
         }
@@ -367,21 +379,38 @@ impl Engine {
     pub(super) fn commit(&mut self, sync: SyncMode) -> DatabaseResult<()> {
         let Some(OpenTransaction { start, calls, bytes: calls_bytes }) = self.transaction.take() else {
             if sync == SyncMode::Force && self.unsynced_bytes > 0 {
-                self.commit_with_journal(Vec::new(), SyncMode::Force)?;
+                self.commit_header(SyncMode::Force)?;
             }
             return Ok(());
         };
         let has_revoked_readers = self.revoke_readers_over_allowance();
-        // Some engines reuse the pages of a view only after a sync.
+        // Some storage engines reuse the pages of a view only after a sync.
         let sync = if has_revoked_readers { SyncMode::Force } else { sync };
         let mut changes = self.trim_journal()?;
         let record = encode_checksummed(&Record { start, end: self.header.head, calls });
-        self.header.journal_bytes += len_u64(&record);
-        self.header.rows_bytes += len_u64(&record);
-        self.readers.written_bytes += len_u64(&record);
+        let record_bytes = len_u64(&record);
+        self.header.journal_bytes += record_bytes;
+        // Until the rows are measured again, assume that they grow as much as the journal.
+        self.header.rows_bytes += record_bytes;
+        self.readers.written_bytes += record_bytes;
         self.unsynced_bytes += calls_bytes;
         changes.push((self.header.head.call_count, Some(record)));
         self.commit_with_journal(changes, sync)
+    }
+
+    /// Commits the database's transaction together with the header, and changes no other record.
+    pub(super) fn commit_header(&mut self, sync: SyncMode) -> DatabaseResult<()> {
+        self.commit_with_journal(Vec::new(), sync)
+    }
+
+    /// Commits the database's transaction together with the header and one new record.
+    pub(super) fn commit_record(
+        &mut self,
+        record_number: u64,
+        record: Vec<u8>,
+        sync: SyncMode,
+    ) -> DatabaseResult<()> {
+        self.commit_with_journal(vec![(record_number, Some(record))], sync)
     }
 
     /// Commits the database's transaction together with these changes of the journal and the header. No other function
@@ -412,7 +441,7 @@ impl Engine {
 
     fn allowance(&self) -> Allowance {
         Allowance {
-            bytes: self
+            retained_bytes_max: self
                 .settings
                 .journal_target_bytes
                 .max(to_u64(Knob::ReaderBytes.or(READER_ALLOWANCE_BYTES_MIN))),
@@ -420,7 +449,7 @@ impl Engine {
         }
     }
 
-    /// Takes the views of the readers that retain too much. Returns whether there were any.
+    /// Revokes the readers that retain too much. Returns whether there were any.
     pub(super) fn revoke_readers_over_allowance(&mut self) -> bool {
         let has_revoked_readers = self.readers.enforce_allowance(self.allowance(), self.space.usable_bytes());
         if has_revoked_readers {
@@ -429,8 +458,11 @@ impl Engine {
         has_revoked_readers
     }
 
-    /// Returns the deletions of the oldest records, if the journal is too long and no restart or receiver needs them.
+    /// Trims the oldest records that no restart or receiver needs, if the journal is too long.
+    ///
+    /// This does not write to the database: the caller must commit the returned deletions.
     pub(super) fn trim_journal(&mut self) -> DatabaseResult<Vec<JournalChange>> {
+        // If space is short, keep only the records that are needed.
         let target_bytes =
             if self.space.must_trim_journal() { 0 } else { self.settings.journal_target_bytes };
         // One trim deletes only about `TRIMMED_BYTES_MAX`, even if the journal stays above its target.
@@ -450,8 +482,9 @@ impl Engine {
             if is_after_snapshot {
                 break;
             }
-            let is_needed_by_receiver = self.retain_for_receivers(record_number);
-            if is_needed_by_receiver {
+            self.evict_receivers_over_allowance(record_number);
+            self.transfer_source.receiver_blocking_trim = self.find_receiver_needing(record_number);
+            if self.transfer_source.receiver_blocking_trim.is_some() {
                 break;
             }
             self.header.base_call_count = record_number;
@@ -465,34 +498,34 @@ impl Engine {
         Ok(deletions)
     }
 
-    /// Drops the receivers for which the journal has grown too long. Returns whether a remaining one needs the oldest record.
-    fn retain_for_receivers(&mut self, oldest_record_number: u64) -> bool {
+    /// Forgets the receivers that need the oldest record, if the journal has outgrown their allowance.
+    fn evict_receivers_over_allowance(&mut self, oldest_record_number: u64) {
         let allowance = self.allowance();
         let retained_bytes = self.header.journal_bytes;
-        let space_allowance = if self.space.is_low() { allowance.lost_space_bytes_max } else { u64::MAX };
+        let retains_too_much_for_disk =
+            self.space.is_low() && retained_bytes > allowance.lost_space_bytes_max;
         // A receiver that is still copying has a view, so `revoke_readers_over_allowance` limits it instead.
         let is_over_allowance = |_: &NodeId, receiver: &mut Receiver| {
-            let retained_bytes_max =
-                allowance.bytes.saturating_add(receiver.credit_bytes).min(space_allowance);
-            receiver.journal_needed_after < oldest_record_number
-                && receiver.copy.is_none()
-                && retained_bytes > retained_bytes_max
+            let retains_too_much = retains_too_much_for_disk
+                || retained_bytes > allowance.retained_bytes_max.saturating_add(receiver.credit_bytes);
+            receiver.needs_record(oldest_record_number) && receiver.copy.is_none() && retains_too_much
         };
         for (node, receiver) in self.transfer_source.receivers.extract_if(.., is_over_allowance) {
             if receiver.is_behind {
                 self.readers.record_revocation(DatabaseReader::Transfer(node));
             }
         }
-        self.transfer_source.receiver_blocking_trim = self
-            .transfer_source
-            .receivers
-            .iter()
-            .find(|(_, receiver)| receiver.journal_needed_after < oldest_record_number)
-            .map(|(node, _)| *node);
-        self.transfer_source.receiver_blocking_trim.is_some()
     }
 
-    /// Returns a view of the head.
+    fn find_receiver_needing(&self, record_number: u64) -> Option<NodeId> {
+        self.transfer_source
+            .receivers
+            .iter()
+            .find(|(_, receiver)| receiver.needs_record(record_number))
+            .map(|(node, _)| *node)
+    }
+
+    /// Commits the open transaction, and returns a view of the head.
     pub(super) fn commit_and_view(&mut self) -> DatabaseResult<Arc<OpenView>> {
         self.commit(SyncMode::IfDue)?;
         self.committed_view()
@@ -519,7 +552,7 @@ impl Engine {
         Ok(self.readers.register(purpose, reader, self.space.usable_bytes()))
     }
 
-    /// Takes all views away before the state is replaced. Returns `false` while a read in progress still holds a view.
+    /// Revokes all readers before the state is replaced. Returns `false` while a read in progress still holds a view.
     pub(super) fn close_views(&mut self) -> DatabaseResult<bool> {
         self.commit(SyncMode::IfDue)?;
         self.position.on_replacing_state();
@@ -538,6 +571,7 @@ impl Engine {
         time: Duration,
         source: Option<NodeId>,
     ) -> DatabaseResult<()> {
+        // Unlike a file, rows can be replaced while a view is still open.
         self.close_views()?;
         self.database()?.clear_as(version)?;
         let phase = Phase::Copying { after_key: None, source };
@@ -549,7 +583,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Adds rows to the copy, and commits them.
+    /// Adds rows to the copy, and commits them together with the `phase` that the copy has then.
     pub(super) fn add_rows(&mut self, rows: &[(Bytes, Bytes)], phase: Phase) -> DatabaseResult<()> {
         let version = self.head_version();
         let mut rows_bytes = 0;
@@ -561,19 +595,18 @@ impl Engine {
         self.unsynced_bytes += rows_bytes;
         self.space.record_write(rows_bytes);
         self.header.phase = phase;
-        self.commit_with_journal(Vec::new(), SyncMode::IfDue)
+        self.commit_header(SyncMode::IfDue)
     }
 }
 
-fn has_rows(view: &dyn View) -> DatabaseResult<bool> {
-    let mut has_rows = false;
+fn has_rows(view: &OpenView) -> DatabaseResult<bool> {
+    const VISITED_ROWS_MAX: usize = 2;
+    let mut row_count = 0;
     view.rows_as(FIRST_VERSION, None, &mut |_, _| {
-        // The scan ends at the second row.
-        let continues_scan = !has_rows;
-        has_rows = true;
-        continues_scan
+        row_count += 1;
+        row_count < VISITED_ROWS_MAX
     })?;
-    Ok(has_rows)
+    Ok(row_count > 0)
 }
 
 /// Runs `work`, and returns the message of its error or its panic.

@@ -1,4 +1,6 @@
 //! The operations that a node runs on its database in jobs: maintenance, checkpoints, transfers and audits.
+//!
+//! A node runs a *round* of maintenance about once a second, and for each chunk of a transfer that it receives.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -21,25 +23,26 @@ use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::lock;
 use crate::base::time::Instant;
 
-/// Shortest time between two ticks. Rounds that come sooner do not count for the timeouts of transfers.
+/// Shortest time between two ticks, in which transfers count their timeouts. A round ticks only if this much time has passed.
 const TICK_INTERVAL: Duration = Duration::from_millis(900);
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Number of chunks of a spool that one round verifies or installs.
 const CHUNKS_PER_ROUND: usize = 16;
 
-/// What a node knows when it begins a round of maintenance.
+/// The input of a round of maintenance.
 #[derive(Debug, Default)]
 pub(crate) struct Maintenance {
     pub(crate) now: Instant,
     pub(crate) feature_level: u16,
     /// Index of the node's durable snapshot.
     pub(crate) checkpoint: LogIndex,
-    /// Whether the node's first write since its start is durable.
+    /// Whether the first write to the node's log store since its start is durable. It saves the snapshot of a forced
+    /// recovery.
     pub(crate) is_first_write_durable: bool,
     /// The last index of the node's log, against which the round checks the database for a gap. `None` if the node knows
     /// that there is none.
     pub(crate) check_up_to_index: Option<LogIndex>,
-    /// The source of a transfer, and a message from it.
+    /// The node that is the source of a transfer, and the encoded [`Fragment`] that it has sent.
     pub(crate) chunk: Option<(NodeId, Bytes)>,
 }
 
@@ -60,7 +63,7 @@ pub struct DatabaseUsage {
     pub free_bytes: Option<u64>,
     /// Size of the journal.
     pub journal_bytes: u64,
-    /// The reader that retains the most, if any does.
+    /// The reader that retains the most bytes, if any reader retains some.
     pub oldest_reader: Option<DatabaseReader>,
     /// Bytes of the commands and answers since that reader's position.
     pub retained_bytes: u64,
@@ -76,18 +79,18 @@ pub(crate) struct Resources {
     pub(crate) is_full: bool,
     /// Length of the longest command that the full disk accepts. `None` if the disk is not full.
     pub(crate) command_limit: Option<u64>,
-    /// Limit on the total [cost](super::disk_cost) of the commands before the next round, in bytes. `None` if the free space
-    /// is unknown.
+    /// Limit on the total [cost](super::disk_cost) of the commands before the next round, in bytes: a flow control
+    /// window. `None` if the free space is unknown.
     pub(crate) window: Option<u64>,
     /// The free space below which the disk counts as full, in bytes.
     pub(crate) reserve: u64,
-    /// The last reader that was dropped since the previous round.
+    /// The last reader that was revoked since the previous round.
     pub(crate) dropped: Option<DatabaseReader>,
     /// Disk space that a transfer to this node lacks.
     pub(crate) missing_bytes: Option<u64>,
     /// Bytes of an unfinished copy that are on the disk.
     pub(crate) copied_bytes: u64,
-    /// Whether the round has made progress with a complete spool, so that the next round has work without a new chunk.
+    /// Whether the round has verified or installed a part of a complete spool, so that the next round should follow at once.
     pub(crate) has_more: bool,
 }
 
@@ -107,11 +110,11 @@ pub(crate) struct Report {
     pub(crate) stored: Option<(u64, Duration)>,
     /// Next deadline of the state machine, if the database was checked.
     pub(crate) deadline: Option<Duration>,
-    /// Whether the next snapshot would be the first one that tells this cluster's databases from those of others.
+    /// Whether the database has calls, but no snapshot has any yet. Only such a snapshot can detect a foreign database.
     pub(crate) wants_snapshot: bool,
 }
 
-/// A function that hashes all rows. It returns `None` if its reader was dropped.
+/// A function that hashes all rows. It returns `None` if its reader was revoked.
 pub(crate) type RowHasher = Box<dyn FnOnce() -> Result<Option<RowDigest>, CallError> + Send>;
 
 /// A shared handle of a database. Its methods block, and return the message of the database's first error.
@@ -131,7 +134,7 @@ impl DatabaseHandle {
         self.lock().run_guarded(work)
     }
 
-    /// Commits the open transaction, and runs `work`, which must only read. So its error is not final.
+    /// Commits the open transaction, and runs `work`. That function must only read, so its error does not fail later calls.
     pub(super) fn commit_and_read<T>(
         &self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
@@ -155,6 +158,7 @@ impl DatabaseHandle {
         }
     }
 
+    /// Checks that the user has chosen a directory, if the database is copied as a file.
     pub(crate) fn check_directory(&self) -> Result<(), DatabaseError> {
         let engine = self.lock();
         if engine.settings.copy_method == CopyMethod::File && !engine.space.is_user_directory {
@@ -172,7 +176,8 @@ impl DatabaseHandle {
     /// Makes all calls durable, so that a snapshot may replace their log entries.
     pub(crate) fn sync(&self) -> Result<(), CallError> {
         self.run_guarded(|engine| {
-            if engine.position.revision().call_count > 0 {
+            // The node is about to save a snapshot of its position.
+            if engine.position.revision().has_calls() {
                 engine.has_nonempty_snapshot = true;
             }
             engine.commit(SyncMode::Force)
@@ -200,40 +205,45 @@ impl DatabaseHandle {
 
     /// Answers a request with a chunk, or with the next fragment of one.
     pub(crate) fn serve(&self, options: ServeOptions, request: &[u8]) -> Result<Bytes, CallError> {
+        let ServeOptions { to: receiver_id, bytes: target_bytes, .. } = options;
+        // A corrupt request gets an empty answer, after which the receiver asks again.
         let Some(request) = Request::decode(request) else { return Ok(Bytes::new()) };
         let plan = self.commit_and_read(|engine| engine.plan_read(options, &request))?;
-        let fragment_bytes_max = plan.fragment_bytes_max(options.bytes);
-        // After a failed read, release the receiver's view: a later one may no longer have the unreadable row.
-        let chunk = catch_failure(|| plan.read(&request, options.bytes))
-            .inspect_err(|_| self.lock().transfer_source.on_unreadable(options.to))?;
-        let chunk_length = chunk.bytes.len();
+        let fragment_bytes_max = plan.fragment_bytes_max(target_bytes);
+        // After a failed read, release the receiver's view: a later view may no longer have the unreadable row.
+        let whole_chunk = catch_failure(|| plan.read(&request, target_bytes))
+            .inspect_err(|_| self.lock().transfer_source.on_unreadable(receiver_id))?;
+        let chunk_length = whole_chunk.bytes.len();
         // An offset beyond the end belongs to another chunk, so start this one from its beginning.
         let offset = if request.offset < chunk_length { request.offset } else { 0 };
+        let end_offset = chunk_length.min(offset + fragment_bytes_max);
         let fragment = Fragment {
+            checksum: whole_chunk.checksum,
             offset,
-            bytes: chunk.bytes.slice(offset..chunk_length.min(offset + fragment_bytes_max)),
-            ..chunk
+            bytes: whole_chunk.bytes.slice(offset..end_offset),
         };
         if chunk_length > fragment_bytes_max
-            && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&options.to)
+            && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&receiver_id)
         {
             receiver.fragmented_chunk =
-                Some(FragmentedChunk { receiver_state: request.receiver_state, whole_chunk: chunk });
+                Some(FragmentedChunk { receiver_state: request.receiver_state, whole_chunk });
         }
         Ok(encode_checksummed(&fragment).into())
     }
 
     /// Returns the function that hashes the present rows, on any thread.
     pub(crate) fn row_hasher(&self) -> RowHasher {
-        let reader = self.commit_and_read(|engine| engine.open_reader(DatabaseReader::Audit));
+        let open_result = self.commit_and_read(|engine| engine.open_reader(DatabaseReader::Audit));
         let handle = self.clone();
         Box::new(move || {
-            let reader = reader?;
-            let digest = catch_failure(|| hash_rows(&reader));
+            let reader = open_result?;
+            let hash_result = catch_failure(|| hash_rows(&reader));
+            // A revoked reader fails although the database is sound, so its error is ignored.
             if reader.is_revoked() {
                 return Ok(None);
             }
-            let digest = digest?;
+            let digest = hash_result?;
+            // The scan has measured the rows, so correct the estimate.
             handle.lock().header.rows_bytes = digest.bytes;
             Ok(Some(digest))
         })
@@ -249,7 +259,7 @@ impl Engine {
         self.last_tick_at = now;
         self.transfer_source.tick();
         self.incoming.backoff_ticks_left = self.incoming.backoff_ticks_left.saturating_sub(1);
-        if self.position.is_usable() && self.header.head.call_count > 0 {
+        if self.position.is_usable() && self.header.head.has_calls() {
             // A node works without the ballast, and the database notices a failing disk by itself.
             let _ = self.space.grow_ballast();
         }
@@ -259,7 +269,7 @@ impl Engine {
     fn clean_up(&mut self) -> DatabaseResult<()> {
         self.space.release_ballast_if_needed();
         self.commit(SyncMode::forced_if(self.space.needs_sync()))?;
-        // Some engines reuse the pages of a view only after a sync, and without space no write may follow.
+        // Some storage engines reuse the pages of a view only after a sync. On a full disk, no later write would cause one.
         let is_out_of_space = self.space.is_full || self.incoming.missing_bytes.is_some();
         let has_revoked_readers = self.revoke_readers_over_allowance();
         let must_sync = has_revoked_readers || (is_out_of_space && self.views.can_release_pages());
@@ -270,7 +280,8 @@ impl Engine {
         }
         // The unused space in the files counts only while the disk is short of space, and is then measured afresh.
         self.space.reusable_bytes = 0;
-        if self.space.must_trim_journal() {
+        let is_space_short = self.space.must_trim_journal();
+        if is_space_short {
             self.measure_reusable_bytes()?;
         }
         Ok(())
@@ -300,17 +311,17 @@ impl Engine {
         }
         if report.gap.is_some() {
             if self.is_installing() || self.incoming.backoff_ticks_left > 0 {
-                // The transfer waits for this node. Report an empty chunk as progress, so that the node keeps its source.
-                report.stored = Some((0, TICK_INTERVAL));
-            } else if let Some((source, chunk)) = chunk {
-                let has_made_progress = self.receive(source, &chunk)?;
+                // The delay is this node's own. Report an empty chunk as progress, so that the node keeps its source.
+                let stored_bytes = 0;
+                report.stored = Some((stored_bytes, TICK_INTERVAL));
+            } else if let Some((source, message)) = chunk {
+                let has_made_progress = self.receive(source, &message)?;
                 if has_made_progress {
-                    let chunk_bytes = len_u64(&chunk);
-                    let transfer_nanos =
-                        chunk_bytes.saturating_mul(NANOS_PER_SECOND) / self.settings.transfer_rate.max(1);
-                    report.stored = Some((chunk_bytes, Duration::from_nanos(transfer_nanos)));
+                    let stored_bytes = len_u64(&message);
+                    report.stored = Some((stored_bytes, self.rate_limit_delay(stored_bytes)));
                 }
             }
+            // These steps do nothing without a complete spool. The last one tells whether work may remain.
             for _ in 0..CHUNKS_PER_ROUND {
                 resources.has_more = self.install_next_chunk()?;
             }
@@ -325,7 +336,10 @@ impl Engine {
             self.incoming = IncomingTransfer::default();
             if self.is_at_head() {
                 // Below feature level 6, a copy does not name its version. The rows have at least that of the snapshot.
-                self.recorded_version = self.recorded_version.max(Some(self.position.snapshot_version()));
+                let snapshot_version = self.position.snapshot_version();
+                if self.recorded_version.is_none_or(|version| version < snapshot_version) {
+                    self.recorded_version = Some(snapshot_version);
+                }
             }
             self.clean_up()?;
         }
@@ -333,30 +347,37 @@ impl Engine {
         Ok(())
     }
 
+    /// Returns the time that `bytes` take at the maximum transfer rate. A rate of zero counts as one byte per second.
+    fn rate_limit_delay(&self, bytes: u64) -> Duration {
+        Duration::from_nanos(bytes.saturating_mul(NANOS_PER_SECOND) / self.settings.transfer_rate.max(1))
+    }
+
     fn fill_report(&mut self, round: &mut Round) {
         let Round { report, resources, .. } = round;
         if let Some(spool) = &self.incoming.spool {
             report.source = spool.source;
-            resources.copied_bytes = spool.end.offset;
+            resources.copied_bytes = spool.length();
         } else if let Phase::Copying { source, .. } = self.header.phase {
             report.source = source;
             resources.copied_bytes = self.header.rows_bytes;
         }
         report.head = self.header.head.index;
         report.size = self.header.rows_bytes;
-        report.wants_snapshot = self.position.is_usable()
-            && self.position.revision().call_count > 0
-            && !self.has_nonempty_snapshot;
+        report.wants_snapshot =
+            self.position.is_usable() && self.position.revision().has_calls() && !self.has_nonempty_snapshot;
         let journal_retention = self.transfer_source.receiver_blocking_trim.map(|node| Retention {
             bytes: self.header.journal_bytes,
-            reader: DatabaseReader::Transfer(node),
+            purpose: DatabaseReader::Transfer(node),
         });
-        let largest_retention =
-            self.readers.oldest_retention().max(journal_retention).filter(|retention| retention.bytes > 0);
+        let largest_retention = [self.readers.oldest_retention(), journal_retention]
+            .into_iter()
+            .flatten()
+            .filter(|retention| retention.bytes > 0)
+            .max();
         resources.usage = DatabaseUsage {
             free_bytes: self.space.free_bytes(),
             journal_bytes: self.header.journal_bytes,
-            oldest_reader: largest_retention.map(|retention| retention.reader),
+            oldest_reader: largest_retention.map(|retention| retention.purpose),
             retained_bytes: largest_retention.map_or(0, |retention| retention.bytes),
             dropped_readers: self.readers.revoked_count,
         };

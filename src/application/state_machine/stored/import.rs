@@ -1,7 +1,7 @@
-//! The state machine in memory whose backups a binary with a database can restore.
+//! Migrates a state from memory into a database, by restoring a backup of the in-memory state machine.
 //!
-//! A backup has a snapshot and the commands after it. Only the state machine that they were written for is sure to understand
-//! them, so it applies them, and the database imports the result.
+//! A backup has a snapshot and the commands after it. Only the old state machine is sure to understand them. So the new
+//! binary keeps it as an *importer*, which applies them and then writes the resulting state into the database.
 
 use core::any::Any;
 use core::time::Duration;
@@ -14,7 +14,7 @@ use crate::application::state_machine::restore_error::RestoreError;
 
 pub(crate) const STATE_IN_MEMORY_ERROR: &str = "it holds a state in memory, but this binary has its state on disk; to move it, restore a backup with `Stored::open_with_import`";
 
-/// A database whose type can be recovered.
+/// A database that can be downcast to its concrete type, which the user's import function takes.
 pub(super) trait AnyDatabase: Any + Database {}
 
 impl<D: Database> AnyDatabase for D {}
@@ -31,18 +31,18 @@ pub(super) trait Importer: Send {
 
     fn snapshot(&self) -> Bytes;
 
-    /// Writes the state into the database.
+    /// Writes the state into the database. `version` is the active version of the state machine.
     fn import(&mut self, database: &mut dyn AnyDatabase, version: u16) -> DatabaseResult<()>;
 }
 
 /// How far the import of a backup has come.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ImportPhase {
     /// No backup of a state in memory is being restored.
-    #[default]
     Off,
-    /// Such a backup is being restored, but nothing in it has concerned this state machine so far. A wrapper may add it in a later version.
+    /// Such a backup is being restored, but the importer has not been used yet. It never is if the backup predates this state
+    /// machine, which a wrapper such as `WithMap` can add in a later version.
     Started,
-    /// The importer has got a snapshot or a call.
+    /// The importer has received a snapshot or a call.
     Loaded,
 }

@@ -1,4 +1,4 @@
-//! The progress of a transfer to this node. [`receiver`](super::receiver) has the steps.
+//! The progress of a transfer to this node. [`receiver`](super::receiver) advances it.
 
 use bytes::Bytes;
 
@@ -10,17 +10,19 @@ use super::spool::Spool;
 pub(super) struct IncomingTransfer {
     /// Beginning of a chunk that arrives in fragments.
     pub(super) partial_chunk: Vec<u8>,
-    /// Checksum of that whole chunk.
+    /// Checksum that `partial_chunk` has once it is complete.
     pub(super) chunk_checksum: u64,
+    /// The file beside the database in which a copy arrives. `None` if the data goes straight into the database.
     pub(super) spool: Option<Spool>,
-    /// Whether the missing calls have not fitted, so that a copy is tried.
+    /// Whether to request a copy of the whole state, because the disk lacked the space for the missing calls.
     pub(super) prefers_full_copy: bool,
+    /// `Some` while a copy is only being measured.
     pub(super) estimate: Option<SizeEstimate>,
-    /// The revision whose rows fit, but only in place of the old ones.
+    /// The revision for which an estimate has found that its rows fit on the disk if they replace the old ones in place.
     pub(super) in_place_revision: Option<Revision>,
-    /// Disk space that the last chunk lacked.
+    /// Disk space that the transfer lacks. `None` if there is no shortage.
     pub(super) missing_bytes: Option<u64>,
-    /// Bytes of rows that had arrived when the space ran out. The shortage counts until another attempt gets further.
+    /// Bytes of rows that had arrived when the space ran out. `missing_bytes` stays set until a retry gets as far.
     pub(super) failed_attempt_bytes: u64,
     /// Ticks until a transfer that ran out of space is retried.
     pub(super) backoff_ticks_left: u32,
@@ -28,21 +30,24 @@ pub(super) struct IncomingTransfer {
     pub(super) last_backoff_ticks: u32,
 }
 
-/// A copy of rows that has outgrown its spool. The rest is only counted, to see whether it fits in place of the old state.
+/// A dry run of a copy whose rows do not fit beside the database.
+///
+/// Its chunks are counted and discarded, to see whether the rows would fit in place of the old ones.
 pub(super) struct SizeEstimate {
     pub(super) revision: Revision,
     /// The key after which the next chunk begins.
     pub(super) after_key: Option<Bytes>,
     /// Size of the new rows so far.
-    pub(super) bytes: u64,
+    pub(super) new_rows_bytes: u64,
     pub(super) old_rows: OldRowsScan,
 }
 
-/// The part of the receiver's own rows that an estimate has measured.
+/// An incremental scan that measures the rows in the receiver's own database.
 #[derive(Default)]
 pub(super) struct OldRowsScan {
+    /// Size of the rows scanned so far.
     pub(super) bytes: u64,
-    /// The key after which the measurement continues.
+    /// The key after which the scan continues.
     pub(super) after_key: Option<Bytes>,
     pub(super) is_complete: bool,
 }

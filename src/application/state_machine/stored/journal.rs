@@ -1,8 +1,10 @@
 //! The journal: the latest calls that have changed a database, with their answers, stored in that database.
 //!
+//! A *call* is a command, or another event that changes the state: see [`CallKind`].
+//!
 //! ```text
 //!   record 0         the header: the revision of the rows, and the call at which the journal begins
-//!   record n         the calls of one commit, of which the last one leads to revision n
+//!   record n         the calls of one commit, of which the last one is the nth call of the database
 //!   record 2⁶³ − 1   the anchor, once the node has had to fetch a state
 //! ```
 //!
@@ -15,7 +17,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::database::{Database, DatabaseResult, View};
+use super::database::{Database, DatabaseResult};
+use super::views::OpenView;
 use crate::application::access::Principal;
 use crate::application::state_machine::context::Context;
 use crate::base::codec;
@@ -26,8 +29,13 @@ use crate::base::primitives::{saturating_u64, to_u64};
 pub(super) const FORMAT_VERSION: u8 = 1;
 /// Number of the record that holds the header.
 pub(super) const HEADER_RECORD: u64 = 0;
-/// Number of the record that holds the anchor. Release 0.1.3 never reads it.
+/// Number of the record that holds the anchor: the highest that fits into an `i64`. Release 0.1.3 never reads it.
 pub(super) const ANCHOR_RECORD: u64 = i64::MAX.unsigned_abs();
+
+/// Stands for the cluster time of rows that have arrived without one.
+pub(super) const UNKNOWN_TIME: Duration = Duration::ZERO;
+/// The `source` of a copy that comes from a backup instead of a node.
+pub(super) const FROM_BACKUP: Option<NodeId> = None;
 
 /// Approximate length of a call in a record without its command and its answer, in bytes.
 const CALL_OVERHEAD_BYTES: usize = 32;
@@ -37,26 +45,33 @@ const CALL_OVERHEAD_BYTES: usize = 32;
 pub(super) struct Revision {
     /// Number of calls.
     pub(super) call_count: u64,
-    /// Hash chain over all of them.
+    /// Hash chain over all calls.
     pub(super) chain_hash: u64,
-    /// Index of the log entry that made the last one.
+    /// Index of the log entry that made the last call.
     pub(super) index: LogIndex,
 }
 
 impl Revision {
+    /// The revision of a new database.
+    pub(super) const INITIAL: Revision = Revision { call_count: 0, chain_hash: 0, index: LogIndex::new(0) };
+
+    pub(super) fn has_calls(self) -> bool {
+        self.call_count > 0
+    }
+
     pub(super) fn after_call(self, call: &Call) -> Revision {
         // The tag tells the kinds of calls apart in the hash. The end of a session uses the session's ID, and the other kinds
         // use numbers that no session has: 0, and the three highest.
-        let (kind_tag, command) = match &call.kind {
-            CallKind::Command(command) => (0, &command[..]),
-            CallKind::SessionEnd(session) => (session.value(), &[][..]),
-            CallKind::Raise => (u64::MAX, &[][..]),
-            CallKind::Timer => (u64::MAX - 1, &[][..]),
-            CallKind::Recovery => (u64::MAX - 2, &[][..]),
+        let kind_tag = match &call.kind {
+            CallKind::Command(_) => 0,
+            CallKind::SessionEnd(session) => session.value(),
+            CallKind::Raise => u64::MAX,
+            CallKind::Timer => u64::MAX - 1,
+            CallKind::Recovery => u64::MAX - 2,
         };
-        let time = saturating_u64(call.time.as_nanos());
-        let hashed_fields = [self.chain_hash, call.index.value(), time, kind_tag].map(u64::to_le_bytes);
-        let chain_hash = xxh3_64_with_seed(command, xxh3_64(hashed_fields.as_flattened()));
+        let time_nanos = saturating_u64(call.time.as_nanos());
+        let hashed_fields = [self.chain_hash, call.index.value(), time_nanos, kind_tag].map(u64::to_le_bytes);
+        let chain_hash = xxh3_64_with_seed(call.command(), xxh3_64(hashed_fields.as_flattened()));
         Revision { call_count: self.call_count + 1, chain_hash, index: call.index }
     }
 }
@@ -79,10 +94,13 @@ pub(super) struct Call {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum CallKind {
     Command(Bytes),
+    /// The session with this ID ends.
     SessionEnd(LogIndex),
     /// A new version of the state machine becomes active.
     Raise,
+    /// A deadline of the state machine is reached.
     Timer,
+    /// An operator has recovered the cluster.
     Recovery,
 }
 
@@ -114,8 +132,12 @@ impl Call {
 
     /// Returns its approximate length in a record.
     pub(super) fn approximate_bytes(&self) -> usize {
-        let command_bytes = if let CallKind::Command(command) = &self.kind { command.len() } else { 0 };
-        command_bytes + self.answer.len() + CALL_OVERHEAD_BYTES
+        self.command().len() + self.answer.len() + CALL_OVERHEAD_BYTES
+    }
+
+    /// Returns the command, which is empty for the other kinds of calls.
+    fn command(&self) -> &[u8] {
+        if let CallKind::Command(command) = &self.kind { command } else { &[] }
     }
 }
 
@@ -128,11 +150,12 @@ pub(super) struct Header {
     pub(super) base_call_count: u64,
     /// Total size of the records with calls.
     pub(super) journal_bytes: u64,
-    /// Size of the rows when they were last measured, plus that of all calls since then.
+    /// Estimated size of the rows: their size when they were last measured, plus the size of all calls since then.
     pub(super) rows_bytes: u64,
     pub(super) phase: Phase,
 }
 
+/// Whether a database has a whole state.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Phase {
     /// The rows are those of the head.
@@ -145,14 +168,16 @@ pub(super) enum Phase {
     Corrupt,
 }
 
-/// Ties the rows to snapshots that the journal does not lead to, for a [survivor](super::survivor).
+/// Records that the rows have the same history as some snapshots, although the journal does not connect them.
+///
+/// A [forced recovery](super::survivor) may then continue from the rows.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Anchor {
-    /// Revisions of the same history as the rows.
+    /// Revisions of those snapshots.
     pub(super) snapshots: Vec<Revision>,
-    /// Version of the rows, unless the journal has a call.
+    /// Version of the rows. A call in the journal takes precedence.
     pub(super) version: u16,
-    /// Cluster time of the rows, unless the journal has a call.
+    /// Cluster time of the rows. A call in the journal takes precedence.
     pub(super) time: Duration,
 }
 
@@ -180,7 +205,9 @@ pub enum StateGap {
 /// The calls of one commit.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Record {
+    /// Revision before the first call.
     pub(super) start: Revision,
+    /// Revision after the last call.
     pub(super) end: Revision,
     pub(super) calls: Vec<Call>,
 }
@@ -197,11 +224,18 @@ pub(super) fn encode_checksummed_as(format: u8, value: &impl Serialize) -> Vec<u
     bytes
 }
 
-/// Returns the format and the encoded value, unless the bytes are corrupt.
-pub(super) fn verify_checksum(bytes: &[u8]) -> Option<(u8, &[u8])> {
+/// The content of a record or a message whose checksum is correct.
+pub(super) struct Payload<'a> {
+    pub(super) format: u8,
+    encoded_value: &'a [u8],
+}
+
+/// Returns the content, unless the bytes are corrupt.
+pub(super) fn verify_checksum(bytes: &[u8]) -> Option<Payload<'_>> {
     let (content, checksum) = bytes.split_last_chunk()?;
-    let (format, value) = content.split_first()?;
-    (xxh3_64(content) == u64::from_le_bytes(*checksum)).then_some((*format, value))
+    let (&format, encoded_value) = content.split_first()?;
+    let is_intact = xxh3_64(content) == u64::from_le_bytes(*checksum);
+    is_intact.then_some(Payload { format, encoded_value })
 }
 
 /// Reverses [`encode_checksummed`]. Returns `None` if the bytes are corrupt or of another format.
@@ -210,15 +244,15 @@ pub(super) fn decode_checksummed<T: DeserializeOwned>(bytes: &[u8]) -> Option<T>
 }
 
 pub(super) fn decode_checksummed_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
-    let (actual_format, value) = verify_checksum(bytes)?;
-    if actual_format != format {
+    let payload = verify_checksum(bytes)?;
+    if payload.format != format {
         return None;
     }
-    codec::decode_state(value).ok()
+    codec::decode_state(payload.encoded_value).ok()
 }
 
 /// Reads the record that contains the call with the number `call_count + 1`. Returns `None` if it is missing or corrupt.
-pub(super) fn record_after(view: &dyn View, call_count: u64) -> DatabaseResult<Option<Record>> {
+pub(super) fn record_after(view: &OpenView, call_count: u64) -> DatabaseResult<Option<Record>> {
     let Some((_, bytes)) = view.journal(call_count.saturating_add(1))? else { return Ok(None) };
     let Some(record) = decode_checksummed::<Record>(&bytes) else { return Ok(None) };
     let has_next_call = (record.start.call_count..record.end.call_count).contains(&call_count);
@@ -227,12 +261,13 @@ pub(super) fn record_after(view: &dyn View, call_count: u64) -> DatabaseResult<O
 
 /// Returns whether the journal leads from a revision to the head, with all of its records intact.
 pub(super) fn leads_to_head(
-    view: &dyn View,
+    view: &OpenView,
     header: &Header,
     mut revision: Revision,
 ) -> DatabaseResult<bool> {
     while let Some(calls) = calls_after(view, header, revision)? {
-        if calls.is_empty() {
+        let is_head = calls.is_empty();
+        if is_head {
             return Ok(true);
         }
         revision = calls.iter().fold(revision, Revision::after_call);
@@ -244,7 +279,7 @@ pub(super) fn leads_to_head(
 ///
 /// The list is empty if `revision` is the head. Returns `None` if the journal does not contain that revision.
 pub(super) fn calls_after(
-    view: &dyn View,
+    view: &OpenView,
     header: &Header,
     revision: Revision,
 ) -> DatabaseResult<Option<Vec<Call>>> {
@@ -257,10 +292,13 @@ pub(super) fn calls_after(
     let Some(Record { start: record_start, mut calls, .. }) = record_after(view, revision.call_count)? else {
         return Ok(None);
     };
-    let skipped_count = usize::try_from(revision.call_count - record_start.call_count)?.min(calls.len());
-    let reached_revision =
-        calls.drain(..skipped_count).fold(record_start, |revision, call| revision.after_call(&call));
-    Ok((reached_revision == revision).then_some(calls))
+    // Hash the record's calls up to `revision`, to check that the journal has the same history.
+    let earlier_call_count = usize::try_from(revision.call_count - record_start.call_count)?.min(calls.len());
+    let mut journaled_revision = record_start;
+    for call in calls.drain(..earlier_call_count) {
+        journaled_revision = journaled_revision.after_call(&call);
+    }
+    Ok((journaled_revision == revision).then_some(calls))
 }
 
 pub(super) fn len_u64(bytes: &[u8]) -> u64 {

@@ -1,4 +1,4 @@
-//! Connects [`Stored`] with the trait [`StateMachine`]: it implements that trait, and imports the state of another implementation.
+//! Implements [`StateMachine`] for [`Stored`], and imports the state of an in-memory state machine.
 
 use core::any::Any;
 use core::sync::atomic::Ordering;
@@ -42,7 +42,7 @@ impl StateMachine for Stored {
     }
 
     fn raised(&mut self, context: &Context) {
-        let _ = self.execute(context, CallKind::Raise);
+        self.notify(context, CallKind::Raise);
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -58,20 +58,20 @@ impl StateMachine for Stored {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        // The engine stores an error, and the node finds it through the handle.
-        self.handle.run_guarded(Engine::next_deadline).unwrap_or_default()
+        // A failed database has no deadline. The engine stores the error, where the node finds it later.
+        self.handle.run_guarded(Engine::next_deadline).ok().flatten()
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        let _ = self.execute(context, CallKind::Timer);
+        self.notify(context, CallKind::Timer);
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        let _ = self.execute(context, CallKind::SessionEnd(session));
+        self.notify(context, CallKind::SessionEnd(session));
     }
 
     fn recovered(&mut self, context: &Context) {
-        let _ = self.execute(context, CallKind::Recovery);
+        self.notify(context, CallKind::Recovery);
     }
 
     fn grows(&self, command: &[u8]) -> bool {
@@ -79,10 +79,12 @@ impl StateMachine for Stored {
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        let query_waits = |engine: &mut Engine| Ok(engine.is_at_head() && engine.database()?.waits(query)?);
-        let is_waiting = self.handle.run_guarded(query_waits).unwrap_or(false);
-        // The empty prefix matches every key.
-        is_waiting.then(Bytes::new)
+        let must_wait = self
+            .handle
+            .run_guarded(|engine| Ok(engine.is_at_head() && engine.database()?.waits(query)?))
+            .unwrap_or(false);
+        // The empty prefix matches every key, so any change wakes the query.
+        if must_wait { Some(Bytes::new()) } else { None }
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -90,6 +92,7 @@ impl StateMachine for Stored {
     }
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
+        // `Frozen::write` runs the query on this thread.
         self.prepare_query(*context, query).write()
     }
 
@@ -99,11 +102,12 @@ impl StateMachine for Stored {
 
     fn snapshot(&self) -> Bytes {
         assert!(self.is_registered_with_node.load(Ordering::Relaxed), "{NOT_FORWARDED_MESSAGE}");
-        [&SNAPSHOT_MAGIC[..], &encode_checksummed(&self.handle.lock().position.revision())].concat().into()
+        let encoded_revision = encode_checksummed(&self.handle.lock().position.revision());
+        [SNAPSHOT_MAGIC.as_slice(), &encoded_revision].concat().into()
     }
 
-    /// Returns `true`, so that nodes compare the rows on another thread.
-    fn is_larger_than(&self, _bytes: usize) -> Option<bool> {
+    /// Claims a large state, so that nodes compare the rows on another thread instead of hashing the snapshot.
+    fn is_larger_than(&self, _limit_bytes: usize) -> Option<bool> {
         Some(true)
     }
 
@@ -118,6 +122,7 @@ impl StateMachine for Stored {
         let mut engine = self.handle.lock();
         match revision_in_snapshot(snapshot) {
             Some(revision) => engine.move_to_snapshot(revision, version),
+            // The snapshot is of a state in memory.
             None => engine.use_importer()?.restore(version, snapshot)?,
         }
         Ok(())
@@ -128,8 +133,8 @@ impl Stored {
     /// Opens a database like [`open`](Stored::open), so that it can also be restored from the backup of a state in memory.
     ///
     /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A
-    /// restore loads the backup into it. `import` then gets the database after `initialize` and `raised`, that state
-    /// machine and the active version, and writes the state in the open transaction.
+    /// restore loads the backup into it. It then calls `initialize` and `raised` on the database, and
+    /// `import(database, previous, active_version)`, which writes the state in the open transaction.
     ///
     /// To move a cluster to disk:
     ///
@@ -154,11 +159,18 @@ impl Stored {
         Ok(stored)
     }
 
-    /// Makes a call. The engine also stores its error for the node, so the methods that cannot return one may ignore it.
+    /// Makes a call for a method that cannot return an error. The engine stores the error, where the node finds it later.
+    fn notify(&self, context: &Context, kind: CallKind) {
+        let _ = self.execute(context, kind);
+    }
+
+    /// Makes a call on the database, or answers it from the journal.
     fn execute(&self, context: &Context, kind: CallKind) -> Result<Bytes, CallError> {
         self.handle.run_guarded(|engine| engine.execute_or_replay(Call::new(context, kind)))
     }
 
+    /// Opens a view of the head, and returns the function that answers the query from it. That function also reports any
+    /// error.
     fn prepare_query(&self, context: QueryContext, query: &[u8]) -> Frozen {
         let open_reader = |engine: &mut Engine| {
             if !engine.is_at_head() {
@@ -166,10 +178,12 @@ impl Stored {
             }
             engine.open_reader(DatabaseReader::Query).map(Some)
         };
-        let reader = self.handle.commit_and_read(open_reader);
+        let open_result = self.handle.commit_and_read(open_reader);
         let query = Bytes::copy_from_slice(query);
         Frozen::fallible(move || {
-            let reader = reader?.ok_or_else(|| CallError::new("the database is not at the node's index"))?;
+            let Some(reader) = open_result? else {
+                return Err(CallError::new("the database is not at the node's index"));
+            };
             reader
                 .view()
                 .and_then(|view| view.query_until(&context, &query, &reader.deadline))
@@ -178,8 +192,10 @@ impl Stored {
     }
 }
 
+/// The in-memory state machine `M`, and how to write its state into a database `D`.
 struct TypedImporter<D, M> {
     machine: M,
+    /// Its last argument is the active version.
     import: fn(&mut D, &M, u16) -> DatabaseResult<()>,
 }
 
@@ -201,11 +217,13 @@ impl<D: Database, M: StateMachine + Send> Importer for TypedImporter<D, M> {
     }
 
     fn import(&mut self, database: &mut dyn AnyDatabase, version: u16) -> DatabaseResult<()> {
-        let database: &mut dyn Any = database;
-        (self.import)(database.downcast_mut().expect("both were opened together"), &self.machine, version)
+        let any_database: &mut dyn Any = database;
+        let typed_database = any_database.downcast_mut::<D>().expect("both were opened together");
+        (self.import)(typed_database, &self.machine, version)
     }
 }
 
+/// Makes a call, and returns its answer. Only a command has one.
 fn execute_in_memory(call: &Call, machine: &mut dyn StateMachine) -> DatabaseResult<Bytes> {
     let context = call.context();
     match &call.kind {

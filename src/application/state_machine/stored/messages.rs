@@ -1,16 +1,17 @@
 //! The messages of a state transfer. A node that lacks a revision pulls it from another node, one chunk at a time.
 //!
 //! ```text
-//!   request: what I have ─►  source: its journal contains that    ─► the next calls
-//!                                    it does not                  ─► the first chunk of a view, which it keeps
-//!                                    it has the view being copied ─► the next chunk
+//!   The receiver has                                  The source sends
+//!   a revision that is in the source's journal        the next calls
+//!   a part of a view that the source has kept open    the next chunk of that view
+//!   anything else                                     the first chunk of a new view, which it keeps open
 //! ```
 //!
 //! A request says where the receiver stands, and a chunk says where it continues. So lost, repeated and reordered messages do
 //! no harm, and either side can stop at any time.
 //!
-//! Release 0.1.3 knows only requests of format 1, and the variants that answer them. A request of format 2 also names the
-//! receiver's [`CopyMethod`].
+//! Release 0.1.3 knows only requests of format 1, and neither [`Chunk::VersionedRows`] nor [`Chunk::File`]. A request of
+//! format 2 also names the receiver's [`CopyMethod`].
 
 use core::time::Duration;
 
@@ -28,19 +29,19 @@ const FORMAT_WITH_METHOD: u8 = 2;
 /// What the receiver has.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum ReceiverState {
+    /// No state to build on, so it needs a whole copy.
     Nothing,
+    /// The whole state at this revision.
     Complete(Revision),
-    /// The rows of this revision, up to a key.
+    /// The rows of this revision up to and including this key, which is `None` before the first row.
     Rows(Revision, Option<Bytes>),
-    /// The beginning of the file with this ID.
-    File {
-        id: u64,
-        length: u64,
-    },
+    /// The first `length` bytes of the file with this [ID](FileInfo::id).
+    File { id: u64, length: u64 },
     /// No space for the state, so the source need not keep anything.
     OutOfSpace,
 }
 
+/// A receiver's request for the next chunk, or for the next fragment of one.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Request {
     pub(super) receiver_state: ReceiverState,
@@ -48,7 +49,7 @@ pub(super) struct Request {
     pub(super) needed_call_count: u64,
     /// Lowest version of the state machine that the receiver's binary supports.
     pub(super) lowest_version: u16,
-    /// Number of bytes of the next chunk that have arrived.
+    /// Offset of the requested fragment in its chunk: the number of bytes of that chunk that have arrived.
     pub(super) offset: usize,
     /// The receiver's copy method, which follows the encoded request in format 2. `None` in format 1.
     #[serde(skip)]
@@ -64,21 +65,25 @@ impl Request {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Request> {
-        match decode_checksummed_as(FORMAT_WITH_METHOD, bytes) {
+        match decode_checksummed_as::<(Request, CopyMethod)>(FORMAT_WITH_METHOD, bytes) {
             Some((request, method)) => Some(Request { method: Some(method), ..request }),
+            // The request has format 1, or is corrupt.
             None => decode_checksummed(bytes),
         }
     }
 }
 
+/// The source's answer to a request.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Chunk {
     /// The source has nothing to offer yet.
     Nothing,
+    /// The calls after the revision `start`.
     Calls {
         start: Revision,
         calls: Vec<Call>,
     },
+    /// Rows for a request of format 1.
     Rows(RowsChunk),
     /// Rows with the version and the cluster time of their last call.
     VersionedRows {
@@ -102,27 +107,29 @@ pub(super) struct RowsChunk {
 }
 
 impl RowsChunk {
-    /// Returns the key after which the next chunk begins.
+    /// Returns the last key of the copy so far, after which the next chunk begins.
     pub(super) fn last_key(&self) -> Option<Bytes> {
-        let key = match self.rows.last() {
-            Some((key, _)) => key,
-            None => self.after_key.as_ref()?,
+        let last_key = match self.rows.last() {
+            Some((key, _)) => Some(key),
+            None => self.after_key.as_ref(),
         };
-        // A copy, so that the key does not keep the whole chunk in memory.
-        Some(Bytes::copy_from_slice(key))
+        // Copy the bytes, so that the key does not keep the whole chunk in memory.
+        last_key.map(|key| Bytes::copy_from_slice(key))
     }
 }
 
+/// The bytes at `offset` of a database that is copied as a file.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct FileChunk {
     pub(super) revision: Revision,
+    /// Version of the state machine at that revision.
     pub(super) version: u16,
     pub(super) file: FileInfo,
     pub(super) offset: u64,
     pub(super) bytes: Bytes,
 }
 
-/// The file of one view. Two views of the same revision can differ in their bytes.
+/// Describes the file of one view. Two views of the same revision can differ in their bytes.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct FileInfo {
     /// Random number that the source has given to this copy.
@@ -138,6 +145,7 @@ pub(super) struct FileInfo {
 pub(super) struct Fragment {
     /// Checksum of the whole chunk.
     pub(super) checksum: u64,
+    /// Offset of `bytes` in the encoded chunk.
     pub(super) offset: usize,
     pub(super) bytes: Bytes,
 }

@@ -8,12 +8,15 @@
 //!
 //! # The idea
 //!
-//! Each commit of the database includes a *journal* record with its calls and their answers, and a *header* with its
-//! *revision*: the number of calls so far, and a hash chain over them. A snapshot of [`Stored`] is only a revision, and the
-//! node syncs the database before it saves one. Restoring a snapshot does not touch the database:
+//! A *call* is a command, or another event that changes the state. Each commit of the database includes a *journal*
+//! record with its calls and their answers, and a *header* with its *revision*: the number of calls so far, and a hash
+//! chain over them. The latest revision is the *head*.
+//!
+//! A snapshot of [`Stored`] is only a revision, and the node syncs the database before it saves one. Restoring a snapshot
+//! does not touch the database:
 //!
 //! ```text
-//!   base of the journal ≤ snapshot ≤ head   calls up to the head are answered from the journal
+//!   start of the journal ≤ snapshot ≤ head  calls up to the head are answered from the journal
 //!   anything else                           the node lacks its state, and fetches it from another node
 //! ```
 //!
@@ -25,15 +28,15 @@
 //! | `database` | The traits that a user implements |
 //! | `journal` | Revisions, and the format of records |
 //! | `engine`, `transaction`, `settings` | Batches, commits and the replay |
-//! | `position` | How far the node's log has come, and whether the database fits it |
+//! | `position` | The revision that the node's log has reached, and whether the database contains it |
 //! | `views`, `readers` | A view for each reader, and the bound on what it retains |
 //! | `space`, `directory` | The free space, and the node's own files |
 //! | `messages` | The protocol of a transfer, without a network or a node |
-//! | `source`, `transfer_source` | Its sending side |
-//! | `receiver`, `incoming`, `spool` | Its receiving side |
+//! | `source`, `transfer_source` | The sending side of a transfer |
+//! | `receiver`, `incoming`, `spool` | The receiving side of a transfer |
 //! | `handle` | The operations that a node runs in jobs |
 //! | `survivor` | A forced recovery in the middle of a transfer |
-//! | `archive`, `import` | Backups, and the move of a state from memory |
+//! | `archive`, `import` | Backups, and the migration of a state from memory |
 
 #[cfg_attr(not(feature = "storage"), expect(dead_code, reason = "only the storage layer restores a backup"))]
 mod archive;
@@ -86,7 +89,7 @@ use crate::application::access::Authorizer;
 use crate::application::rules::Rules;
 use crate::base::id::LogIndex;
 
-/// First bytes of a snapshot.
+/// First bytes of a snapshot of [`Stored`], which tell it from the snapshot of a state in memory.
 const SNAPSHOT_MAGIC: &[u8; 16] = b"\x00\xf1state on disk\x5e";
 
 /// The [`StateMachine`](crate::StateMachine) for a state that lives in a [`Database`], and may be larger than memory.
@@ -100,19 +103,23 @@ const SNAPSHOT_MAGIC: &[u8; 16] = b"\x00\xf1state on disk\x5e";
 /// receiver, or a change of the leader. A copy starts again if its source restarts, becomes unreachable, gets no
 /// request for two minutes, or cancels it as a [slow reader](Stored::journal_bytes).
 ///
-/// A copy arrives beside the database. Without space for both, the receiver deletes its old state first, or reports
-/// `no_room_for_state` if even that would not help. During a transfer, its partition replicas are fenced but not
-/// moved, and new topics do not use the node.
+/// The receiver stores a copy in a file beside its database. Without space for both, it deletes its old state first, or
+/// reports `no_room_for_state` if even that would not help. During a transfer, the receiver's partition replicas are fenced
+/// but not moved, and no new topic is placed on it.
 pub struct Stored {
     handle: DatabaseHandle,
     rules: Rules,
     authorizer: Authorizer,
-    /// Whether a node has called [`StateMachine::stored`](crate::StateMachine::stored). Otherwise nothing would sync the database before the log is compacted.
+    /// Whether a node has called [`StateMachine::stored`](crate::StateMachine::stored).
+    ///
+    /// If it has not, the node cannot sync the database before it compacts its log, so snapshots are refused.
     is_registered_with_node: AtomicBool,
 }
 
 impl Stored {
-    /// Reads how far a database has come, which takes constant time. A new one gets its [initial data](Database::initialize).
+    /// Opens a database and reads its latest revision, which takes constant time.
+    ///
+    /// A new database gets its [initial data](Database::initialize).
     ///
     /// # Errors
     ///
@@ -126,17 +133,19 @@ impl Stored {
 
     /// Sets how many bytes of recent commands and answers the database keeps. The default is 1 GiB.
     ///
-    /// A node that has missed less gets only the commands, and otherwise a copy of all rows. The journal is longer
-    /// while a restart or a transfer needs it, and shorter while disk space is.
+    /// A node that has missed fewer bytes fetches only the commands. Any other node needs a copy of all rows. The journal
+    /// exceeds this size while a restart or a transfer needs it, and is trimmed below it while disk space is short.
     ///
-    /// A query, a transfer, a backup and the comparison of replicas each keep a view open. Such a reader may retain
-    /// this many bytes, but at least 16 MiB, plus what it has read, up to the size of the state. When clients have
-    /// written more than that since it began, the node drops the reader, and emits `ReaderDropped`. It also does so
-    /// when the disk has lost half of its free space beyond two reserves, because a checkpoint may need the other half.
+    /// A query, a transfer, a backup and the comparison of replicas each keep a view open, which retains old pages. While
+    /// such a *reader* runs, clients may write the size of the journal (at least 16 MiB), plus as much as the reader has
+    /// read (at most the size of the state). Beyond that, the node drops the reader, and emits `ReaderDropped`.
     ///
-    /// A dropped transfer starts again, and a backup fails. The deadline of a query passes then, or after 60 s
-    /// (`Stored::query_timeout`). A query that ignores it keeps its view. `status` and `rivven_database_retained_bytes`
-    /// show what the oldest reader retains.
+    /// The node also drops a reader once the disk has lost half of the space that was free beyond twice the
+    /// [reserve](Stored::reserve_bytes). A checkpoint of the storage engine may need the other half.
+    ///
+    /// A dropped transfer starts again, and a dropped backup fails. For a dropped query, its [`Deadline`] passes, as it does
+    /// after the [timeout](Stored::query_timeout). A query that ignores its deadline keeps its view. The command `status` and
+    /// the metric `rivven_database_retained_bytes` show what the oldest reader retains.
     ///
     /// After a snapshot, the journal shrinks gradually: by up to 256 records or about 4 MiB with each commit, and once
     /// a second when idle.
@@ -159,8 +168,9 @@ impl Stored {
     ///
     /// See `docs/develop/on-disk-state.md#disk-space`.
     ///
-    /// The node assumes that a command writes at most 1/64 of it, besides four times its own length. Raise it if short commands
-    /// write more, as a bulk `UPDATE` does. A deletion that runs alone may write a quarter of it.
+    /// The node assumes that a command writes at most four times its own length, plus 1/64 of the reserve. Raise the
+    /// reserve if short commands write more, as a bulk `UPDATE` does. A deletion that runs alone may write a quarter of
+    /// the reserve.
     #[must_use]
     pub fn reserve_bytes(self, bytes: u64) -> Stored {
         self.handle.lock().space.reserve_bytes = bytes;
@@ -184,7 +194,7 @@ impl Stored {
         &self.handle
     }
 
-    /// Returns whether these bytes are a snapshot of this state machine.
+    /// Returns whether these bytes are a snapshot of a `Stored`, rather than of a state in memory.
     pub(crate) fn is_snapshot(bytes: &[u8]) -> bool {
         revision_in_snapshot(bytes).is_some()
     }

@@ -1,11 +1,11 @@
 //! The position of a node in the history of its database, and what the node knows about that database.
 //!
-//! | The database is | if it is known to | from | until |
-//! |---|---|---|---|
-//! | *usable* | contain the position | a check that finds no gap | a snapshot is restored, or the state is replaced |
-//! | *trusted* | belong to the same history | a check that finds no gap, or an anchor | a backup is restored into it |
+//! A database is *usable* if it is known to contain the node's position. That holds from a check that finds no [`StateGap`],
+//! until a snapshot is restored or the state is replaced. A node makes calls only on a usable database.
 //!
-//! A node makes calls only on a usable database. It anchors a trusted one to each snapshot that the rows do not match.
+//! A database is *trusted* if it is known to have the same history as the node's log. That holds from such a check or
+//! from an [anchor](super::journal::Anchor), until a backup is restored into it. When a node restores a snapshot that
+//! differs from the rows of a trusted database, it writes an anchor.
 
 use std::collections::VecDeque;
 
@@ -15,12 +15,12 @@ use super::database::DatabaseResult;
 use super::journal::{Call, Revision, StateGap};
 use crate::application::rules::FIRST_VERSION;
 
-/// How far the node's log has come. This is behind the head of the database while the journal is replayed.
+/// The revision that the node's log has reached. It is behind the head of the database while the journal is replayed.
 pub(super) struct ReplayPosition {
     revision: Revision,
-    /// The revision before the last snapshot was restored.
+    /// The value of `revision` just before the last snapshot was restored.
     revision_before_snapshot: Revision,
-    /// Version of the state machine in that snapshot.
+    /// Version of the state machine in the last restored snapshot.
     snapshot_version: u16,
     /// Whether the database is known to contain `revision`.
     is_usable: bool,
@@ -31,13 +31,13 @@ pub(super) struct ReplayPosition {
     journaled_calls: VecDeque<Call>,
 }
 
-/// What a replay does with a call that the journal does not have next.
+/// What a replay does with a call that differs from the next one in the journal.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum MismatchPolicy {
     Fail,
-    /// A [forced recovery](super::survivor) skips it, and all later ones.
+    /// Skips the call, and switches to `SkipAll`. Only a [forced recovery](super::survivor) does this.
     SkipFromMismatch,
-    /// A call has been skipped, so all further calls are skipped, too.
+    /// Skips every call, whether it matches or not.
     SkipAll,
 }
 
@@ -45,8 +45,8 @@ impl ReplayPosition {
     /// Returns the position before the first call, in a database of which nothing is known.
     pub(super) fn new() -> ReplayPosition {
         ReplayPosition {
-            revision: Revision::default(),
-            revision_before_snapshot: Revision::default(),
+            revision: Revision::INITIAL,
+            revision_before_snapshot: Revision::INITIAL,
             snapshot_version: FIRST_VERSION,
             is_usable: false,
             is_trusted: false,
@@ -114,12 +114,12 @@ impl ReplayPosition {
         self.journaled_calls.clear();
     }
 
-    /// Moves to a revision that the database has got by a call or from a backup.
+    /// Moves to a revision that a new call has produced, or that a backup names.
     pub(super) fn advance_to(&mut self, revision: Revision) {
         self.revision = revision;
     }
 
-    /// Moves to the revision of the rows with which a forced recovery continues.
+    /// Jumps to the revision from which a forced recovery continues, and discards the calls that were read ahead.
     pub(super) fn adopt(&mut self, revision: Revision) {
         self.revision = revision;
         self.journaled_calls.clear();
@@ -130,14 +130,16 @@ impl ReplayPosition {
         self.journaled_calls = calls.into();
     }
 
-    /// Moves past a call, which must be the next recorded one. Returns its recorded answer.
+    /// Moves past a call, which must be the next one in the journal. Returns its journaled answer.
     pub(super) fn replay(&mut self, call: &Call) -> DatabaseResult<Bytes> {
         let next_revision = self.revision.after_call(call);
-        let matching_answer = match self.journaled_calls.pop_front() {
-            Some(journaled) if self.revision.after_call(&journaled) == next_revision => {
-                Some(journaled.answer)
-            }
-            Some(_) | None => None,
+        // Two calls are equal if they lead to the same revision.
+        let matching_answer = if let Some(journaled_call) = self.journaled_calls.pop_front()
+            && self.revision.after_call(&journaled_call) == next_revision
+        {
+            Some(journaled_call.answer)
+        } else {
+            None
         };
         self.revision = next_revision;
         match matching_answer {
@@ -156,7 +158,7 @@ impl ReplayPosition {
             if gap.is_some() { MismatchPolicy::SkipAll } else { MismatchPolicy::SkipFromMismatch };
     }
 
-    /// Makes a mismatch an error again. Returns how it was handled until now.
+    /// Makes a mismatch an error again. Returns the previous policy.
     pub(super) fn stop_skipping(&mut self) -> MismatchPolicy {
         core::mem::replace(&mut self.mismatch_policy, MismatchPolicy::Fail)
     }

@@ -1,11 +1,12 @@
 //! The readers of a database, and the bound on what they retain.
 //!
-//! An engine cannot reuse the pages that an open view still sees, and a receiver needs the journal after its copy. So each
-//! reader costs its source as much as is written meanwhile. A fixed limit would keep a large state from ever being copied.
-//! Instead, a reader has an *allowance*, and earns one more byte for each byte that it reads, up to the size of the state. A
-//! reader that is faster than the writers is never dropped, and a stuck one is dropped early.
+//! A storage engine cannot reuse the pages that an open view still sees, and the receiver of a transfer needs the journal
+//! after its copy. So a reader *retains* as many bytes as are written while it runs. A fixed limit would keep a large
+//! state from ever being copied. Instead, a reader has an *allowance*, and earns one byte of *credit* for each byte that
+//! it reads, up to the size of the state.
 //!
-//! To *drop* a reader here means to take its view away with [`Reader::revoke`]. The value lives on, and its reads fail.
+//! A reader that retains more is *revoked*: it loses its view, and its reads fail. Events and metrics call it *dropped*.
+//! A reader that is faster than the writers is never revoked, and a stuck one is revoked early.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -21,7 +22,7 @@ use crate::base::id::NodeId;
 use crate::base::primitives::{lock, to_u64};
 use crate::base::time::Instant;
 
-/// The error of a reader that was dropped.
+/// The error of a revoked reader.
 const REVOKED_MESSAGE: &str =
     "too much was written while it was being read; read faster, write less, or free disk space";
 
@@ -38,28 +39,28 @@ pub enum DatabaseReader {
     /// A backup.
     #[error("a backup")]
     Backup,
-    /// A transfer to this node.
+    /// A transfer to the node with this ID.
     #[error("the transfer to node {0}")]
     Transfer(NodeId),
 }
 
-/// The limits beyond which a reader is dropped. Both count from the time at which it got its view.
+/// The limits beyond which a reader is revoked. Both count from the time at which it got its view.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
-    /// Bytes of new journal records.
-    pub(super) bytes: u64,
+    /// Bytes of journal records that may be written, not counting the reader's credit.
+    pub(super) retained_bytes_max: u64,
     /// Bytes by which the usable disk space may shrink.
     pub(super) lost_space_bytes_max: u64,
 }
 
-/// The bytes that were written since a reader began.
+/// The bytes that were written since a reader began. Values are ordered by these bytes first.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Retention {
     pub(super) bytes: u64,
-    pub(super) reader: DatabaseReader,
+    pub(super) purpose: DatabaseReader,
 }
 
-/// The view of one reader, which the engine can take away.
+/// The view of one reader, which the node can revoke.
 pub(super) struct Reader {
     pub(super) revision: Revision,
     /// Version of the state machine at that revision.
@@ -67,7 +68,7 @@ pub(super) struct Reader {
     /// Cluster time at that revision.
     pub(super) time: Duration,
     pub(super) deadline: Deadline,
-    /// `None` once the reader is dropped.
+    /// `None` once the reader is revoked.
     view: Mutex<Option<Arc<OpenView>>>,
     /// Bytes that it has read so far.
     read_bytes: AtomicU64,
@@ -94,7 +95,7 @@ impl Reader {
         }
     }
 
-    /// Returns the view for one read, unless the reader was dropped.
+    /// Returns the view for one read, unless the reader was revoked.
     pub(super) fn view(&self) -> DatabaseResult<Arc<OpenView>> {
         Ok(lock(&self.view).clone().ok_or(REVOKED_MESSAGE)?)
     }
@@ -103,7 +104,7 @@ impl Reader {
         lock(&self.view).is_none()
     }
 
-    /// Visits rows as [`View::rows`](super::View::rows) does, and fails as soon as the reader is dropped.
+    /// Visits rows as [`View::rows`](super::View::rows) does, and fails as soon as the reader is revoked.
     pub(super) fn rows(
         &self,
         after_key: Option<&[u8]>,
@@ -113,13 +114,14 @@ impl Reader {
             self.read_bytes.fetch_add(len_u64(key) + len_u64(value), Ordering::Relaxed);
             !self.deadline.has_passed() && visit(key, value)
         })?;
-        // A reader that was dropped meanwhile has not seen all rows.
+        // A reader that was revoked meanwhile has not seen all rows.
         if self.is_revoked() {
             return Err(REVOKED_MESSAGE.into());
         }
         Ok(())
     }
 
+    /// Returns the length of the database's file, and records it as the size of the state.
     pub(super) fn file_length(&self) -> DatabaseResult<u64> {
         let length = self.view()?.file_length()?;
         self.state_bytes.store(length, Ordering::Relaxed);
@@ -129,6 +131,7 @@ impl Reader {
     pub(super) fn read_file(&self, offset: u64, length: usize) -> DatabaseResult<Bytes> {
         let mut buffer = vec![0; length];
         self.view()?.read_file(offset, &mut buffer)?;
+        // A range that is read twice earns credit only once.
         self.read_bytes.fetch_max(offset + to_u64(length), Ordering::Relaxed);
         Ok(buffer.into())
     }
@@ -144,15 +147,15 @@ impl Reader {
     }
 }
 
-/// What the engine remembers of a reader, without keeping it alive.
+/// What the node remembers of a reader, without keeping it alive.
 struct Registration {
     purpose: DatabaseReader,
     reader: Weak<Reader>,
-    /// A read that ignores its deadline keeps the view after its reader was dropped.
+    /// The reader's view. It outlives a revocation while a read that ignores its deadline still runs.
     view: Weak<OpenView>,
     /// [`Readers::written_bytes`] when the reader began.
     written_bytes_at_start: u64,
-    /// Usable disk space when the reader began.
+    /// Usable disk space when the reader began, if it was known.
     usable_bytes_at_start: Option<u64>,
     /// Time of the first round of maintenance after the reader began, from which a query's timeout counts. `None` until then.
     first_round_at: Option<Instant>,
@@ -167,12 +170,13 @@ impl Registration {
 /// All readers that have a view.
 #[derive(Default)]
 pub(super) struct Readers {
+    /// Oldest first.
     registrations: Vec<Registration>,
     /// Bytes of the journal records that this process has written.
     pub(super) written_bytes: u64,
-    /// Number of readers that this process has dropped because they retained too much.
+    /// Number of readers that this process has revoked because they retained too much.
     pub(super) revoked_count: u64,
-    /// The last reader that was dropped, until a round of maintenance reports it.
+    /// The last reader that was revoked, until a round of maintenance reports it.
     pub(super) unreported_revocation: Option<DatabaseReader>,
 }
 
@@ -185,10 +189,14 @@ impl Readers {
     ) -> Arc<Reader> {
         let reader = Arc::new(reader);
         self.registrations.retain(Registration::is_open);
+        let view = match &*lock(&reader.view) {
+            Some(view) => Arc::downgrade(view),
+            None => Weak::new(),
+        };
         self.registrations.push(Registration {
             purpose,
             reader: Arc::downgrade(&reader),
-            view: lock(&reader.view).as_ref().map(Arc::downgrade).unwrap_or_default(),
+            view,
             written_bytes_at_start: self.written_bytes,
             usable_bytes_at_start: usable_bytes,
             first_round_at: None,
@@ -196,17 +204,21 @@ impl Readers {
         reader
     }
 
-    /// Drops the readers that retain more than their allowance. Returns whether there were any.
+    /// Revokes the readers that retain more than their allowance, and forgets finished ones.
+    ///
+    /// Returns whether there were any.
     pub(super) fn enforce_allowance(&mut self, allowance: Allowance, usable_bytes: Option<u64>) -> bool {
         let previous_revoked_count = self.revoked_count;
         for registration in core::mem::take(&mut self.registrations) {
             let Some(reader) = registration.reader.upgrade() else { continue };
             let lost_space_bytes = match (registration.usable_bytes_at_start, usable_bytes) {
                 (Some(initial_bytes), Some(current_bytes)) => initial_bytes.saturating_sub(current_bytes),
+                // The space is unknown, so its limit does not apply.
                 (None, _) | (_, None) => 0,
             };
             let retained_bytes = self.written_bytes - registration.written_bytes_at_start;
-            let is_within_allowance = retained_bytes <= allowance.bytes.saturating_add(reader.credit_bytes())
+            let is_within_allowance = retained_bytes
+                <= allowance.retained_bytes_max.saturating_add(reader.credit_bytes())
                 && lost_space_bytes <= allowance.lost_space_bytes_max;
             if !is_within_allowance && !reader.is_revoked() {
                 reader.revoke();
@@ -222,12 +234,14 @@ impl Readers {
         self.unreported_revocation = Some(purpose);
     }
 
-    /// Lets the deadlines of the queries pass that have run for `timeout`.
+    /// Expires the deadline of each query that has run for `timeout`.
     pub(super) fn expire_queries(&mut self, now: Instant, timeout: Duration) {
-        for registration in
-            self.registrations.iter_mut().filter(|registration| registration.purpose == DatabaseReader::Query)
-        {
-            let age = now.saturating_since(*registration.first_round_at.get_or_insert(now));
+        for registration in &mut self.registrations {
+            if registration.purpose != DatabaseReader::Query {
+                continue;
+            }
+            let first_round_at = *registration.first_round_at.get_or_insert(now);
+            let age = now.saturating_since(first_round_at);
             if age >= timeout
                 && let Some(reader) = registration.reader.upgrade()
             {
@@ -236,7 +250,7 @@ impl Readers {
         }
     }
 
-    /// Takes all views away, because the database is replaced or closed.
+    /// Revokes all readers, because the database is replaced or closed.
     pub(super) fn revoke_all(&mut self) {
         for reader in self.registrations.drain(..).filter_map(|registration| registration.reader.upgrade()) {
             reader.revoke();
@@ -246,6 +260,6 @@ impl Readers {
     /// Returns what the oldest reader retains.
     pub(super) fn oldest_retention(&self) -> Option<Retention> {
         let oldest = self.registrations.iter().find(|registration| registration.is_open())?;
-        Some(Retention { bytes: self.written_bytes - oldest.written_bytes_at_start, reader: oldest.purpose })
+        Some(Retention { bytes: self.written_bytes - oldest.written_bytes_at_start, purpose: oldest.purpose })
     }
 }

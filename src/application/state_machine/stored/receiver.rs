@@ -1,10 +1,12 @@
 //! The receiving side of a [transfer](super::messages).
 //!
-//! Calls go straight into the database, which stays whole. A copy goes into the [spool](super::spool) while there is a state to
-//! keep and space for both. Otherwise rows replace the old ones in place, and a file makes the node empty its database first. If
-//! the space would not suffice even so, the transfer pauses and the old state stays.
+//! Calls go straight into the database, which stays whole. A copy of the whole state goes into the [spool](super::spool),
+//! a file beside the database, if there is an old state to keep and space for both. Otherwise, copied rows replace the
+//! old rows in place, and a copied file is spooled after the database has been emptied. If the space would not suffice
+//! even then, the transfer pauses and the old state stays.
 //!
-//! The `receive_*` functions return whether the transfer has made progress. In all functions, a `source` of `None` is a backup.
+//! The `receive_*` functions return whether the transfer has made progress. In all functions, a `source` of `None` is a
+//! backup.
 
 use core::time::Duration;
 
@@ -14,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::database::{CopyMethod, DatabaseResult, ReceivedFile};
 use super::engine::{Engine, catch_failure};
 use super::incoming::{OldRowsScan, SizeEstimate};
-use super::journal::{Call, Phase, Revision, StateGap, decode_checksummed, len_u64};
+use super::journal::{Call, Phase, Revision, StateGap, UNKNOWN_TIME, decode_checksummed, len_u64};
 use super::messages::{Chunk, FileChunk, Fragment, ReceiverState, Request, RowsChunk};
 use super::spool::{COPY_FILE, Spool, SpoolContent, Verification};
 use super::transaction::SyncMode;
@@ -36,7 +38,7 @@ impl Engine {
         } else if let Some(estimate) = &self.incoming.estimate {
             ReceiverState::Rows(estimate.revision, estimate.after_key.clone())
         } else if let Some(spool) = &self.incoming.spool {
-            if spool.completed_for_snapshot.is_some() {
+            if spool.is_complete() {
                 // Asking for no further calls lets the source release its view, and keep the calls for later.
                 needed_call_count = spool.revision.call_count;
             }
@@ -45,6 +47,7 @@ impl Engine {
             self.receiver_state_of_database(gap)
         };
         let copy_method = self.settings.copy_method;
+        // Sources below that feature level may not know the request format that names the method. A file always needs it.
         let can_send_method = copy_method == CopyMethod::File || feature_level >= COPY_METHODS;
         let method = can_send_method.then_some(copy_method);
         Request {
@@ -62,7 +65,7 @@ impl Engine {
         match &self.header.phase {
             Phase::Copying { after_key, .. } => ReceiverState::Rows(self.header.head, after_key.clone()),
             Phase::Complete if self.incoming.prefers_full_copy => ReceiverState::Nothing,
-            // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
+            // An operator who deletes the database of a diverged node wants the leader's rows, not a replay of the commands.
             Phase::Complete if matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
                 ReceiverState::Nothing
             }
@@ -94,13 +97,9 @@ impl Engine {
         match decode_checksummed(&chunk) {
             Some(Chunk::Calls { start, calls }) => self.receive_calls(start, calls, chunk_bytes),
             // This variant has neither the version nor the cluster time. Assume the snapshot's version, and an unknown time.
-            Some(Chunk::Rows(rows)) => self.receive_rows(
-                source,
-                self.position.snapshot_version(),
-                Duration::ZERO,
-                &rows,
-                chunk_bytes,
-            ),
+            Some(Chunk::Rows(rows)) => {
+                self.receive_rows(source, self.position.snapshot_version(), UNKNOWN_TIME, &rows, chunk_bytes)
+            }
             Some(Chunk::VersionedRows { version, time, rows }) => {
                 self.receive_rows(source, version, time, &rows, chunk_bytes)
             }
@@ -111,7 +110,8 @@ impl Engine {
         }
     }
 
-    /// Makes the calls up to the node's revision. Later ones come through the log.
+    /// Executes the calls that follow `start`, up to the revision of the node's snapshot. Later calls come through the
+    /// Raft log.
     fn receive_calls(&mut self, start: Revision, calls: Vec<Call>, chunk_bytes: u64) -> DatabaseResult<bool> {
         if self.header.phase != Phase::Complete || self.header.head != start {
             return Ok(false);
@@ -125,6 +125,7 @@ impl Engine {
             usize::try_from(self.position.revision().call_count.saturating_sub(start.call_count))?;
         for call in calls.into_iter().take(missing_call_count) {
             self.execute_at_head(call)?;
+            // The measured free space includes these calls only after a sync.
             let is_synced = self.space.unsynced_cost_bytes == 0;
             if is_synced && self.space.is_exhausted() {
                 break;
@@ -136,9 +137,11 @@ impl Engine {
         if !self.position.is_trusted() && self.recorded_version.is_some() {
             self.write_anchor()?;
         }
-        Ok(self.header.head != start)
+        let has_made_progress = self.header.head != start;
+        Ok(has_made_progress)
     }
 
+    /// Adds a chunk of rows to the size estimate or to the spool, if there is one, and otherwise to the database.
     fn receive_rows(
         &mut self,
         source: NodeId,
@@ -151,13 +154,12 @@ impl Engine {
         if is_first_chunk {
             self.begin_receiving_rows(source, version, time, chunk.revision)?;
         }
-        if let Some(estimate) = self
-            .incoming
-            .estimate
-            .take_if(|estimate| estimate.revision == chunk.revision && estimate.after_key == chunk.after_key)
-        {
+        let expects_chunk = |estimate: &mut SizeEstimate| {
+            estimate.revision == chunk.revision && estimate.after_key == chunk.after_key
+        };
+        if let Some(estimate) = self.incoming.estimate.take_if(expects_chunk) {
             let old_rows = self.scan_old_rows(estimate.old_rows, chunk_bytes);
-            return self.continue_estimate(estimate.bytes + chunk_bytes, old_rows, chunk);
+            return self.continue_estimate(estimate.new_rows_bytes + chunk_bytes, old_rows, chunk);
         }
         let Some(spool) = &mut self.incoming.spool else {
             // The first chunk needs no check, because storing it deletes the old rows.
@@ -169,16 +171,19 @@ impl Engine {
             }
             return self.store_rows(Some(source), version, time, chunk);
         };
-        if spool.revision != chunk.revision || spool.content != SpoolContent::Rows(chunk.after_key.clone()) {
+        let continues_spool =
+            spool.revision == chunk.revision && spool.content == SpoolContent::Rows(chunk.after_key.clone());
+        if !continues_spool {
             return Ok(false);
         }
         // The spool has taken its space already, but the database will need as much again when it gets these rows.
-        let spooled_bytes = spool.end.offset + chunk_bytes;
+        let spooled_bytes = spool.length() + chunk_bytes;
         if !self.space.can_spare(spooled_bytes) {
             self.discard_spool()?;
             let old_rows = self.scan_old_rows(OldRowsScan::default(), chunk_bytes);
             return self.continue_estimate(spooled_bytes, old_rows, chunk);
         }
+        // An earlier shortage ends when this attempt gets as far as the failed one, or finishes.
         if spooled_bytes >= self.incoming.failed_attempt_bytes || chunk.is_last {
             self.incoming.missing_bytes = None;
         }
@@ -198,7 +203,7 @@ impl Engine {
     ) -> DatabaseResult<()> {
         self.incoming.estimate = None;
         self.discard_spool()?;
-        let has_state = self.header.phase == Phase::Complete && self.header.head.call_count > 0;
+        let has_state = self.header.phase == Phase::Complete && self.header.head.has_calls();
         let replaces_in_place = self.incoming.in_place_revision == Some(revision);
         if has_state
             && !replaces_in_place
@@ -212,10 +217,11 @@ impl Engine {
         Ok(())
     }
 
-    /// Measures the next rows of the database, up to twice `chunk_bytes`.
+    /// Continues to measure the rows of the database, for about twice `chunk_bytes`.
     ///
-    /// The size in the header can be far too low, because a short command can write large rows. The chunks in the spool have
-    /// fitted without the space of the old rows, so the measurement only has to keep up with the chunks that follow them.
+    /// The estimate in the header can be far too low, because a short command can write large rows. The scan can be
+    /// incremental: the spooled chunks have fitted without the space of the old rows, and each later chunk needs at most
+    /// twice its size.
     fn scan_old_rows(&mut self, previous_scan: OldRowsScan, chunk_bytes: u64) -> OldRowsScan {
         if previous_scan.is_complete {
             return previous_scan;
@@ -237,8 +243,9 @@ impl Engine {
         OldRowsScan { bytes: measured_bytes, after_key, is_complete: measured_bytes < measured_bytes_max }
     }
 
-    /// Counts a chunk without storing it. Returns whether the copy, which has `new_rows_bytes` up to and including this
-    /// chunk, fits in place of the old rows.
+    /// Counts a chunk without storing it. Returns whether the copy so far fits in place of the old rows.
+    ///
+    /// `new_rows_bytes` is the size of the copy up to and including this chunk.
     fn continue_estimate(
         &mut self,
         new_rows_bytes: u64,
@@ -247,20 +254,20 @@ impl Engine {
     ) -> DatabaseResult<bool> {
         let old_rows_bytes = self.header.rows_bytes.max(old_rows.bytes);
         // The pages of a B-tree can be half empty, so the growth counts twice.
-        let needed_bytes = new_rows_bytes + new_rows_bytes.saturating_sub(old_rows_bytes);
-        // `clean_up` measures the unused pages only on a tight disk, but a large copy can need them on any.
+        let growth_bytes = new_rows_bytes.saturating_sub(old_rows_bytes);
+        let needed_bytes = new_rows_bytes + growth_bytes;
+        // `clean_up` measures the reusable bytes only while space is short, but a large copy can need them on any disk.
         let lacks_space_without_reuse =
             self.space.shortfall(needed_bytes, old_rows_bytes + self.header.journal_bytes).is_some();
-        if lacks_space_without_reuse && self.space.reusable_bytes == 0 {
+        let is_reusable_space_measured = self.space.reusable_bytes > 0;
+        if lacks_space_without_reuse && !is_reusable_space_measured {
             self.measure_reusable_bytes()?;
         }
-        let is_short_of_failed_attempt =
-            new_rows_bytes < self.incoming.failed_attempt_bytes && !chunk.is_last;
-        let earlier_shortage = if is_short_of_failed_attempt { self.incoming.missing_bytes } else { None };
-        let fits = self.check_space_or_back_off(
-            needed_bytes,
-            old_rows_bytes + self.header.journal_bytes + self.space.reusable_bytes,
-        );
+        // The check below clears `missing_bytes`, but a shortage lasts until this attempt gets as far as the failed one.
+        let is_behind_failed_attempt = new_rows_bytes < self.incoming.failed_attempt_bytes && !chunk.is_last;
+        let earlier_shortage = if is_behind_failed_attempt { self.incoming.missing_bytes } else { None };
+        let freed_bytes = old_rows_bytes + self.header.journal_bytes + self.space.reusable_bytes;
+        let fits = self.check_space_or_back_off(needed_bytes, freed_bytes);
         if fits {
             self.incoming.missing_bytes = earlier_shortage;
         } else {
@@ -270,7 +277,7 @@ impl Engine {
         self.incoming.estimate = (fits && !chunk.is_last).then(|| SizeEstimate {
             revision: chunk.revision,
             after_key: chunk.last_key(),
-            bytes: new_rows_bytes,
+            new_rows_bytes,
             old_rows,
         });
         Ok(fits)
@@ -286,14 +293,15 @@ impl Engine {
     ) -> DatabaseResult<bool> {
         let is_next_chunk =
             matches!(&self.header.phase, Phase::Copying { after_key, .. } if *after_key == chunk.after_key);
-        if chunk.after_key.is_none() {
+        let is_first_chunk = chunk.after_key.is_none();
+        if is_first_chunk {
             self.incoming.prefers_full_copy = false;
             self.begin_copy(chunk.revision, version, time, source)?;
             self.write_anchor()?;
         } else if self.header.head != chunk.revision || !is_next_chunk {
             return Ok(false);
         }
-        // After a restart, the version comes from the anchor. If that was corrupt, take the version of this chunk.
+        // After a restart, the version comes from the anchor. If the anchor was corrupt, take the version of this chunk.
         self.recorded_version.get_or_insert(version);
         let phase = if chunk.is_last {
             Phase::Complete
@@ -306,7 +314,7 @@ impl Engine {
         Ok(true)
     }
 
-    /// Adds a chunk of the engine's file to the spool, if it begins a copy or continues the present one.
+    /// Adds a chunk of the database's file to the spool, if it begins a copy or continues the present one.
     pub(super) fn receive_file(&mut self, source: Option<NodeId>, chunk: &FileChunk) -> DatabaseResult<bool> {
         let content = SpoolContent::File(chunk.file);
         if chunk.offset == 0 {
@@ -314,9 +322,10 @@ impl Engine {
             if self.space.shortfall(chunk.file.length, NOTHING_FREED).is_some() {
                 // A restore never deletes the old file to make space: the database may yet refuse the backup, and no node
                 // could then supply the old state.
-                let database_file_bytes =
-                    if source.is_some() { self.commit_and_view()?.file_length()? } else { 0 };
-                let fits_in_place = self.check_space_or_back_off(chunk.file.length, database_file_bytes);
+                let is_restore = source.is_none();
+                let freed_bytes =
+                    if is_restore { NOTHING_FREED } else { self.commit_and_view()?.file_length()? };
+                let fits_in_place = self.check_space_or_back_off(chunk.file.length, freed_bytes);
                 if !fits_in_place {
                     return Ok(false);
                 }
@@ -339,20 +348,21 @@ impl Engine {
             return Ok(false);
         }
         let Some(spool) = &mut self.incoming.spool else { return Ok(false) };
-        if spool.content != content || spool.end.offset != chunk.offset {
+        if spool.content != content || spool.length() != chunk.offset {
             return Ok(false);
         }
         spool.append(self.space.directory()?, &chunk.bytes)?;
-        spool.completed_for_snapshot =
-            (spool.end.offset >= chunk.file.length).then_some(self.position.revision());
+        let is_complete = spool.length() >= chunk.file.length;
+        spool.completed_for_snapshot = is_complete.then_some(self.position.revision());
         spool.save_progress(self.space.directory()?)?;
         Ok(true)
     }
 
-    /// Checks that `bytes` more fit if `freed_bytes` are released. Otherwise pauses the transfer, each time for longer.
-    fn check_space_or_back_off(&mut self, bytes: u64, freed_bytes: u64) -> bool {
+    /// Returns whether `additional_bytes` fit once `freed_bytes` are released. If not, pauses the transfer with
+    /// exponential backoff.
+    fn check_space_or_back_off(&mut self, additional_bytes: u64, freed_bytes: u64) -> bool {
         self.space.measure();
-        self.incoming.missing_bytes = self.space.shortfall(bytes, freed_bytes);
+        self.incoming.missing_bytes = self.space.shortfall(additional_bytes, freed_bytes);
         if self.incoming.missing_bytes.is_some() {
             self.incoming.prefers_full_copy = false;
             self.incoming.last_backoff_ticks =
@@ -364,7 +374,7 @@ impl Engine {
 
     /// Returns whether a complete spool waits to replace the database.
     pub(super) fn is_installing(&self) -> bool {
-        self.incoming.spool.as_ref().is_some_and(|spool| spool.completed_for_snapshot.is_some())
+        self.incoming.spool.as_ref().is_some_and(Spool::is_complete)
     }
 
     /// Verifies and installs all of a complete spool, unless a read in progress keeps the database's file open.
@@ -377,10 +387,10 @@ impl Engine {
         }
     }
 
-    /// Verifies or installs the next chunk of a complete spool. Returns `false` if there is none, or if a reader is in the way.
+    /// Verifies or installs the next chunk of a complete spool. Returns `false` if there is none, or if a view is still open.
     pub(super) fn install_next_chunk(&mut self) -> DatabaseResult<bool> {
         let Some(spool) = &mut self.incoming.spool else { return Ok(false) };
-        if spool.completed_for_snapshot.is_none() {
+        if !spool.is_complete() {
             return Ok(false);
         }
         let directory = self.space.directory()?;
@@ -398,7 +408,8 @@ impl Engine {
                 self.write_anchor()?;
             }
             (Verification::Intact, SpoolContent::Rows(_)) => {
-                // Without space, the spool is deleted, and the rest comes from the source.
+                // The spool is discarded below after its last chunk, or if it is damaged or the space runs out. Any remaining
+                // rows then come from the source.
                 if let Some(chunk) = spool.read_next_rows(directory)?
                     && !self.space.is_exhausted()
                 {
@@ -414,13 +425,13 @@ impl Engine {
         Ok(true)
     }
 
-    /// Replaces the database by a new one. Returns `false` if a reader is in the way.
+    /// Replaces the database by an empty one. Returns `false` if a view is still open.
     pub(super) fn replace_with_empty_file(&mut self) -> DatabaseResult<bool> {
         self.space.directory()?.create(COPY_FILE)?;
-        self.install_file(Revision::default())
+        self.install_file(Revision::INITIAL)
     }
 
-    /// Replaces the database by the spool's file. Returns `false` if a reader is in the way.
+    /// Replaces the database by the spool's file. Returns `false` if a view is still open.
     fn install_file(&mut self, expected_head: Revision) -> DatabaseResult<bool> {
         let are_views_closed = self.close_views()?;
         if !are_views_closed {
@@ -428,7 +439,8 @@ impl Engine {
         }
         let directory = self.space.directory()?;
         let database = self.database.as_mut().ok_or("it is closed")?;
-        database.install_file(&ReceivedFile::new(COPY_FILE, &|to| directory.rename(COPY_FILE, to)))?;
+        let rename = |new_name: &str| directory.rename(COPY_FILE, new_name);
+        database.install_file(&ReceivedFile::new(COPY_FILE, &rename))?;
         self.incoming.prefers_full_copy = false;
         self.load()?;
         if self.header.head != expected_head || self.header.phase != Phase::Complete {
@@ -447,9 +459,11 @@ impl Engine {
         let Some(directory) = self.space.directory.as_deref() else { return Ok(()) };
         self.has_loaded_spool = true;
         let Some(spool) = Spool::load(directory)? else { return self.discard_spool() };
-        let is_for_this_history = spool
-            .completed_for_snapshot
-            .is_none_or(|snapshot| snapshot == self.position.revision() || self.is_anchored());
+        let is_for_this_history = match spool.completed_for_snapshot {
+            Some(snapshot) => snapshot == self.position.revision() || self.is_anchored(),
+            // An incomplete spool replaces nothing until a source has finished it.
+            None => true,
+        };
         // The earlier process may have had another copy method.
         let can_install =
             self.settings.copy_method == CopyMethod::File || matches!(spool.content, SpoolContent::Rows(_));
@@ -479,11 +493,11 @@ impl Engine {
 
 /// Returns what a receiver with this spool reports.
 fn receiver_state_of_spool(spool: &Spool) -> ReceiverState {
-    if spool.completed_for_snapshot.is_some() {
+    if spool.is_complete() {
         return ReceiverState::Complete(spool.revision);
     }
     match &spool.content {
         SpoolContent::Rows(after_key) => ReceiverState::Rows(spool.revision, after_key.clone()),
-        SpoolContent::File(file) => ReceiverState::File { id: file.id, length: spool.end.offset },
+        SpoolContent::File(file) => ReceiverState::File { id: file.id, length: spool.length() },
     }
 }

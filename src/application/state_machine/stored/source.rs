@@ -1,11 +1,13 @@
-//! The sending side of a [transfer](super::messages). It plans a chunk under the engine's lock, and reads it without.
+//! The sending side of a [transfer](super::messages).
+//!
+//! It plans a chunk under the lock of the [`Engine`], and reads the chunk after releasing that lock.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::database::{CopyMethod, DatabaseResult, View};
+use super::database::{CopyMethod, DatabaseResult};
 use super::engine::Engine;
 use super::journal::{self, Call, Header, Revision, encode_checksummed, len_u64};
 use super::messages::{Chunk, FileChunk, FileInfo, Fragment, ReceiverState, Request, Rows, RowsChunk};
@@ -15,15 +17,15 @@ use super::views::OpenView;
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 
-/// A file is read in multiples of this many bytes, so that no page of an engine is split.
+/// A file is read in multiples of this many bytes, so that no page of a storage engine is split.
 const FILE_READ_ALIGNMENT_BYTES: usize = 64 * 1024;
 
-/// What a node adds to a request that it serves.
+/// The parameters with which a node serves a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ServeOptions {
     /// The receiver, which has sent the request.
     pub(crate) to: NodeId,
-    /// Approximate size of a chunk, in bytes.
+    /// Target size of a chunk, in bytes.
     pub(crate) bytes: usize,
     /// Whether this node's state is known to be the latest, so that it replaces even that of a receiver with more calls.
     pub(crate) is_latest: bool,
@@ -47,7 +49,7 @@ pub(super) enum ReadPlan {
         copy: OutgoingCopy,
         offset: u64,
     },
-    /// The chunk was read for an earlier fragment.
+    /// The whole chunk, which was read for an earlier fragment.
     Cached(Fragment),
 }
 
@@ -55,6 +57,7 @@ impl Engine {
     /// Decides which chunk a receiver gets next, and retains the view and the journal that it needs. A receiver that gets
     /// nothing is forgotten. There must be no open transaction.
     pub(super) fn plan_read(&mut self, options: ServeOptions, request: &Request) -> DatabaseResult<ReadPlan> {
+        // The entry is inserted again below, if the receiver gets a chunk.
         let previous_entry = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
         if !self.position.is_usable() || request.receiver_state == ReceiverState::OutOfSpace {
             return Ok(ReadPlan::Nothing);
@@ -84,12 +87,13 @@ impl Engine {
     ) -> DatabaseResult<ReadPlan> {
         let head = self.header.head;
         if let ReceiverState::Complete(receiver_head) = request.receiver_state {
+            // A receiver that has finished its copy keeps the credit, so that the journal is retained while it catches up.
             if let Some(finished_copy) = receiver.copy.take_if(|copy| copy.reader.revision == receiver_head) {
                 receiver.credit_bytes = finished_copy.reader.credit_bytes();
             }
             // Send only calls, if the journal continues the receiver's state and its binary supports their versions.
             let view = self.committed_view()?;
-            if let Some(calls) = journal::calls_after(&**view, &self.header, receiver_head)?
+            if let Some(calls) = journal::calls_after(&view, &self.header, receiver_head)?
                 && calls.iter().all(|call| call.version >= request.lowest_version)
             {
                 receiver.journal_needed_after = receiver_head.call_count;
@@ -97,14 +101,16 @@ impl Engine {
                 receiver.is_behind = receiver_head.call_count < request.needed_call_count;
                 return Ok(ReadPlan::Calls { view, header: self.header.clone(), start: receiver_head });
             }
-            if receiver_head.call_count > head.call_count && !options.is_latest {
+            let is_receiver_ahead = receiver_head.call_count > head.call_count;
+            if is_receiver_ahead && !options.is_latest {
                 return Ok(ReadPlan::Nothing);
             }
         }
         // Equal revisions have equal rows, so this node can continue a copy that another one has begun.
         let is_copying_head =
             matches!(request.receiver_state, ReceiverState::Rows(revision, _) if revision == head);
-        if is_copying_head && receiver.copy.as_ref().is_some_and(|copy| copy.reader.revision != head) {
+        let has_outdated_copy = receiver.copy.as_ref().is_some_and(|copy| copy.reader.revision != head);
+        if is_copying_head && has_outdated_copy {
             receiver.copy = None;
         }
         let can_head_serve_request = is_copying_head || head.call_count >= request.needed_call_count;
@@ -124,7 +130,9 @@ impl Engine {
             self.settings.copy_method == CopyMethod::File && request.method == Some(CopyMethod::File);
         // Continue where the receiver stands if it has a part of this copy, and otherwise start from the beginning.
         Ok(match request.receiver_state.clone() {
-            ReceiverState::File { id, length } if id == copy.id => ReadPlan::File { copy, offset: length },
+            ReceiverState::File { id, length: received_bytes } if id == copy.id => {
+                ReadPlan::File { copy, offset: received_bytes }
+            }
             _ if sends_file => ReadPlan::File { copy, offset: 0 },
             ReceiverState::Rows(revision, after_key) if revision == copy.reader.revision => {
                 ReadPlan::Rows { reader: copy.reader, after_key }
@@ -153,27 +161,27 @@ impl ReadPlan {
     /// Reads a chunk of about `target_bytes` bytes, and returns it as one fragment.
     pub(super) fn read(self, request: &Request, target_bytes: usize) -> DatabaseResult<Fragment> {
         let chunk = match self {
-            ReadPlan::Cached(chunk) => return Ok(chunk),
+            ReadPlan::Cached(whole_chunk) => return Ok(whole_chunk),
             ReadPlan::Nothing => Chunk::Nothing,
             ReadPlan::Calls { view, header, start } => Chunk::Calls {
                 start,
-                calls: read_calls(&**view, &header, start, request.needed_call_count, target_bytes)?,
+                calls: read_calls(&view, &header, start, request.needed_call_count, target_bytes)?,
             },
             ReadPlan::Rows { reader, after_key } => {
-                let rows = read_rows(&reader, after_key, target_bytes);
-                // A dropped reader fails although the database is sound, so its error is ignored.
+                let read_result = read_rows(&reader, after_key, target_bytes);
+                // A revoked reader fails although the database is sound, so its error is ignored.
                 if reader.is_revoked() {
                     Chunk::Nothing
                 } else if request.method.is_some() {
                     // Only a receiver that names its copy method can decode this variant.
-                    Chunk::VersionedRows { version: reader.version, time: reader.time, rows: rows? }
+                    Chunk::VersionedRows { version: reader.version, time: reader.time, rows: read_result? }
                 } else {
-                    Chunk::Rows(rows?)
+                    Chunk::Rows(read_result?)
                 }
             }
             ReadPlan::File { copy, offset } => {
-                let file_chunk = read_file(&copy.reader, copy.id, offset, target_bytes);
-                if copy.reader.is_revoked() { Chunk::Nothing } else { Chunk::File(file_chunk?) }
+                let read_result = read_file(&copy.reader, copy.id, offset, target_bytes);
+                if copy.reader.is_revoked() { Chunk::Nothing } else { Chunk::File(read_result?) }
             }
         };
         let bytes = Bytes::from(encode_checksummed(&chunk));
@@ -181,15 +189,16 @@ impl ReadPlan {
     }
 }
 
-/// Reads about `target_bytes` bytes of the calls after `reached_revision`, without their answers. It stops at the revision
+/// Reads about `target_bytes` bytes of the calls after `start`, without their answers. It stops at the revision
 /// with `call_count_max` calls.
 fn read_calls(
-    view: &dyn View,
+    view: &OpenView,
     header: &Header,
-    mut reached_revision: Revision,
+    start: Revision,
     call_count_max: u64,
     target_bytes: usize,
 ) -> DatabaseResult<Vec<Call>> {
+    let mut reached_revision = start;
     let mut calls = Vec::new();
     let mut calls_bytes = 0;
     while let Some(next_calls) = journal::calls_after(view, header, reached_revision)?
@@ -199,6 +208,7 @@ fn read_calls(
             if reached_revision.call_count >= call_count_max || calls_bytes >= target_bytes {
                 return Ok(calls);
             }
+            // The receiver computes the answer again.
             call.answer = Bytes::new();
             reached_revision = reached_revision.after_call(&call);
             calls_bytes += call.approximate_bytes();
@@ -214,32 +224,37 @@ pub(super) fn read_rows(
     after_key: Option<Bytes>,
     target_bytes: usize,
 ) -> DatabaseResult<RowsChunk> {
+    // Counting the overhead bounds the memory of a chunk of tiny rows.
+    const ROW_OVERHEAD_BYTES: usize = size_of::<(Bytes, Bytes)>();
     let mut rows = Rows::new();
     let mut rows_bytes = 0;
     let mut is_last = true;
+    // The visitor returns whether to continue the scan.
     reader.rows(after_key.as_deref(), |key, value| {
         if rows_bytes >= target_bytes {
             is_last = false;
             return false;
         }
-        rows_bytes += key.len() + value.len() + size_of::<(Bytes, Bytes)>();
+        rows_bytes += key.len() + value.len() + ROW_OVERHEAD_BYTES;
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         true
     })?;
     Ok(RowsChunk { revision: reader.revision, after_key, rows, is_last })
 }
 
-/// Reads about `target_bytes` bytes of the engine's file.
+/// Reads about `target_bytes` bytes of the database's file.
 pub(super) fn read_file(
     reader: &Reader,
-    id: u64,
+    copy_id: u64,
     offset: u64,
     target_bytes: usize,
 ) -> DatabaseResult<FileChunk> {
     let chunk_bytes = to_u64(target_bytes.next_multiple_of(FILE_READ_ALIGNMENT_BYTES));
-    let file = FileInfo { id, length: reader.file_length()?, chunk_bytes };
-    let remaining_bytes =
-        file.length.checked_sub(offset).ok_or("the receiver is beyond the end of the file")?;
+    let file = FileInfo { id: copy_id, length: reader.file_length()?, chunk_bytes };
+    if offset > file.length {
+        return Err("the receiver is beyond the end of the file".into());
+    }
+    let remaining_bytes = file.length - offset;
     let bytes = reader.read_file(offset, to_usize(remaining_bytes.min(chunk_bytes)))?;
     Ok(FileChunk { revision: reader.revision, version: reader.version, file, offset, bytes })
 }
@@ -254,8 +269,8 @@ pub(crate) struct RowDigest {
 pub(super) fn hash_rows(reader: &Reader) -> DatabaseResult<RowDigest> {
     let mut digest = RowDigest::default();
     reader.rows(None, |key, value| {
-        digest.hash =
-            xxh3_64([digest.hash, xxh3_64(key), xxh3_64(value)].map(u64::to_le_bytes).as_flattened());
+        let hashed_fields = [digest.hash, xxh3_64(key), xxh3_64(value)].map(u64::to_le_bytes);
+        digest.hash = xxh3_64(hashed_fields.as_flattened());
         digest.bytes += len_u64(key) + len_u64(value);
         true
     })?;

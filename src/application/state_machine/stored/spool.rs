@@ -119,6 +119,16 @@ impl Spool {
         [PROGRESS_FILE, NEXT_PROGRESS_FILE, COPY_FILE].into_iter().try_for_each(|name| directory.remove(name))
     }
 
+    /// Returns the number of bytes that have been appended.
+    pub(super) fn length(&self) -> u64 {
+        self.end.offset
+    }
+
+    /// Returns whether the last chunk has arrived.
+    pub(super) fn is_complete(&self) -> bool {
+        self.completed_for_snapshot.is_some()
+    }
+
     /// Returns whether the file has everything that the progress claims.
     pub(super) fn has_all_saved_bytes(&self, directory: &dyn Directory) -> io::Result<bool> {
         Ok(directory.length(COPY_FILE)?.is_some_and(|length| length >= self.end.offset))
@@ -140,9 +150,7 @@ impl Spool {
 
     /// Saves the progress, if the spool is complete or has grown enough.
     pub(super) fn save_progress(&mut self, directory: &dyn Directory) -> io::Result<()> {
-        if self.completed_for_snapshot.is_none()
-            && self.unsaved_bytes < Knob::UnsyncedBytes.or(UNSAVED_BYTES_MAX)
-        {
+        if !self.is_complete() && self.unsaved_bytes < Knob::UnsyncedBytes.or(UNSAVED_BYTES_MAX) {
             return Ok(());
         }
         self.unsaved_bytes = 0;

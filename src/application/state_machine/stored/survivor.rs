@@ -1,8 +1,8 @@
 //! Lets a cluster continue from a whole database that its survivor's log does not lead to.
 //!
-//! A node installs its leader's snapshot first, and fetches the state afterwards. Meanwhile its database is whole, but older
-//! than the snapshot, or newer after a copy. The hash chain cannot show that the two belong together, so the node records that
-//! in an [anchor](super::journal::Anchor) before the snapshot becomes durable.
+//! A node installs its leader's snapshot first, and fetches the state afterwards. Meanwhile its database is whole, but
+//! older than the snapshot, or newer after a copy. The hash chain cannot show that the two belong together, so the node
+//! records that in an [anchor](super::journal::Anchor) before the snapshot becomes durable.
 //!
 //! A forced recovery skips the calls that do not follow from such a database, and takes its revision into the new snapshot.
 
@@ -20,7 +20,7 @@ use crate::base::id::LogIndex;
 impl Engine {
     /// Returns whether the rows are a whole state of the history that the node's snapshot belongs to.
     fn has_fallback_state(&self) -> bool {
-        self.is_anchored() && self.header.phase == Phase::Complete && self.header.head.call_count > 0
+        self.is_anchored() && self.header.phase == Phase::Complete && self.header.head.has_calls()
     }
 
     /// Returns the last revision before the calls of the entry at `index`.
@@ -28,7 +28,7 @@ impl Engine {
         let view = self.commit_and_view()?;
         let mut revision = self.header.head;
         while revision.index == index
-            && let Some(record) = journal::record_after(&**view, revision.call_count - 1)?
+            && let Some(record) = journal::record_after(&view, revision.call_count - 1)?
         {
             revision = record
                 .calls
@@ -41,7 +41,8 @@ impl Engine {
 }
 
 impl DatabaseHandle {
-    /// Returns why a stopped node whose log ends at `last_index` could not continue alone. It first installs a copy that has arrived.
+    /// Returns why a stopped node whose log ends at `last_index` could not continue alone. It first installs a copy that
+    /// has arrived.
     pub(crate) fn find_survivor_gap(&self, last_index: LogIndex) -> Result<Option<StateGap>, CallError> {
         self.run_guarded(|engine| {
             if engine.find_gap(last_index)?.is_none() {

@@ -461,7 +461,7 @@ fn journal_of_an_incomplete_copy_does_not_lead_to_its_head() {
         let mut engine = stored.handle.lock();
         assert!(receive(&mut engine, &Chunk::Rows(one_row(None, is_last))));
         let view = engine.commit_and_view().unwrap();
-        assert_eq!(journal::leads_to_head(&**view, &engine.header, LATER).unwrap(), is_last);
+        assert_eq!(journal::leads_to_head(&view, &engine.header, LATER).unwrap(), is_last);
     }
 }
 

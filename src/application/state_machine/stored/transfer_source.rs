@@ -7,7 +7,7 @@ use super::readers::Reader;
 use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 
-/// Ticks after a dropped reader in which no copy begins, so that the engine can reclaim its pages.
+/// Ticks after a revoked reader in which no copy begins, so that the storage engine can reclaim its pages.
 const COPY_COOLDOWN_TICKS: u32 = 2;
 /// Number of ticks after a failed read in which no copy begins.
 const UNREADABLE_COOLDOWN_TICKS: u32 = 10;
@@ -66,6 +66,12 @@ pub(super) struct Receiver {
     pub(super) fragmented_chunk: Option<FragmentedChunk>,
     /// Number of ticks since its last request.
     pub(super) idle_ticks: u32,
+}
+
+impl Receiver {
+    pub(super) fn needs_record(&self, record_number: u64) -> bool {
+        self.journal_needed_after < record_number
+    }
 }
 
 /// The view that a receiver is copying.
