@@ -20,17 +20,18 @@ struct TimestampedEvent<'a> {
 }
 
 /// Whether each line has its time. Released scripts match whole lines, and decode JSON as an [`Event`], so they get none.
-static SHOWS_TIMESTAMPS: AtomicBool = AtomicBool::new(false);
+static TIMESTAMPS_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Adds the time to all later lines.
 pub fn enable_timestamps() {
-    SHOWS_TIMESTAMPS.store(true, Ordering::Relaxed);
+    TIMESTAMPS_ENABLED.store(true, Ordering::Relaxed);
 }
 
 /// Prints a line of text.
 pub fn print_line(line: &str) {
-    let time = if SHOWS_TIMESTAMPS.load(Ordering::Relaxed) { timestamp() + " " } else { String::new() };
-    EVENTS.send(format!("{time}{line}\n").into_bytes());
+    let time_prefix =
+        if TIMESTAMPS_ENABLED.load(Ordering::Relaxed) { timestamp() + " " } else { String::new() };
+    EVENTS.send(format!("{time_prefix}{line}\n").into_bytes());
 }
 
 /// Prints an event as JSON. Denied messages are left to the audit log, which has a rate limit.
@@ -38,7 +39,7 @@ pub fn print_json(event: &Event) {
     if matches!(event, Event::MessageDenied { .. }) {
         return;
     }
-    let line = if SHOWS_TIMESTAMPS.load(Ordering::Relaxed) {
+    let line = if TIMESTAMPS_ENABLED.load(Ordering::Relaxed) {
         serde_json::to_string(&TimestampedEvent { time: timestamp(), event })
     } else {
         serde_json::to_string(event)
@@ -87,7 +88,7 @@ fn describe(event: &Event) -> String {
         ),
         Event::SnapshotRepaired { at, .. } => format!("the damaged snapshot at index {at} was saved again"),
         Event::SnapshotUnrepaired { reason, .. } => format!("ALARM: the damaged snapshot stays: {reason}"),
-        Event::Diverged(difference) => format!("ALARM: {difference}"),
+        Event::Diverged(divergence) => format!("ALARM: {divergence}"),
         Event::StateUnreadable { at, reason } => {
             format!("ALARM: the state at index {at} cannot be decoded, so the log is not compacted: {reason}")
         }

@@ -50,12 +50,12 @@ pub fn read_client(path: &Path) -> Result<ClientFile, Failure> {
 }
 
 /// Returns the directory in which a command sets up a node, so that `run` finds it with the same `--config`.
-pub fn directory_of(config: &Path) -> Result<&Path, Failure> {
-    match config.parent() {
-        Some(directory) if config.ends_with("node.yaml") => Ok(directory),
+pub fn directory_of(config_path: &Path) -> Result<&Path, Failure> {
+    match config_path.parent() {
+        Some(directory) if config_path.ends_with("node.yaml") => Ok(directory),
         _ => Err(Failure(format!(
             "{}: the file of a new node must be named node.yaml; change --config or RIVVEN_CONFIG",
-            config.display()
+            config_path.display()
         ))),
     }
 }
@@ -85,6 +85,6 @@ pub fn credential_files(key_stem: &Path, tls: &TlsPaths) -> CredentialFiles {
 }
 
 /// Returns the path of the operator's certificate and key for a configuration file, without `.pem` and `.key`.
-pub fn operator_key_stem(config: &Path) -> PathBuf {
-    NodeFile::read(config).map_or_else(|_| config.with_file_name("operator"), |file| file.operator)
+pub fn operator_key_stem(config_path: &Path) -> PathBuf {
+    NodeFile::read(config_path).map_or_else(|_| config_path.with_file_name("operator"), |file| file.operator)
 }

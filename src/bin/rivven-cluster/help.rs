@@ -26,19 +26,19 @@ pub fn grouped(root: Command) -> Command {
     // Building adds the `help` command. A copy is built, because subcommands must get their usage lines from the parse.
     let mut built_root = root.clone();
     built_root.build();
-    let header = root.get_styles().get_header();
-    let literal = root.get_styles().get_literal();
+    let header_style = root.get_styles().get_header();
+    let literal_style = root.get_styles().get_literal();
     let name_width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
-        let _ = writeln!(template, "\n{header}{heading}:{header:#}");
+        let _ = writeln!(template, "\n{header_style}{heading}:{header_style:#}");
         for command in names.iter().filter_map(|name| built_root.find_subcommand(name)) {
             let name = command.get_name();
             let summary = summary(command);
-            let _ = writeln!(template, "  {literal}{name:<name_width$}{literal:#}  {summary}");
+            let _ = writeln!(template, "  {literal_style}{name:<name_width$}{literal_style:#}  {summary}");
         }
     }
-    let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    let _ = write!(template, "\n{header_style}Options:{header_style:#}\n{{options}}{{after-help}}");
     root.help_template(template)
 }
 

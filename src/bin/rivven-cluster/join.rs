@@ -36,7 +36,7 @@ struct SetupOptions {
 }
 
 /// Sets the rack and the Raft role of the node that `folder` sets up.
-fn with_placement(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -> NodeFolder {
+fn with_rack_and_role(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -> NodeFolder {
     let folder = match rack {
         Some(rack) => folder.with_rack(rack),
         None => folder,
@@ -55,7 +55,7 @@ impl SetupOptions {
             Some(folder) => folder,
             None => file::directory_of(&self.config)?,
         };
-        let folder = with_placement(NodeFolder::open(directory)?, self.rack.as_ref(), is_learner);
+        let folder = with_rack_and_role(NodeFolder::open(directory)?, self.rack.as_ref(), is_learner);
         Ok((folder, NodeOptions { metrics_address: self.metrics }))
     }
 }
@@ -166,7 +166,7 @@ pub async fn init(options: &InitOptions) -> Result<(), Failure> {
 
 pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     let token = match &options.token_file {
-        Some(path) => read_token(path)?,
+        Some(token_file) => read_token(token_file)?,
         // Clap requires `--token` if `--token-file` is absent.
         None => options.token.as_deref().unwrap_or_default().parse()?,
     };
@@ -197,14 +197,14 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
         run_command(&folder)
     );
     println!("If your application embeds the node, start it with {} instead.", folder.file().display());
-    for line in describe(&joined).iter() {
+    for line in join_notes(&joined).iter() {
         println!("{line}");
     }
     Ok(())
 }
 
 /// Says what a join has done besides setting up the node.
-fn describe(joined: &Joined) -> Vec<String> {
+fn join_notes(joined: &Joined) -> Vec<String> {
     match joined {
         Joined::Admitted {
             is_inspected: is_address_checked,
@@ -263,16 +263,19 @@ impl UnattendedOptions {
         }
     }
 
-    /// Retries the join until the node with the configuration file at `path` is set up. Does nothing without `--join`.
-    async fn join(&self, path: &Path) -> Result<(), Failure> {
+    /// Retries the join until the node with the configuration file at `config_path` is set up. Does nothing without `--join`.
+    async fn join(&self, config_path: &Path) -> Result<(), Failure> {
         // Clap requires both of these options with `--join`, and rejects them without it.
         let Some(token_file) = &self.token_file else { return Ok(()) };
         let Some(address) = &self.address else { return Ok(()) };
-        let folder =
-            with_placement(NodeFolder::open(file::directory_of(path)?)?, self.rack.as_ref(), self.learner);
+        let folder = with_rack_and_role(
+            NodeFolder::open(file::directory_of(config_path)?)?,
+            self.rack.as_ref(),
+            self.learner,
+        );
         let mut last_reported_error = String::new();
         while !matches!(folder.confirmed_state(&self.join).await?, FolderState::Ready(_)) {
-            let config_before = std::fs::read(path).ok();
+            let config_before = std::fs::read(config_path).ok();
             let attempt = async {
                 let config = JoinConfig::new(read_token(token_file)?, self.join.clone(), address.clone());
                 Ok::<_, Failure>(
@@ -283,11 +286,11 @@ impl UnattendedOptions {
             let outcome = tokio::select! {
                 biased;
                 outcome = attempt => outcome,
-                () = wait_until(|| std::fs::read(path).ok() != config_before) => continue,
+                () = wait_until(|| std::fs::read(config_path).ok() != config_before) => continue,
             };
             match outcome {
                 Ok(joined) => {
-                    for line in describe(&joined).iter() {
+                    for line in join_notes(&joined).iter() {
                         tracing::warn!("{line}");
                     }
                     return Ok(());
@@ -300,7 +303,7 @@ impl UnattendedOptions {
             }
             sleep(RETRY_INTERVAL).await;
         }
-        if let Ok(file) = NodeFile::read(path) {
+        if let Ok(file) = NodeFile::read(config_path) {
             self.warn_of_ignored_flags(&file, address);
         }
         // A mismatch is only a warning: after `init`, the token file may hold a token of the previous cluster until this
@@ -318,19 +321,21 @@ impl UnattendedOptions {
 
     /// Warns of the flags that differ from the file of a node that is set up already.
     fn warn_of_ignored_flags(&self, file: &NodeFile, address: &PeerName) {
-        let path = file.path.display();
+        let config_path = file.path.display();
         let settings = &file.settings;
         let stored_address = &file.runnable.advertise_address;
         if stored_address != address {
             tracing::warn!(
-                "the node keeps its address {stored_address}; to use {address}, change advertise_address in {path}"
+                "the node keeps its address {stored_address}; to use {address}, change advertise_address in {config_path}"
             );
         }
         if self.rack.is_some() && self.rack != settings.rack {
-            tracing::warn!("--rack applies only while a node is set up; change rack in {path}");
+            tracing::warn!("--rack applies only while a node is set up; change rack in {config_path}");
         }
         if self.metrics.is_some() && self.metrics != settings.metrics_address {
-            tracing::warn!("--metrics applies only while a node is set up; change metrics_address in {path}");
+            tracing::warn!(
+                "--metrics applies only while a node is set up; change metrics_address in {config_path}"
+            );
         }
         if self.learner && settings.votes {
             tracing::warn!(

@@ -13,28 +13,28 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 /// Maximum number of lines that wait for a reader.
-const LINES_MAX: usize = 8192;
+const QUEUED_LINES_MAX: usize = 8192;
 /// Maximum time that the process waits at its end until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Events of a node, on the standard output.
 pub static EVENTS: LineQueue = LineQueue {
     thread_name: "rivven events",
-    report_dropped: |dropped_lines| {
-        tracing::warn!("standard output was blocked: {dropped_lines} events are missing from it");
+    report_dropped: |dropped_count| {
+        tracing::warn!("standard output was blocked: {dropped_count} events are missing from it");
         String::new()
     },
-    queue: OnceLock::new(),
-    dropped_lines: AtomicU64::new(0),
+    sender: OnceLock::new(),
+    dropped_count: AtomicU64::new(0),
 };
 /// Log of the program, on the standard error.
 pub static LOG: LineQueue = LineQueue {
     thread_name: "rivven log",
-    report_dropped: |dropped_lines| {
-        format!("standard error was blocked: {dropped_lines} lines are missing here\n")
+    report_dropped: |dropped_count| {
+        format!("standard error was blocked: {dropped_count} lines are missing here\n")
     },
-    queue: OnceLock::new(),
-    dropped_lines: AtomicU64::new(0),
+    sender: OnceLock::new(),
+    dropped_count: AtomicU64::new(0),
 };
 
 /// An output that never blocks its writers.
@@ -44,9 +44,9 @@ pub struct LineQueue {
     /// Reports the number of dropped lines. Returns a text that is written in their place.
     report_dropped: fn(u64) -> String,
     /// Empty until the thread was started.
-    queue: OnceLock<SyncSender<Message>>,
+    sender: OnceLock<SyncSender<Message>>,
     /// Number of lines that were dropped since the last report.
-    dropped_lines: AtomicU64,
+    dropped_count: AtomicU64,
 }
 
 enum Message {
@@ -60,24 +60,24 @@ impl LineQueue {
     pub fn start(&'static self, output: &impl AsFd) -> io::Result<()> {
         // The handles of the standard library have a lock, which a blocked write would keep.
         let file = File::from(output.as_fd().try_clone_to_owned()?);
-        let (queue, messages) = sync_channel(LINES_MAX);
+        let (sender, messages) = sync_channel(QUEUED_LINES_MAX);
         std::thread::Builder::new()
             .name(self.thread_name.to_owned())
-            .spawn(move || self.write(file, &messages))?;
-        self.queue.get_or_init(|| queue);
+            .spawn(move || self.write_messages(file, &messages))?;
+        self.sender.get_or_init(|| sender);
         Ok(())
     }
 
-    fn write(&self, mut file: File, messages: &Receiver<Message>) {
+    fn write_messages(&self, mut file: File, messages: &Receiver<Message>) {
         // A node keeps running when its output is closed or goes to a full disk.
         for message in messages {
             match message {
                 Message::Text(text) => _ = file.write_all(&text),
                 Message::Flush(confirmation_sender) => _ = confirmation_sender.try_send(()),
             }
-            let dropped_lines = self.dropped_lines.swap(0, Ordering::Relaxed);
-            if dropped_lines > 0 {
-                let _ = file.write_all((self.report_dropped)(dropped_lines).as_bytes());
+            let dropped_count = self.dropped_count.swap(0, Ordering::Relaxed);
+            if dropped_count > 0 {
+                let _ = file.write_all((self.report_dropped)(dropped_count).as_bytes());
             }
         }
     }
@@ -85,21 +85,21 @@ impl LineQueue {
     /// Writes a text, which consists of whole lines, as soon as the reader allows it. Without its thread, this writes to the
     /// standard error.
     pub fn send(&self, text: Vec<u8>) {
-        let Some(queue) = self.queue.get() else {
+        let Some(sender) = self.sender.get() else {
             let _ = io::stderr().write_all(&text);
             return;
         };
-        if queue.try_send(Message::Text(text)).is_err() {
-            self.dropped_lines.fetch_add(1, Ordering::Relaxed);
+        if sender.try_send(Message::Text(text)).is_err() {
+            self.dropped_count.fetch_add(1, Ordering::Relaxed);
             metrics::counter!("rivven_lines_dropped_total").increment(1);
         }
     }
 
     /// Waits until all lines are written, but not for a reader that has stalled.
     pub fn flush(&self) {
-        let Some(queue) = self.queue.get() else { return };
+        let Some(sender) = self.sender.get() else { return };
         let (confirmation_sender, confirmation) = sync_channel(1);
-        if queue.try_send(Message::Flush(confirmation_sender)).is_ok() {
+        if sender.try_send(Message::Flush(confirmation_sender)).is_ok() {
             let _ = confirmation.recv_timeout(FLUSH_TIMEOUT);
         }
     }

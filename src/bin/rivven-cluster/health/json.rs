@@ -6,7 +6,7 @@ use rivven_cluster::quic::{ClusterHealth, CrowdedPartition, MemberHealth};
 use serde::Serialize;
 
 use super::problems::Finding;
-use super::survey::{Placement, State, Survey};
+use super::survey::{MemberState, Placement, Survey};
 
 #[derive(Serialize)]
 pub struct Report<'a> {
@@ -36,7 +36,7 @@ struct Member<'a> {
     /// The member's role in Raft.
     part: Part,
     address: Option<&'a PeerName>,
-    state: State,
+    state: MemberState,
     ready: bool,
     /// Reason why the member is not ready.
     not_ready: Option<&'a str>,
@@ -91,7 +91,7 @@ impl<'a> Member<'a> {
             node: member.node,
             part: member.part,
             address: member.address.as_ref(),
-            state: State::of(health, member),
+            state: MemberState::of(health, member),
             ready: member.not_ready.is_none(),
             not_ready: member.not_ready.as_deref(),
             can_stop: member.stop_obstacle.is_none(),

@@ -27,11 +27,11 @@ use crate::plural::counted;
 use crate::waiting::with_wait_notice;
 
 /// Default time to wait for a leader.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default time to wait for a leader in each round of `--watch`.
-const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
+const WATCH_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default time limit of `--wait`.
-const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
+const WAIT_TIME_LIMIT: Duration = Duration::from_mins(5);
 /// Pause between two rounds of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -80,24 +80,25 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
     };
     let timeout = options.connection.timeout;
     if options.watch {
-        let surveyor = Surveyor::open(&options.connection, timeout.unwrap_or(WATCH_TIMEOUT))?;
+        let surveyor = Surveyor::open(&options.connection, timeout.unwrap_or(WATCH_LEADER_TIMEOUT))?;
         return watch::watch(surveyor, options.json).await;
     }
     let survey = if options.wait {
-        let time_limit = timeout.unwrap_or(WAIT_TIMEOUT);
-        let surveyor = Surveyor::open(&options.connection, time_limit.min(TIMEOUT))?;
-        with_wait_notice(&condition.description(), wait(surveyor, condition, time_limit)).await?
+        let time_limit = timeout.unwrap_or(WAIT_TIME_LIMIT);
+        let surveyor = Surveyor::open(&options.connection, time_limit.min(LEADER_TIMEOUT))?;
+        with_wait_notice(&condition.description(), wait_for_condition(surveyor, condition, time_limit))
+            .await?
     } else {
-        let mut surveyor = Surveyor::open(&options.connection, timeout.unwrap_or(TIMEOUT))?;
+        let mut surveyor = Surveyor::open(&options.connection, timeout.unwrap_or(LEADER_TIMEOUT))?;
         let survey = with_wait_notice("all members to answer", surveyor.survey()).await?;
         surveyor.close();
         survey
     };
-    let problems = problems::find(&survey);
+    let findings = problems::find(&survey);
     if options.json {
-        print_json(&json::Report::new(&survey, &problems))?;
+        print_json(&json::Report::new(&survey, &findings))?;
     } else {
-        for line in text::view(&survey, &problems) {
+        for line in text::view(&survey, &findings) {
             println!("{line}");
         }
     }
@@ -105,7 +106,11 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
 }
 
 /// Returns the first survey that meets the condition, or the last one within the time limit.
-async fn wait(mut surveyor: Surveyor, condition: Condition, time_limit: Duration) -> Result<Survey, Failure> {
+async fn wait_for_condition(
+    mut surveyor: Surveyor,
+    condition: Condition,
+    time_limit: Duration,
+) -> Result<Survey, Failure> {
     let deadline = Instant::now() + time_limit;
     let mut survey = surveyor.survey().await?;
     while condition.check(&survey).is_err() {
@@ -126,7 +131,7 @@ impl Condition {
             Condition::Healthy => "a healthy cluster".to_owned(),
             Condition::CanStop(node) => format!("a cluster that can spare node {node}"),
             Condition::Tolerates(failure_count) => {
-                format!("a cluster that tolerates {}", failures(failure_count))
+                format!("a cluster that tolerates {}", format_failure_count(failure_count))
             }
         }
     }
@@ -137,18 +142,18 @@ impl Condition {
         match self {
             Condition::Healthy if health.is_healthy() => Ok(()),
             Condition::Healthy => Err("the cluster is not healthy".to_owned()),
-            Condition::CanStop(node) => can_stop(health, node),
+            Condition::CanStop(node) => check_can_stop(health, node),
             Condition::Tolerates(_) if health.leader.is_none() => Err("the cluster has no leader".to_owned()),
             Condition::Tolerates(failure_count) if health.tolerated_failures >= failure_count => Ok(()),
             Condition::Tolerates(failure_count) => Err(format!(
                 "the cluster tolerates {}, not {failure_count}",
-                failures(health.tolerated_failures)
+                format_failure_count(health.tolerated_failures)
             )),
         }
     }
 }
 
-fn can_stop(health: &ClusterHealth, node: NodeId) -> Result<(), String> {
+fn check_can_stop(health: &ClusterHealth, node: NodeId) -> Result<(), String> {
     let member = health.members.iter().find(|member| member.node == node);
     let member = member.ok_or_else(|| format!("node {node} is no member: see the IDs above"))?;
     match &member.stop_obstacle {
@@ -157,6 +162,6 @@ fn can_stop(health: &ClusterHealth, node: NodeId) -> Result<(), String> {
     }
 }
 
-fn failures(failure_count: usize) -> String {
+fn format_failure_count(failure_count: usize) -> String {
     counted(failure_count, "failure")
 }

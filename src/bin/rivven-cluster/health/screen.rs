@@ -13,7 +13,7 @@ const EVENTS_MAX: usize = 12;
 /// Number of events that stay on the screen even if not all problems fit.
 const EVENTS_MIN: usize = 3;
 /// Height of a terminal that does not report its size.
-const DEFAULT_ROWS: usize = 24;
+const DEFAULT_HEIGHT: usize = 24;
 
 // ANSI escape sequences.
 const CURSOR_HOME: &str = "\x1b[H";
@@ -24,28 +24,32 @@ const ERASE_BELOW: &str = "\x1b[J";
 pub struct Screen {
     events: Vec<String>,
     /// Time of day of the last round.
-    time: String,
+    last_round_time: String,
 }
 
 impl Screen {
     /// Notes a round with this timestamp, and its events.
-    pub fn add_events(&mut self, timestamp: &str, events: &[String]) {
-        time_of_day(timestamp).clone_into(&mut self.time);
-        self.events.extend(events.iter().map(|event| text::printable(&format!("{}  {event}", self.time))));
+    pub fn record_round(&mut self, timestamp: &str, events: &[String]) {
+        time_of_day(timestamp).clone_into(&mut self.last_round_time);
+        self.events.extend(
+            events
+                .iter()
+                .map(|event| text::escape_control_characters(&format!("{}  {event}", self.last_round_time))),
+        );
         self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
     }
 
     /// Returns what overwrites the whole terminal. It changes no mode, so an interruption leaves the last view.
-    pub fn draw(&self, survey: &Survey, problems: &[Finding], verdict: Vec<String>) -> String {
+    pub fn render(&self, survey: &Survey, findings: &[Finding], verdict: Vec<String>) -> String {
         let size = rustix::termios::tcgetwinsize(io::stdout())
             .ok()
             .filter(|size| size.ws_row > 0 && size.ws_col > 0);
-        let rows = size.map_or(DEFAULT_ROWS, |size| usize::from(size.ws_row));
-        let columns = size.map_or(text::columns(), |size| usize::from(size.ws_col));
+        let height = size.map_or(DEFAULT_HEIGHT, |size| usize::from(size.ws_row));
+        let width = size.map_or(text::view_width(), |size| usize::from(size.ws_col));
         let mut frame = CURSOR_HOME.to_owned();
-        for line in self.lines(survey, problems, verdict, rows - 1) {
+        for line in self.lines(survey, findings, verdict, height - 1) {
             // Erasing comes first, because after a full line it would remove the last character.
-            frame += &format!("{ERASE_LINE}{}\n", text::truncate_to_width(&line, columns));
+            frame += &format!("{ERASE_LINE}{}\n", text::truncate_to_width(&line, width));
         }
         frame + ERASE_BELOW
     }
@@ -54,29 +58,29 @@ impl Screen {
     fn lines(
         &self,
         survey: &Survey,
-        problems: &[Finding],
+        findings: &[Finding],
         mut footer: Vec<String>,
-        rows: usize,
+        height: usize,
     ) -> Vec<String> {
         let mut lines = text::overview(survey);
-        footer.extend([String::new(), format!("events until {} UTC:", self.time)]);
-        let rows_for_problems = rows.saturating_sub(footer.len() + self.events.len().min(EVENTS_MIN));
-        for (shown_count, problem) in problems.iter().enumerate() {
-            let mut finding_lines = text::finding(problem);
-            let remaining_count = problems.len() - shown_count;
+        footer.extend([String::new(), format!("events until {} UTC:", self.last_round_time)]);
+        let findings_end = height.saturating_sub(footer.len() + self.events.len().min(EVENTS_MIN));
+        for (shown_count, finding) in findings.iter().enumerate() {
+            let mut finding_lines = text::finding_lines(finding);
+            let remaining_count = findings.len() - shown_count;
             // If more problems follow, one line must stay free to say so.
             let reserved_rows = if remaining_count > 1 { 1 } else { 0 };
-            if shown_count > 0 && lines.len() + finding_lines.len() + reserved_rows > rows_for_problems {
+            if shown_count > 0 && lines.len() + finding_lines.len() + reserved_rows > findings_end {
                 lines.push(format!("{}: see `health`", counted(remaining_count, "more finding")));
                 break;
             }
             lines.append(&mut finding_lines);
         }
         lines.append(&mut footer);
-        let rows_for_events = rows.saturating_sub(lines.len());
+        let rows_for_events = height.saturating_sub(lines.len());
         let hidden_event_count = self.events.len().saturating_sub(rows_for_events);
         lines.extend_from_slice(&self.events[hidden_event_count..]);
-        lines.truncate(rows);
+        lines.truncate(height);
         lines
     }
 }

@@ -18,7 +18,7 @@ pub struct Survey {
     pub cluster: ClusterName,
     pub health: Result<ClusterHealth, Outage>,
     /// The wall clock of this host at the end of the round, in Unix seconds.
-    pub now: u64,
+    pub now_seconds: u64,
     /// The expiry of the command's certificate, in Unix seconds.
     pub certificate_expires_at: Option<u64>,
 }
@@ -41,7 +41,7 @@ pub struct Surveyor {
 /// The condition of a member, in one word.
 #[derive(Clone, Copy, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum State {
+pub enum MemberState {
     Ready,
     Draining,
     Drained,
@@ -73,7 +73,7 @@ impl Surveyor {
     /// Asks all members. Fails only if the cluster denies access.
     pub async fn survey(&mut self) -> Result<Survey, Failure> {
         let mut health = self.query().await?;
-        if has_missed_a_node(&health) {
+        if should_query_again(&health) {
             health = self.query().await?;
         }
         if let Ok(health) = &health {
@@ -82,7 +82,7 @@ impl Surveyor {
         Ok(Survey {
             cluster: self.cluster.clone(),
             health,
-            now: unix_now(),
+            now_seconds: unix_now(),
             certificate_expires_at: self.certificate_expires_at,
         })
     }
@@ -116,7 +116,7 @@ impl Surveyor {
 }
 
 /// Returns whether the client has spent its time on a node that has failed or is cut off, although another one could answer.
-fn has_missed_a_node(health: &Result<ClusterHealth, Outage>) -> bool {
+fn should_query_again(health: &Result<ClusterHealth, Outage>) -> bool {
     let claims_to_lead = |member: &MemberHealth| {
         let raft = member.status.as_ref().and_then(|status| status.raft.as_ref());
         member.not_ready.is_none() && raft.is_some_and(|raft| raft.leader == Some(member.node))
@@ -131,39 +131,39 @@ fn has_missed_a_node(health: &Result<ClusterHealth, Outage>) -> bool {
 }
 
 /// Returns the used part of the file system, as `df` does.
-pub fn disk_percent(vitals: &Vitals) -> Option<u128> {
+pub fn disk_used_percent(vitals: &Vitals) -> Option<u128> {
     let used_bytes = u128::from(vitals.disk_used_bytes?);
     let total_bytes = used_bytes + u128::from(vitals.disk_free_bytes?);
     (total_bytes > 0).then(|| (used_bytes * 100).div_ceil(total_bytes))
 }
 
-impl State {
-    pub fn of(health: &ClusterHealth, member: &MemberHealth) -> State {
+impl MemberState {
+    pub fn of(health: &ClusterHealth, member: &MemberHealth) -> MemberState {
         let node_record = health.metadata.as_ref().and_then(|metadata| metadata.node(member.node));
         let has_replicas =
             || Placement::of(health, member.node).is_some_and(|placement| placement.replicas > 0);
         if member.status.is_none() {
-            return State::Down;
+            return MemberState::Down;
         }
         if member.not_ready.is_some() {
-            return State::Unready;
+            return MemberState::Unready;
         }
         match node_record {
-            Some(node_record) if node_record.is_draining && has_replicas() => State::Draining,
-            Some(node_record) if node_record.is_draining => State::Drained,
-            Some(node_record) if node_record.state == NodeState::Fenced => State::Fenced,
-            Some(_) | None => State::Ready,
+            Some(node_record) if node_record.is_draining && has_replicas() => MemberState::Draining,
+            Some(node_record) if node_record.is_draining => MemberState::Drained,
+            Some(node_record) if node_record.state == NodeState::Fenced => MemberState::Fenced,
+            Some(_) | None => MemberState::Ready,
         }
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            State::Ready => "ready",
-            State::Draining => "draining",
-            State::Drained => "drained",
-            State::Fenced => "fenced",
-            State::Unready => "unready",
-            State::Down => "down",
+            MemberState::Ready => "ready",
+            MemberState::Draining => "draining",
+            MemberState::Drained => "drained",
+            MemberState::Fenced => "fenced",
+            MemberState::Unready => "unready",
+            MemberState::Down => "down",
         }
     }
 }

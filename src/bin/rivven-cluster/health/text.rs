@@ -7,34 +7,34 @@ use rivven_cluster::node::Part;
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::problems::{Finding, Severity};
-use super::survey::{Placement, State, Survey, disk_percent};
+use super::survey::{MemberState, Placement, Survey, disk_used_percent};
 use crate::plural::counted;
 
 /// Limits for the width of the view, in characters.
-const COLUMNS_MAX: usize = 100;
-const COLUMNS_MIN: usize = 40;
-const TITLES: [&str; 11] =
+const VIEW_WIDTH_MAX: usize = 100;
+const VIEW_WIDTH_MIN: usize = 40;
+const COLUMN_TITLES: [&str; 11] =
     ["node", "role", "address", "state", "release", "lag", "leading", "disk", "req/s", "p99", "can stop"];
-/// Index in [`TITLES`] of the column that is truncated if the table is too wide.
+/// Index in [`COLUMN_TITLES`] of the column that is truncated if the table is too wide.
 const ADDRESS_COLUMN: usize = 2;
 const ADDRESS_WIDTH_MIN: usize = 8;
-/// Indexes in [`TITLES`] of the columns with numbers: `node`, and `lag` to `p99`.
-const RIGHT_ALIGNED: [usize; 6] = [0, 5, 6, 7, 8, 9];
+/// Indexes in [`COLUMN_TITLES`] of the columns with numbers: `node`, and `lag` to `p99`.
+const RIGHT_ALIGNED_COLUMNS: [usize; 6] = [0, 5, 6, 7, 8, 9];
 const COLUMN_GAP: &str = "  ";
 const UNKNOWN_CELL: &str = "-";
 
 /// Returns the width of the view.
-pub fn columns() -> usize {
+pub fn view_width() -> usize {
     match rustix::termios::tcgetwinsize(std::io::stdout()) {
-        Ok(size) if size.ws_col > 0 => usize::from(size.ws_col).clamp(COLUMNS_MIN, COLUMNS_MAX),
-        Ok(_) | Err(_) => COLUMNS_MAX,
+        Ok(size) if size.ws_col > 0 => usize::from(size.ws_col).clamp(VIEW_WIDTH_MIN, VIEW_WIDTH_MAX),
+        Ok(_) | Err(_) => VIEW_WIDTH_MAX,
     }
 }
 
 /// Returns the whole view. Its last line is the verdict.
-pub fn view(survey: &Survey, problems: &[Finding]) -> Vec<String> {
+pub fn view(survey: &Survey, findings: &[Finding]) -> Vec<String> {
     let mut lines = overview(survey);
-    lines.extend(problems.iter().flat_map(finding));
+    lines.extend(findings.iter().flat_map(finding_lines));
     lines.extend(verdict(survey));
     lines
 }
@@ -52,7 +52,7 @@ pub fn overview(survey: &Survey) -> Vec<String> {
 }
 
 /// Returns the lines of a problem, and an empty one.
-pub fn finding(finding: &Finding) -> Vec<String> {
+pub fn finding_lines(finding: &Finding) -> Vec<String> {
     let label = match finding.severity {
         Severity::Problem => "PROBLEM",
         Severity::Note => "NOTE",
@@ -88,7 +88,7 @@ pub fn verdict(survey: &Survey) -> Vec<String> {
 }
 
 fn headline(health: &ClusterHealth) -> String {
-    let mut facts = vec![leadership(health)];
+    let mut facts = vec![describe_leadership(health)];
     let learner_count = health.members.iter().filter(|member| member.part == Part::Learner).count();
     facts.push(counted(health.members.len() - learner_count, "voter"));
     if learner_count > 0 {
@@ -104,7 +104,7 @@ fn headline(health: &ClusterHealth) -> String {
 }
 
 /// Says which node leads.
-pub fn leadership(health: &ClusterHealth) -> String {
+pub fn describe_leadership(health: &ClusterHealth) -> String {
     let Some(leader) = health.members.iter().find(|member| Some(member.node) == health.leader) else {
         return "no leader".to_owned();
     };
@@ -115,17 +115,17 @@ pub fn leadership(health: &ClusterHealth) -> String {
 }
 
 fn table(health: &ClusterHealth) -> Vec<String> {
-    let mut rows = vec![TITLES.map(str::to_owned)];
+    let mut rows = vec![COLUMN_TITLES.map(str::to_owned)];
     rows.extend(health.members.iter().map(|member| row(health, member)));
-    let mut widths: [usize; TITLES.len()] =
+    let mut widths: [usize; COLUMN_TITLES.len()] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
     let table_width = widths.iter().sum::<usize>() + COLUMN_GAP.len() * (widths.len() - 1);
-    let excess_width = table_width.saturating_sub(columns());
+    let excess_width = table_width.saturating_sub(view_width());
     widths[ADDRESS_COLUMN] = widths[ADDRESS_COLUMN].saturating_sub(excess_width).max(ADDRESS_WIDTH_MIN);
-    let format_row = |row: &[String; TITLES.len()]| {
+    let format_row = |row: &[String; COLUMN_TITLES.len()]| {
         let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
             let cell = truncate_to_width(cell, width);
-            if RIGHT_ALIGNED.contains(&column) {
+            if RIGHT_ALIGNED_COLUMNS.contains(&column) {
                 format!("{cell:>width$}")
             } else {
                 format!("{cell:<width$}")
@@ -136,11 +136,11 @@ fn table(health: &ClusterHealth) -> Vec<String> {
     rows.iter().map(format_row).collect()
 }
 
-fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] {
+fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.len()] {
     let or_unknown = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN_CELL.to_owned());
     let vitals = member.vitals();
     let release = match vitals {
-        Some(vitals) => Some(printable(&vitals.release)),
+        Some(vitals) => Some(escape_control_characters(&vitals.release)),
         // A node of an earlier release answers without vitals.
         None if member.status.is_some() => Some("earlier".to_owned()),
         None => None,
@@ -150,17 +150,17 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] 
     [
         member.node.to_string(),
         crate::members::role(member.part, health.leader == Some(member.node)).to_owned(),
-        printable(member.address.as_ref().map_or("unknown", PeerName::as_str)),
-        State::of(health, member).name().to_owned(),
+        escape_control_characters(member.address.as_ref().map_or("unknown", PeerName::as_str)),
+        MemberState::of(health, member).name().to_owned(),
         or_unknown(release),
         or_unknown(member.lag.map(short_number)),
         or_unknown(
             Placement::of(health, member.node)
                 .map(|placement| format!("{}/{}", placement.leads, placement.replicas)),
         ),
-        or_unknown(vitals.and_then(disk_percent).map(|percent| format!("{percent}%"))),
+        or_unknown(vitals.and_then(disk_used_percent).map(|percent| format!("{percent}%"))),
         or_unknown(vitals.map(|vitals| short_number(vitals.requests_per_second))),
-        or_unknown(p99.map(short_time)),
+        or_unknown(p99.map(short_duration)),
         yes_or_no(member.stop_obstacle.is_none()).to_owned(),
     ]
 }
@@ -173,12 +173,12 @@ fn short_number(number: u64) -> String {
     }
 }
 
-fn short_time(time: Duration) -> String {
-    let tenths_of_ms = time.as_micros().div_ceil(100);
+fn short_duration(duration: Duration) -> String {
+    let tenths_of_ms = duration.as_micros().div_ceil(100);
     match tenths_of_ms {
         ..100 => format!("{}.{}ms", tenths_of_ms / 10, tenths_of_ms % 10),
         100..100_000 => format!("{}ms", tenths_of_ms / 10),
-        100_000.. => format!("{}s", time.as_secs()),
+        100_000.. => format!("{}s", duration.as_secs()),
     }
 }
 
@@ -195,7 +195,7 @@ pub fn truncate_to_width(text: &str, width: usize) -> String {
 }
 
 /// Escapes control characters, which a peer or a user could have put into a name.
-pub fn printable(text: &str) -> String {
+pub fn escape_control_characters(text: &str) -> String {
     let escape = |character: char| {
         if character.is_control() { character.escape_debug().to_string() } else { character.into() }
     };
@@ -204,24 +204,24 @@ pub fn printable(text: &str) -> String {
 
 /// Breaks a text into lines, and indents all but the first. A command in backquotes stays on one line if it can.
 pub fn wrap(text: &str, indent: &str) -> Vec<String> {
-    wrap_at(columns(), text, indent)
+    wrap_at(view_width(), text, indent)
 }
 
-fn wrap_at(columns: usize, text: &str, indent: &str) -> Vec<String> {
-    let text = printable(text);
+fn wrap_at(width: usize, text: &str, indent: &str) -> Vec<String> {
+    let text = escape_control_characters(text);
     let mut remaining_chars: Vec<char> = text.chars().collect();
     let mut lines = Vec::new();
-    while remaining_chars.len() > columns {
+    while remaining_chars.len() > width {
         // An odd number of backquotes precedes a position inside a command.
         let is_quoted = |position: usize| {
             remaining_chars[..position].iter().filter(|character| **character == '`').count() % 2 == 1
         };
         let break_candidates =
-            || (indent.len() + 1..=columns).rev().filter(|position| remaining_chars[*position] == ' ');
+            || (indent.len() + 1..=width).rev().filter(|position| remaining_chars[*position] == ' ');
         let line_end = break_candidates()
             .find(|position| !is_quoted(*position))
             .or_else(|| break_candidates().next())
-            .unwrap_or(columns);
+            .unwrap_or(width);
         lines.push(remaining_chars[..line_end].iter().collect());
         let after_break =
             remaining_chars[line_end..].iter().copied().skip_while(|character| *character == ' ');
@@ -240,10 +240,8 @@ mod tests {
         let first = "x".repeat(90);
         let lines = wrap_at(100, &format!("{first} `member cancel 4` \x1b[2J"), COLUMN_GAP);
         assert_eq!(lines, [&first, "  `member cancel 4` \\u{1b}[2J"]);
-        let lengths: Vec<usize> = wrap_at(100, &"ü".repeat(250), COLUMN_GAP)
-            .iter()
-            .map(|format_row| format_row.chars().count())
-            .collect();
+        let lengths: Vec<usize> =
+            wrap_at(100, &"ü".repeat(250), COLUMN_GAP).iter().map(|line| line.chars().count()).collect();
         assert_eq!(lengths, [100, 100, 54]);
     }
 
@@ -251,6 +249,6 @@ mod tests {
     fn figures_have_at_most_six_characters() {
         assert_eq!([9_999, 250_000, 31_000_000].map(short_number), ["9999", "250k", "31M"]);
         let times = [40, 2_560, 9_999_000, 12_000_000].map(Duration::from_micros);
-        assert_eq!(times.map(short_time), ["0.1ms", "2.6ms", "9999ms", "12s"]);
+        assert_eq!(times.map(short_duration), ["0.1ms", "2.6ms", "9999ms", "12s"]);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::changes::Changes;
+use super::changes::ChangeTracker;
 use super::json::Report;
 use super::problems;
 use super::screen::Screen;
@@ -18,7 +18,7 @@ use crate::output::Failure;
 use crate::waiting::with_wait_notice;
 
 /// Pause between two rounds, and the time after which a round is late.
-const INTERVAL: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A line of `--watch --json`.
 #[derive(Serialize)]
@@ -31,36 +31,36 @@ struct Round<'a> {
 
 /// Runs until the process is interrupted or its output is closed.
 pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
-    let is_terminal = io::stdout().is_terminal()
+    let can_redraw = io::stdout().is_terminal()
         && std::env::var_os("TERM").is_none_or(|terminal_type| terminal_type != "dumb");
-    let mut screen = (is_terminal && !json).then(Screen::default);
-    let mut changes = Changes::default();
+    let mut screen = (can_redraw && !json).then(Screen::default);
+    let mut change_tracker = ChangeTracker::default();
     let mut survey = with_wait_notice("all members to answer", surveyor.survey()).await?;
     let mut is_first_round = true;
     loop {
         let time = timestamp();
-        let problems = problems::find(&survey);
-        let events = changes.update(&survey, &problems);
+        let findings = problems::find(&survey);
+        let events = change_tracker.update(&survey, &findings);
         let output = if let Some(screen) = &mut screen {
-            screen.add_events(&time, &events);
-            screen.draw(&survey, &problems, text::verdict(&survey))
+            screen.record_round(&time, &events);
+            screen.render(&survey, &findings, text::verdict(&survey))
         } else if json {
-            let round = Round { time: &time, report: Report::new(&survey, &problems), events: &events };
+            let round = Round { time: &time, report: Report::new(&survey, &findings), events: &events };
             serde_json::to_string(&round)? + "\n"
         } else {
-            let mut lines = if is_first_round { text::view(&survey, &problems) } else { Vec::new() };
+            let mut lines = if is_first_round { text::view(&survey, &findings) } else { Vec::new() };
             lines.extend(events.iter().flat_map(|event| text::wrap(&format!("{time}  {event}"), "  ")));
             lines.iter().map(|line| format!("{line}\n")).collect()
         };
-        if !write(&output) {
+        if !print_and_flush(&output) {
             return Ok(());
         }
         is_first_round = false;
         let shown_at = Instant::now();
-        sleep(INTERVAL).await;
-        let mut round = pin!(surveyor.survey());
+        sleep(ROUND_INTERVAL).await;
+        let mut pending_survey = pin!(surveyor.survey());
         survey = loop {
-            if let Ok(next_survey) = timeout(INTERVAL, &mut round).await {
+            if let Ok(next_survey) = timeout(ROUND_INTERVAL, &mut pending_survey).await {
                 break next_survey?;
             }
             // The last verdict must not stay on the screen while the cluster fails.
@@ -68,14 +68,14 @@ pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
                 let age_seconds = shown_at.elapsed().as_secs();
                 let delay_notice =
                     format!("waiting for a node that does not answer; this view is {age_seconds} s old");
-                write(&screen.draw(&survey, &problems, vec![delay_notice]));
+                print_and_flush(&screen.render(&survey, &findings, vec![delay_notice]));
             }
         };
     }
 }
 
 /// Returns `false` if the output is closed.
-fn write(text: &str) -> bool {
+fn print_and_flush(text: &str) -> bool {
     let mut output = io::stdout().lock();
     crate::output::record_write_result(output.write_all(text.as_bytes()).and_then(|()| output.flush()))
 }

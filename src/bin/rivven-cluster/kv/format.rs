@@ -35,7 +35,7 @@ impl Format {
 }
 
 /// Returns a line with fields that are separated by tabs.
-pub(super) fn line(fields: &[&[u8]]) -> Vec<u8> {
+pub(super) fn tab_separated_line(fields: &[&[u8]]) -> Vec<u8> {
     let mut line = fields.join(&b'\t');
     line.push(b'\n');
     line
@@ -48,6 +48,6 @@ pub fn print_bytes(bytes: &[u8]) -> bool {
 }
 
 /// Returns the bytes of an argument.
-pub fn bytes(argument: &OsStr) -> Bytes {
+pub fn to_bytes(argument: &OsStr) -> Bytes {
     Bytes::copy_from_slice(argument.as_bytes())
 }

@@ -84,7 +84,7 @@ impl TransactionDocument {
     }
 
     /// Returns the transaction for the cluster.
-    pub fn transaction(self, encoding: Encoding) -> Result<Transaction, Failure> {
+    pub fn into_transaction(self, encoding: Encoding) -> Result<Transaction, Failure> {
         let mut transaction = Transaction::new();
         for condition in self.conditions {
             let key_name = condition.key.clone();
@@ -97,7 +97,7 @@ impl TransactionDocument {
             transaction.conditions.extend(tests.into_iter().map(|test| (key.clone(), test)));
         }
         let operations = |steps: Vec<Step>| -> Result<Vec<Operation>, Failure> {
-            steps.into_iter().map(|step| step.operation(encoding)).collect()
+            steps.into_iter().map(|step| step.into_operation(encoding)).collect()
         };
         transaction.then = operations(self.then)?;
         transaction.otherwise = operations(self.otherwise)?;
@@ -121,17 +121,17 @@ impl Condition {
 }
 
 impl Step {
-    fn operation(self, encoding: Encoding) -> Result<Operation, Failure> {
+    fn into_operation(self, encoding: Encoding) -> Result<Operation, Failure> {
         Ok(match self {
             Step::Put { key, value } => Operation::put(encoding.decode(key)?, encoding.decode(value)?),
-            Step::Delete(keys) => Operation::Delete(keys.range(encoding)?),
-            Step::Get(keys) => Operation::Scan(Scan::of(keys.range(encoding)?)),
+            Step::Delete(keys) => Operation::Delete(keys.into_range(encoding)?),
+            Step::Get(keys) => Operation::Scan(Scan::of(keys.into_range(encoding)?)),
         })
     }
 }
 
 impl Keys {
-    fn range(self, encoding: Encoding) -> Result<Range, Failure> {
+    fn into_range(self, encoding: Encoding) -> Result<Range, Failure> {
         Ok(match self {
             Keys::Key(key) => Range::key(encoding.decode(key)?),
             Keys::Prefix(prefix) => Range::prefix(encoding.decode(prefix)?),
@@ -145,12 +145,12 @@ pub struct KeyList {
     /// Index at which they were read. A watch can continue there.
     pub at: Option<LogIndex>,
     /// The keys, in order.
-    pub keys: Vec<Key>,
+    pub keys: Vec<KeyJson>,
 }
 
 /// A key and its entry.
 #[derive(Serialize)]
-pub struct Key {
+pub struct KeyJson {
     key: String,
     #[serde(flatten)]
     stored: EntryJson,
@@ -159,10 +159,10 @@ pub struct Key {
     version: Option<u64>,
 }
 
-impl Key {
+impl KeyJson {
     /// Adds how often the key was set.
-    pub fn with_version(self, version: Option<u64>) -> Key {
-        Key { version, ..self }
+    pub fn with_version(self, version: Option<u64>) -> KeyJson {
+        KeyJson { version, ..self }
     }
 }
 
@@ -201,7 +201,7 @@ pub struct TransactionResult {
 enum OperationResult {
     Put { before: Option<EntryJson> },
     Delete { count: u64 },
-    Get { keys: Vec<Key>, next: Option<String> },
+    Get { keys: Vec<KeyJson>, next: Option<String> },
 }
 
 impl Encoding {
@@ -223,13 +223,13 @@ impl Encoding {
     }
 
     /// Returns a key with its value.
-    pub fn key(self, (key, entry): &(Bytes, Entry)) -> Key {
-        Key { key: self.encode(key), stored: self.entry_json(entry), version: None }
+    pub fn key_json(self, (key, entry): &(Bytes, Entry)) -> KeyJson {
+        KeyJson { key: self.encode(key), stored: self.entry_json(entry), version: None }
     }
 
     /// Returns a key without its value.
-    pub fn key_only(self, (key, entry): &(Bytes, Entry)) -> Key {
-        Key {
+    pub fn key_json_without_value(self, (key, entry): &(Bytes, Entry)) -> KeyJson {
+        KeyJson {
             key: self.encode(key),
             stored: EntryJson { value: None, ..self.entry_json(entry) },
             version: None,
@@ -258,7 +258,7 @@ impl Encoding {
             }
             Outcome::Deleted(count) => OperationResult::Delete { count: *count },
             Outcome::Scanned(page) => OperationResult::Get {
-                keys: page.entries.iter().map(|entry| self.key(entry)).collect(),
+                keys: page.entries.iter().map(|entry| self.key_json(entry)).collect(),
                 next: page.next.as_ref().map(|next| self.encode(next)),
             },
             _ => {
@@ -281,8 +281,8 @@ mod tests {
     use super::*;
 
     fn problem(json: &str, encoding: Encoding) -> String {
-        let transaction =
-            TransactionDocument::parse(json.as_bytes()).and_then(|document| document.transaction(encoding));
+        let transaction = TransactionDocument::parse(json.as_bytes())
+            .and_then(|document| document.into_transaction(encoding));
         transaction.unwrap_err().to_string()
     }
 
@@ -290,7 +290,7 @@ mod tests {
     fn the_example_in_the_help_is_a_transaction() {
         let example = &TRANSACTION_HELP[TRANSACTION_HELP.find("  {\n").unwrap()..];
         let transaction =
-            TransactionDocument::parse(example.as_bytes()).unwrap().transaction(Encoding::Text).unwrap();
+            TransactionDocument::parse(example.as_bytes()).unwrap().into_transaction(Encoding::Text).unwrap();
         let expected = Transaction::new()
             .when("from", Test::Value("100".into()))
             .when("closed", Test::Absent)

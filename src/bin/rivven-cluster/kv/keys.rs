@@ -9,7 +9,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Id};
 use rivven_cluster::kv::Range;
 
-use super::format::bytes;
+use super::format::to_bytes;
 
 /// The keys that a command works on.
 #[derive(Debug, Eq, PartialEq)]
@@ -30,22 +30,22 @@ struct RawKeys {
 
 impl Keys {
     /// Returns the key or the prefix.
-    pub(super) fn text(&self) -> &OsStr {
+    pub(super) fn key_or_prefix(&self) -> &OsStr {
         let (Keys::One(text) | Keys::Prefix(text)) = self;
         text
     }
 
     pub(super) fn range(&self) -> Range {
         match self {
-            Keys::One(key) => Range::key(bytes(key)),
-            Keys::Prefix(_) => self.range_of_prefix(),
+            Keys::One(key) => Range::key(to_bytes(key)),
+            Keys::Prefix(_) => self.prefix_range(),
         }
     }
 
     /// Returns the range of a command for which a key is a prefix, too.
-    pub(super) fn range_of_prefix(&self) -> Range {
-        crate::values::warn_of_wildcards(self.text());
-        Range::prefix(bytes(self.text()))
+    pub(super) fn prefix_range(&self) -> Range {
+        crate::values::warn_of_wildcards(self.key_or_prefix());
+        Range::prefix(to_bytes(self.key_or_prefix()))
     }
 }
 

@@ -20,10 +20,10 @@ use rivven_cluster::kv::Range;
 use rivven_cluster::quic::Client;
 
 use self::format::Format;
-pub use self::format::{EXIT_ABSENT, bytes, print_bytes};
+pub use self::format::{EXIT_ABSENT, print_bytes, to_bytes};
 use self::json::TRANSACTION_HELP;
 use self::keys::Keys;
-use self::read::Pages;
+use self::read::Pager;
 use crate::confirm::Confirmation;
 use crate::connection::ConnectionOptions;
 use crate::output::Failure;
@@ -180,9 +180,9 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
             return read::get(client, key, revision.index(), *raw, format).await;
         }
         Action::Get { keys: keys @ Keys::Prefix(prefix), revision, format, .. } => {
-            let pages = Pages::open(client, keys.range(), revision.index()).await?;
+            let pager = Pager::open(client, keys.range(), revision.index()).await?;
             let keys_only = false;
-            let key_count = read::list(pages, keys_only, format).await?;
+            let key_count = read::list(pager, keys_only, format).await?;
             if key_count == 0 {
                 eprintln!("error: no key has the prefix {prefix:?}");
                 return Ok(ExitCode::from(EXIT_ABSENT));
@@ -195,18 +195,18 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
             write::delete(client, keys, confirmation, *json).await?;
         }
         Action::List { keys, revision, limit, keys_only, count, format, .. } => {
-            let range = keys.as_ref().map_or_else(Range::all, Keys::range_of_prefix);
+            let range = keys.as_ref().map_or_else(Range::all, Keys::prefix_range);
             if *count {
                 // The number is also its JSON.
                 let count = client.count(range).await?;
                 println!("{count}");
             } else {
-                let pages = Pages::open(client, range, revision.index()).await?;
-                let pages = match limit {
-                    Some(limit) => pages.limited_to(*limit),
-                    None => pages,
+                let pager = Pager::open(client, range, revision.index()).await?;
+                let pager = match limit {
+                    Some(limit) => pager.limited_to(*limit),
+                    None => pager,
                 };
-                read::list(pages, *keys_only, format).await?;
+                read::list(pager, *keys_only, format).await?;
             }
         }
         Action::Watch { keys, after, format, .. } => {

@@ -10,8 +10,8 @@ use rivven_cluster::kv::{Entry, Range, Refusal, Scan};
 use rivven_cluster::quic::{Client, ClientError, Watch};
 use tokio::time::sleep;
 
-use super::format::{Format, line, print_bytes};
-use super::read::Pages;
+use super::format::{Format, print_bytes, tab_separated_line};
+use super::read::Pager;
 use crate::output::Failure;
 
 /// Pause before the watch tries again after a failure.
@@ -97,11 +97,11 @@ async fn resync(
     range: &Range,
     printed_keys: &BTreeSet<Bytes>,
 ) -> Result<(Vec<Change<Entry>>, Watch), ClientError> {
-    let mut pages = Pages::current(client, range.clone());
+    let mut pager = Pager::current(client, range.clone());
     let mut changes = Vec::new();
     let mut at = LogIndex::default();
     let mut deleted_keys = printed_keys.clone();
-    while let Some(page) = pages.next().await? {
+    while let Some(page) = pager.next().await? {
         at = page.at;
         for (key, entry) in page.entries {
             deleted_keys.remove(&key);
@@ -116,7 +116,7 @@ fn change_line(change: &Change<Entry>) -> Vec<u8> {
     let at = change.at.to_string();
     let key = &change.key[..];
     match &change.after {
-        Some(entry) => line(&[at.as_bytes(), &b"put"[..], key, &entry.value[..]]),
-        None => line(&[at.as_bytes(), &b"delete"[..], key]),
+        Some(entry) => tab_separated_line(&[at.as_bytes(), &b"put"[..], key, &entry.value[..]]),
+        None => tab_separated_line(&[at.as_bytes(), &b"delete"[..], key]),
     }
 }

@@ -17,7 +17,7 @@ use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::wire::FRAME_BYTES_MAX;
 use serde_json::json;
 
-use super::format::{EXIT_ABSENT, Format, bytes, line, print_bytes};
+use super::format::{EXIT_ABSENT, Format, print_bytes, tab_separated_line, to_bytes};
 use super::json::{Encoding, TransactionDocument};
 use super::keys::Keys;
 use crate::confirm::Confirmation;
@@ -31,10 +31,11 @@ pub(super) async fn put(
     ttl: Option<Duration>,
     json: bool,
 ) -> Result<(), Failure> {
-    let value = if value == "-" { Bytes::from(read(Path::new(value))?) } else { bytes(value) };
+    let value =
+        if value == "-" { Bytes::from(read_file_or_stdin(Path::new(value))?) } else { to_bytes(value) };
     let at = match ttl {
-        Some(ttl) => put_ephemeral(client, Operation::hold(bytes(key), value), ttl).await?,
-        None => client.put(bytes(key), value).await?.index,
+        Some(ttl) => put_ephemeral(client, Operation::hold(to_bytes(key), value), ttl).await?,
+        None => client.put(to_bytes(key), value).await?.index,
     };
     if json {
         return print_json(&json!({ "at": at }));
@@ -62,7 +63,7 @@ pub(super) async fn delete(
 ) -> Result<(), Failure> {
     let range = keys.range();
     confirm_deletion(client, &range, confirmation).await?;
-    let count = delete_range(client, bytes(keys.text()), range).await?;
+    let count = delete_range(client, to_bytes(keys.key_or_prefix()), range).await?;
     if json {
         return print_json(&json!({ "deleted": count }));
     }
@@ -95,22 +96,22 @@ async fn confirm_deletion(
 /// Deletes the keys of a range, which begins at `start`. Returns how many existed.
 async fn delete_range(client: &Client, start: Bytes, range: Range) -> Result<u64, Failure> {
     let mut deleted_count = 0;
-    let mut current_range = range.clone();
+    let mut batch_range = range.clone();
     loop {
-        let deletion = Transaction::new().then(Operation::Delete(current_range.clone()));
+        let deletion = Transaction::new().then(Operation::Delete(batch_range.clone()));
         match client.transact(&deletion).await {
             Ok(transacted) => {
                 deleted_count += transacted.outcomes.iter().map(count_deleted).sum::<u64>();
-                if current_range == range {
+                if batch_range == range {
                     return Ok(deleted_count);
                 }
-                current_range = range.clone();
+                batch_range = range.clone();
             }
             Err(ClientError::Refused(Refusal::TooManyKeys)) => {
                 // The next transaction deletes only as many keys as are allowed, from the start of the range.
                 let first_keys = Scan { limit: DELETED_MAX, ..Scan::of(range.clone()) };
                 let next_key = client.scan(first_keys).await?.next;
-                current_range =
+                batch_range =
                     next_key.map_or(range.clone(), |next_key| Range::between(start.clone(), next_key));
             }
             Err(error) => return Err(error.into()),
@@ -129,8 +130,8 @@ pub(super) async fn transact(
     format: &Format,
 ) -> Result<ExitCode, Failure> {
     let encoding = format.encoding();
-    let parse_result = TransactionDocument::parse(&read(file)?)
-        .and_then(|document| document.transaction(encoding.unwrap_or(Encoding::Text)));
+    let parse_result = TransactionDocument::parse(&read_file_or_stdin(file)?)
+        .and_then(|document| document.into_transaction(encoding.unwrap_or(Encoding::Text)));
     let transaction = parse_result.map_err(|problem| Failure(format!("{}: {problem}", file.display())))?;
     for operation in transaction.then.iter().chain(&transaction.otherwise) {
         if let Operation::Delete(range) = operation {
@@ -140,26 +141,29 @@ pub(super) async fn transact(
     let transacted = client.transact(&transaction).await?;
     match encoding {
         Some(encoding) => print_json(&encoding.transaction_result(&transacted)?)?,
-        None => print(&transacted),
+        None => print_transaction_result(&transacted),
     }
     Ok(if transacted.is_met { ExitCode::SUCCESS } else { ExitCode::from(EXIT_ABSENT) })
 }
 
 /// Prints the result of a transaction, and then the keys that it has read, a line each.
-fn print(transacted: &Transacted) {
+fn print_transaction_result(transacted: &Transacted) {
     let Transacted { is_met, at, outcomes } = transacted;
     let condition_text = if *is_met { "all conditions hold" } else { "a condition does not hold" };
     println!("{condition_text}; applied at index {at}");
     for outcome in outcomes {
         if let Outcome::Scanned(page) = outcome {
-            let lines = page.entries.iter().flat_map(|(key, entry)| line(&[&key[..], &entry.value[..]]));
+            let lines = page
+                .entries
+                .iter()
+                .flat_map(|(key, entry)| tab_separated_line(&[&key[..], &entry.value[..]]));
             print_bytes(&lines.collect::<Vec<u8>>());
         }
     }
 }
 
 /// Reads a file, or the standard input if the path is `-`.
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+fn read_file_or_stdin(path: &Path) -> Result<Vec<u8>, Failure> {
     let problem = |problem: &dyn Display| Failure(format!("{}: {problem}", path.display()));
     let source: Box<dyn Read> = if path.as_os_str() == "-" {
         Box::new(io::stdin())

@@ -26,7 +26,7 @@ const EXIT_NOT_FOUND: u8 = 127;
 /// Exit code after a signal, without the number of the signal.
 const SIGNAL_EXIT_BASE: i32 = 128;
 /// Interval between two attempts to kill processes that may start others meanwhile.
-pub const KILL_INTERVAL: Duration = Duration::from_millis(20);
+pub const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Time after which processes that do not end are reported. The system cannot end one that waits for a broken disk.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -44,24 +44,24 @@ pub const FORWARDED_SIGNALS: [SignalKind; 7] = [
 /// A command that is running below its [guard](super::guard). If this process ends, the guard kills it.
 pub struct RunningCommand {
     guard: Child,
-    has_own_group: bool,
+    has_own_process_group: bool,
 }
 
 impl RunningCommand {
     /// Starts a command with a fencing token in its environment. The guard reports if it cannot be started.
-    pub fn start(command: &[OsString], token: u64) -> io::Result<RunningCommand> {
+    pub fn start(command: &[OsString], fencing_token: u64) -> io::Result<RunningCommand> {
         adopt_orphans()?;
-        let has_own_group = File::open("/dev/tty").is_err();
+        let has_own_process_group = File::open("/dev/tty").is_err();
         // On Linux, this is the program that runs, even if its file was replaced since.
         let executable =
             if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
         let mut guard = Command::new(executable);
         guard.arg0("rivven-cluster").args(["guard", "--parent", &getpid().to_string(), "--"]).args(command);
-        guard.env(TOKEN_VARIABLE, token.to_string());
-        if has_own_group {
+        guard.env(TOKEN_VARIABLE, fencing_token.to_string());
+        if has_own_process_group {
             guard.process_group(0);
         }
-        Ok(RunningCommand { guard: guard.spawn()?, has_own_group })
+        Ok(RunningCommand { guard: guard.spawn()?, has_own_process_group })
     }
 
     /// Waits until the command and all that it has started have ended. Returns the exit code of the command.
@@ -77,30 +77,30 @@ impl RunningCommand {
     pub fn forward(&self, signal: SignalKind) {
         // A terminal sends these to the whole process group. Many programs stop at once when they get them twice.
         let is_from_terminal = [SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
-        if self.has_own_group || !is_from_terminal {
-            self.send(signal);
+        if self.has_own_process_group || !is_from_terminal {
+            self.send_signal(signal);
         }
     }
 
     /// Ends everything with SIGTERM, and at `kill_at` with SIGKILL.
     pub async fn kill(mut self, kill_at: Instant) {
-        self.send(SignalKind::terminate());
+        self.send_signal(SignalKind::terminate());
         if timeout_at(kill_at, self.guard.wait()).await.is_err() {
             self.kill_all().await;
         }
     }
 
-    fn send(&self, signal: SignalKind) {
+    fn send_signal(&self, signal: SignalKind) {
         let Some(signal) = Signal::from_named_raw(signal.as_raw_value()) else { return };
-        let Some(guard_id) = self.guard() else { return };
-        if descendants(guard_id).is_empty() {
+        let Some(guard_pid) = self.guard_pid() else { return };
+        if descendants(guard_pid).is_empty() {
             // The guard has not started the command yet. It ends by the signal, and never starts it.
-            if let Some(guard_id) = Pid::from_raw(guard_id) {
-                let _ = kill_process(guard_id, signal);
+            if let Some(guard_pid) = Pid::from_raw(guard_pid) {
+                let _ = kill_process(guard_pid, signal);
             }
             return;
         }
-        let denied_processes = signal_descendants(guard_id, signal);
+        let denied_processes = signal_descendants(guard_pid, signal);
         if !denied_processes.is_empty() {
             eprintln!("error: no permission to signal processes {}", format_process_ids(&denied_processes));
         }
@@ -108,17 +108,17 @@ impl RunningCommand {
 
     /// Kills everything that the command has started, and waits until it has ended.
     async fn kill_all(&mut self) {
-        let began_at = Instant::now();
+        let started_at = Instant::now();
         loop {
             // Without its guard, what is left belongs to this process.
-            let root = self.guard().unwrap_or(getpid().as_raw_pid());
-            signal_descendants(root, Signal::KILL);
-            let has_guard_exited = timeout(KILL_INTERVAL, self.guard.wait()).await.is_ok();
-            let remaining_processes = descendants(root);
+            let root_pid = self.guard_pid().unwrap_or(getpid().as_raw_pid());
+            signal_descendants(root_pid, Signal::KILL);
+            let has_guard_exited = timeout(KILL_RETRY_INTERVAL, self.guard.wait()).await.is_ok();
+            let remaining_processes = descendants(root_pid);
             if has_guard_exited && remaining_processes.is_empty() {
                 return;
             }
-            if began_at.elapsed() >= KILL_TIMEOUT {
+            if started_at.elapsed() >= KILL_TIMEOUT {
                 return eprintln!(
                     "error: these processes cannot be killed and are still running: {}",
                     format_process_ids(&remaining_processes)
@@ -128,7 +128,7 @@ impl RunningCommand {
     }
 
     /// Returns the process ID of the guard while it runs.
-    fn guard(&self) -> Option<i32> {
+    fn guard_pid(&self) -> Option<i32> {
         // It keeps its ID until its end was seen here.
         self.guard.id()?.try_into().ok()
     }
@@ -139,7 +139,7 @@ fn format_process_ids(processes: &[i32]) -> String {
 }
 
 /// Returns the exit code for a command that could not be started.
-pub fn exit_code_of_failure(error: &io::Error) -> u8 {
+pub fn exit_code_of_spawn_error(error: &io::Error) -> u8 {
     if error.kind() == ErrorKind::NotFound { EXIT_NOT_FOUND } else { EXIT_NOT_EXECUTABLE }
 }
 

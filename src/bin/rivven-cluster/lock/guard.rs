@@ -31,7 +31,7 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, wai
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
-use super::command::{FORWARDED_SIGNALS, KILL_INTERVAL, exit_code_of_failure, exit_code_of_signal};
+use super::command::{FORWARDED_SIGNALS, KILL_RETRY_INTERVAL, exit_code_of_signal, exit_code_of_spawn_error};
 use super::processes::{adopt_orphans, descendants, signal_descendants};
 use crate::output::Failure;
 use crate::signals::Signals;
@@ -64,17 +64,17 @@ struct CommandExit {
 pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
     adopt_orphans()?;
     request_parent_death_signal()?;
-    let own_process_id = getpid().as_raw_pid();
-    let parent = Pid::from_raw(options.parent);
+    let own_pid = getpid().as_raw_pid();
+    let parent_pid = Pid::from_raw(options.parent);
     // `lock` passes on what the command has to know. Signals of a terminal reach the command without help.
     let signal_kinds = [&FORWARDED_SIGNALS[..], &[SignalKind::child()]].concat();
     let mut signals = Signals::listen(&signal_kinds)?;
     let (program, arguments) = options.command.split_first().expect("an argument is required");
-    let command_id = match Command::new(program).args(arguments).spawn() {
-        Ok(command_id) => Pid::from_child(&command_id),
+    let command_pid = match Command::new(program).args(arguments).spawn() {
+        Ok(child) => Pid::from_child(&child),
         Err(error) => {
             eprintln!("error: cannot run {program:?}: {error}");
-            return Ok(ExitCode::from(exit_code_of_failure(&error)));
+            return Ok(ExitCode::from(exit_code_of_spawn_error(&error)));
         }
     };
     let mut command_exit: Option<CommandExit> = None;
@@ -83,7 +83,7 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
         // Reaps all children that have exited.
         loop {
             match wait(WaitOptions::NOHANG) {
-                Ok(Some((process, status))) if process == command_id => {
+                Ok(Some((pid, status))) if pid == command_pid => {
                     command_exit = Some(CommandExit { code: exit_code(status), at: Instant::now() });
                 }
                 Ok(Some(_)) | Err(Errno::INTR) => {}
@@ -94,14 +94,14 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
                 }
             }
         }
-        let is_orphaned = getppid() != parent;
+        let is_orphaned = getppid() != parent_pid;
         if is_orphaned {
-            signal_descendants(own_process_id, Signal::KILL);
+            signal_descendants(own_pid, Signal::KILL);
         }
         if command_exit.is_some_and(|exit| exit.at.elapsed() >= NOTICE_DELAY) && !has_reported_descendants {
             has_reported_descendants = true;
             let remaining_processes: Vec<String> =
-                descendants(own_process_id).iter().map(ToString::to_string).collect();
+                descendants(own_pid).iter().map(ToString::to_string).collect();
             let remaining_processes = remaining_processes.join(", ");
             eprintln!(
                 "the command has exited, but its child processes still hold the lock: {remaining_processes}"
@@ -109,7 +109,7 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
         }
         tokio::select! {
             _ = signals.next() => {}
-            () = sleep(if is_orphaned { KILL_INTERVAL } else { PARENT_POLL_INTERVAL }) => {}
+            () = sleep(if is_orphaned { KILL_RETRY_INTERVAL } else { PARENT_POLL_INTERVAL }) => {}
         }
     }
 }

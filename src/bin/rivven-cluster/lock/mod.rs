@@ -33,7 +33,7 @@ pub use self::guard::{GuardOptions, guard};
 use self::holders::publish_description;
 use crate::connection::ConnectionOptions;
 
-use crate::kv::{EXIT_ABSENT, bytes, print_bytes};
+use crate::kv::{EXIT_ABSENT, print_bytes, to_bytes};
 use crate::output::{Failure, print_json};
 use crate::signals::Signals;
 use crate::values::duration;
@@ -207,7 +207,7 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
 /// Returns the value that the leader publishes: `--value`, or else the name of the client or the address of the node.
 fn leader_value(connection: &ConnectionOptions, value: Option<&OsString>) -> Result<Bytes, Failure> {
     Ok(match value {
-        Some(value) => bytes(value),
+        Some(value) => to_bytes(value),
         None if ClientFile::is_at(&connection.config) => {
             connection.read_cluster_config()?.credentials.sender().principal.to_string().into()
         }

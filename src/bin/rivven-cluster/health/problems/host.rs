@@ -9,10 +9,10 @@ use rivven_cluster::quic::ClusterHealth;
 use super::finding::{Finding, Severity};
 use super::phrases::{nodes, renewal_advice};
 use crate::clock::rounded_duration;
-use crate::health::survey::disk_percent;
+use crate::health::survey::disk_used_percent;
 
 /// Least difference between two clocks that is reported, in seconds. Nodes report whole seconds.
-const SKEW_MIN_SECONDS: u64 = 5;
+const SKEW_NOTICE_SECONDS: u64 = 5;
 /// Time before its expiry from which a certificate is reported, in seconds.
 const EXPIRY_NOTICE_SECONDS: u64 = 14 * 86_400;
 /// Use of a disk from which it is reported, in percent.
@@ -22,7 +22,7 @@ pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Find
     let members: Vec<(NodeId, &Vitals)> =
         health.members.iter().filter_map(|member| Some((member.node, member.vitals()?))).collect();
     let severity = if health.has_clock_skew() { Severity::Problem } else { Severity::Note };
-    clocks(&members, now_seconds, severity, findings);
+    examine_clocks(&members, now_seconds, severity, findings);
     examine_certificates(&members, now_seconds, findings);
     let duplicate_ids: BTreeSet<NodeId> =
         members.iter().filter_map(|(_, vitals)| vitals.duplicate_id).collect();
@@ -42,7 +42,7 @@ pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Find
             let next_step = "stop any copy of these nodes; if a disk has reverted to an older state, `member remove` its node, and `join` it again";
             findings.push(Finding::note("data_lost", message, next_step).for_node(node));
         }
-        if let Some(percent) = disk_percent(vitals)
+        if let Some(percent) = disk_used_percent(vitals)
             && percent >= DISK_NOTICE_PERCENT
             && !vitals.is_disk_full
         {
@@ -55,21 +55,26 @@ pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Find
 }
 
 /// Compares each clock with the median of all, in which that of this host breaks a tie.
-fn clocks(members: &[(NodeId, &Vitals)], now_seconds: u64, severity: Severity, findings: &mut Vec<Finding>) {
+fn examine_clocks(
+    members: &[(NodeId, &Vitals)],
+    now_seconds: u64,
+    severity: Severity,
+    findings: &mut Vec<Finding>,
+) {
     let mut clocks: Vec<u64> = members.iter().filter_map(|(_, vitals)| vitals.wall_clock).collect();
     if clocks.len().is_multiple_of(2) {
         clocks.push(now_seconds);
     }
     clocks.sort_unstable();
-    let median = clocks[clocks.len() / 2];
+    let median_clock = clocks[clocks.len() / 2];
     let describe_skew = |clock: u64| {
-        let direction = if clock > median { "ahead of" } else { "behind" };
-        format!("{} {direction}", rounded_duration(clock.abs_diff(median)))
+        let direction = if clock > median_clock { "ahead of" } else { "behind" };
+        format!("{} {direction}", rounded_duration(clock.abs_diff(median_clock)))
     };
     let next_step = "correct the clock of that host, for example with NTP";
     for (node, vitals) in members {
         if let Some(clock) = vitals.wall_clock
-            && clock.abs_diff(median) >= SKEW_MIN_SECONDS
+            && clock.abs_diff(median_clock) >= SKEW_NOTICE_SECONDS
         {
             let message = format!(
                 "the clock of node {node} is {} the others, so it misjudges certificates and retention",
@@ -81,7 +86,7 @@ fn clocks(members: &[(NodeId, &Vitals)], now_seconds: u64, severity: Severity, f
             });
         }
     }
-    if now_seconds.abs_diff(median) >= SKEW_MIN_SECONDS {
+    if now_seconds.abs_diff(median_clock) >= SKEW_NOTICE_SECONDS {
         let message = format!("the clock of this host is {} that of the cluster", describe_skew(now_seconds));
         findings.push(Finding::note(
             "clock_skew",
@@ -112,18 +117,19 @@ fn examine_certificates(members: &[(NodeId, &Vitals)], now_seconds: u64, finding
             expiring_callers.insert(name, expires_at);
         }
     }
-    if let Some((expires_at, first_node)) = expiring_nodes.iter().min() {
+    if let Some((expires_at, earliest_node)) = expiring_nodes.iter().min() {
         let mut message = format!(
-            "the certificate of node {first_node}, or its CA, {}",
+            "the certificate of node {earliest_node}, or its CA, {}",
             describe_expiry(*expires_at, now_seconds)
         );
         let other_nodes: Vec<NodeId> =
-            expiring_nodes.iter().map(|(_, node)| *node).filter(|node| node != first_node).collect();
+            expiring_nodes.iter().map(|(_, node)| *node).filter(|node| node != earliest_node).collect();
         if !other_nodes.is_empty() {
             message += &format!("; the same is due for {}", nodes(other_nodes));
         }
         findings.push(
-            Finding::note("certificate_expires", message, renewal_advice(*first_node)).for_node(*first_node),
+            Finding::note("certificate_expires", message, renewal_advice(*earliest_node))
+                .for_node(*earliest_node),
         );
     }
     for (name, expires_at) in expiring_callers {

@@ -17,7 +17,7 @@ const APPLY_LAG_MAX: Duration = Duration::from_secs(5);
 pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, findings: &mut Vec<Finding>) {
     let node = member.node;
     let Some(status) = &member.status else {
-        return findings.push(explain_silence(health, member, survey).for_node(node));
+        return findings.push(explain_no_answer(health, member, survey).for_node(node));
     };
     let mut member_findings = Vec::new();
     if let Some(refusal) = &status.refusal {
@@ -32,15 +32,16 @@ pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, f
     if let Some(node_health) = &member.health {
         add_alarm_findings(node, node_health, &mut member_findings);
     }
-    member_findings.extend(member.problems.iter().filter_map(|problem| finding_of_problem(node, problem)));
-    member_findings.extend(not_ready(health, member, &member_findings));
+    member_findings
+        .extend(member.problems.iter().filter_map(|problem| explain_reported_problem(node, problem)));
+    member_findings.extend(explain_not_ready(health, member, &member_findings));
     findings.extend(
         member_findings.into_iter().map(|finding| Finding { node: finding.node.or(Some(node)), ..finding }),
     );
 }
 
 /// Explains a member that does not answer. The reason of a failed handshake arrives only as text.
-fn explain_silence(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Finding {
+fn explain_no_answer(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Finding {
     let node = member.node;
     let address = member.address.as_ref().map_or("an unknown address", PeerName::as_str);
     let reason = member.not_ready.as_deref().unwrap_or_default();
@@ -53,7 +54,7 @@ fn explain_silence(health: &ClusterHealth, member: &MemberHealth, survey: &Surve
         return Finding::problem("certificate_expired", message, renewal_advice(node));
     }
     if reason.contains("our certificate has expired")
-        && survey.certificate_expires_at.is_none_or(|expires_at| expires_at > survey.now)
+        && survey.certificate_expires_at.is_none_or(|expires_at| expires_at > survey.now_seconds)
     {
         let message = format!("node {node} takes a valid certificate for expired, so its clock is wrong");
         return Finding::problem(
@@ -147,7 +148,7 @@ fn add_alarm_findings(node: NodeId, node_health: &Health, findings: &mut Vec<Fin
 
 /// Names a problem that a node has diagnosed. Those of the network and the membership are merged elsewhere.
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other problem has its advice in its message")]
-fn finding_of_problem(node: NodeId, problem: &Problem) -> Option<Finding> {
+fn explain_reported_problem(node: NodeId, problem: &Problem) -> Option<Finding> {
     let text = problem.to_string();
     let (cause, advice) = text.split_once("; ").unwrap_or((&text, "read its log"));
     let next_step = match problem {
@@ -170,7 +171,11 @@ fn finding_of_problem(node: NodeId, problem: &Problem) -> Option<Finding> {
 }
 
 /// Says why a member is not ready, unless another problem does.
-fn not_ready(health: &ClusterHealth, member: &MemberHealth, member_findings: &[Finding]) -> Option<Finding> {
+fn explain_not_ready(
+    health: &ClusterHealth,
+    member: &MemberHealth,
+    member_findings: &[Finding],
+) -> Option<Finding> {
     let node = member.node;
     let text = member.not_ready.as_deref()?;
     let has_finding = |kind: &str| member_findings.iter().any(|finding| finding.kind == kind);

@@ -17,12 +17,12 @@ pub fn find(survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     match &survey.health {
         Ok(health) => {
-            findings.extend(quorum::without_leader(health));
+            findings.extend(quorum::explain_missing_leader(health));
             for member in &health.members {
                 members::examine(health, member, survey, &mut findings);
             }
             network::examine(health, &mut findings);
-            host::examine(health, survey.now, &mut findings);
+            host::examine(health, survey.now_seconds, &mut findings);
             quorum::examine_membership(health, &mut findings);
             partitions::examine(health, &mut findings);
             if !health.is_healthy() && findings.iter().all(|finding| finding.severity == Severity::Note) {

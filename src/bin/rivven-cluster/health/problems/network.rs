@@ -11,7 +11,7 @@ use super::finding::Finding;
 use super::phrases::nodes;
 
 /// Time after the start of a node in which its peers dial it again, and withdraw their reports.
-const RECONNECT_TIME: Duration = Duration::from_secs(10);
+const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct Link {
@@ -23,11 +23,13 @@ struct Link {
 type BrokenLinks = BTreeMap<Link, String>;
 
 pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
-    let was_down = |member: &MemberHealth| {
-        member.status.is_none() || member.vitals().is_some_and(|vitals| vitals.uptime < RECONNECT_TIME)
+    let is_down_or_just_started = |member: &MemberHealth| {
+        member.status.is_none()
+            || member.vitals().is_some_and(|vitals| vitals.uptime < RECONNECT_GRACE_PERIOD)
     };
-    let was_node_down =
-        |node: NodeId| health.members.iter().any(|member| member.node == node && was_down(member));
+    let was_node_down = |node: NodeId| {
+        health.members.iter().any(|member| member.node == node && is_down_or_just_started(member))
+    };
     let mut broken_connections = BrokenLinks::new();
     let mut broken_gossip = BrokenLinks::new();
     for member in &health.members {
@@ -48,7 +50,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
             }
         }
     }
-    while let Some((node, description)) = take_worst_node(&mut broken_connections) {
+    while let Some((node, description)) = take_links_of_worst_node(&mut broken_connections) {
         let next_step = if description.contains("certificate") {
             format!("check the clock of the host of node {node}, and run `check` with its --config")
         } else {
@@ -65,7 +67,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
             .for_node(node),
         );
     }
-    while let Some((node, description)) = take_worst_node(&mut broken_gossip) {
+    while let Some((node, description)) = take_links_of_worst_node(&mut broken_gossip) {
         let message =
             format!("failures are detected late, because gossip does not get through {description}");
         findings.push(
@@ -76,7 +78,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
 }
 
 /// Removes the links of the node that has the most broken ones. Returns that node, and a description of its links.
-fn take_worst_node(broken_links: &mut BrokenLinks) -> Option<(NodeId, String)> {
+fn take_links_of_worst_node(broken_links: &mut BrokenLinks) -> Option<(NodeId, String)> {
     let broken_link_count =
         |node: &NodeId| broken_links.keys().filter(|link| link.from == *node || link.to == *node).count();
     let is_target = |node: &NodeId| broken_links.keys().any(|link| link.to == *node);
@@ -86,20 +88,20 @@ fn take_worst_node(broken_links: &mut BrokenLinks) -> Option<(NodeId, String)> {
         nodes_of_links.into_iter().max_by_key(|node| (broken_link_count(node), is_target(node)))?;
     let inbound: BrokenLinks = broken_links.extract_if(.., |link, _| link.to == worst_node).collect();
     let outbound: BrokenLinks = broken_links.extract_if(.., |link, _| link.from == worst_node).collect();
-    let mut parts = Vec::new();
+    let mut directions = Vec::new();
     if let Some(detail) = inbound.values().next() {
-        parts.push(format!(
+        directions.push(format!(
             "from {} to node {worst_node} ({detail})",
             nodes(inbound.keys().map(|link| link.from))
         ));
     }
     if let Some(detail) = outbound.values().next() {
-        parts.push(format!(
+        directions.push(format!(
             "from node {worst_node} to {} ({detail})",
             nodes(outbound.keys().map(|link| link.to))
         ));
     }
-    Some((worst_node, parts.join(", nor ")))
+    Some((worst_node, directions.join(", nor ")))
 }
 
 #[cfg(test)]
@@ -113,11 +115,11 @@ mod tests {
         let mut broken_links =
             BrokenLinks::from([link(1, 3), link(2, 3), link(3, 1), link(3, 2), link(4, 5)]);
         let isolated = "from nodes 1, 2 to node 3 (host3), nor from node 3 to nodes 1, 2 (host1)";
-        assert_eq!(take_worst_node(&mut broken_links), Some((id(3), isolated.to_owned())));
+        assert_eq!(take_links_of_worst_node(&mut broken_links), Some((id(3), isolated.to_owned())));
         assert_eq!(
-            take_worst_node(&mut broken_links),
+            take_links_of_worst_node(&mut broken_links),
             Some((id(5), "from node 4 to node 5 (host5)".to_owned()))
         );
-        assert_eq!(take_worst_node(&mut broken_links), None);
+        assert_eq!(take_links_of_worst_node(&mut broken_links), None);
     }
 }

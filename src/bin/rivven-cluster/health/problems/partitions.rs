@@ -16,11 +16,11 @@ const LISTED_PARTITIONS_MAX: usize = 4;
 /// Partitions with the same symptom.
 #[derive(Default)]
 struct SymptomGroup<'a> {
-    count: usize,
+    partition_count: usize,
     /// The topic and the number of the first [`LISTED_PARTITIONS_MAX`] partitions.
     listed_partitions: Vec<(&'a str, usize)>,
     /// The nodes that they wait for.
-    nodes: BTreeSet<NodeId>,
+    awaited_nodes: BTreeSet<NodeId>,
 }
 
 #[derive(Default)]
@@ -41,23 +41,23 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
         }
     }
     let SymptomGroups { leaderless, rejecting_writes, out_of_sync, moving, lacking_replicas } = groups;
-    findings.extend(without_leader(health, metadata, &leaderless));
+    findings.extend(explain_leaderless(health, metadata, &leaderless));
     if let Some(topic) = rejecting_writes.topic() {
         let message = format!(
             "{} cannot be written, with fewer replicas in sync than `min_in_sync`",
             rejecting_writes.describe_partitions()
         );
         let next_step =
-            format!("bring back {}; see `topic describe {topic}`", rejecting_writes.describe_awaited());
+            format!("bring back {}; see `topic describe {topic}`", rejecting_writes.describe_awaited_nodes());
         findings.push(Finding::problem("partitions_reject_writes", message, next_step));
     }
     if let Some(topic) = out_of_sync.topic() {
         let message = format!(
             "replicas on {} are out of sync for {}",
-            out_of_sync.describe_awaited(),
+            out_of_sync.describe_awaited_nodes(),
             out_of_sync.describe_partitions()
         );
-        let next_step = if out_of_sync.can_awaited_node_return(health) {
+        let next_step = if out_of_sync.can_any_awaited_node_return(health) {
             format!(
                 "repair the problems above, and the replicas catch up by themselves; see `topic describe {topic}`"
             )
@@ -68,15 +68,19 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
         };
         findings.push(Finding::problem("partitions_under_replicated", message, next_step));
     }
-    if moving.count > 0 {
-        let message = format!("{} being moved: {}", counted_are(moving.count, "partition"), moving.names());
-        let severity = if moving.nodes.is_empty() { Severity::Note } else { Severity::Problem };
+    if moving.partition_count > 0 {
+        let message = format!(
+            "{} being moved: {}",
+            counted_are(moving.partition_count, "partition"),
+            moving.format_names()
+        );
+        let severity = if moving.awaited_nodes.is_empty() { Severity::Note } else { Severity::Problem };
         findings.push(Finding {
             severity,
             ..Finding::note("partitions_moving", message, "wait; `plan show` has the progress")
         });
     }
-    if lacking_replicas.count > 0 {
+    if lacking_replicas.partition_count > 0 {
         let message = format!(
             "there are fewer replicas than the topic specifies for {}",
             lacking_replicas.describe_partitions()
@@ -99,7 +103,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     }
 }
 
-fn without_leader(
+fn explain_leaderless(
     health: &ClusterHealth,
     metadata: &Metadata,
     leaderless: &SymptomGroup<'_>,
@@ -108,7 +112,7 @@ fn without_leader(
     let message = format!(
         "{} cannot be read or written without {}",
         leaderless.describe_partitions(),
-        leaderless.describe_awaited()
+        leaderless.describe_awaited_nodes()
     );
     let last_resort = if metadata.topic_named(topic).is_some_and(|(_, topic)| topic.spec.replicas > 1) {
         format!("`topic elect {topic} --unsafe`, which loses records")
@@ -117,8 +121,11 @@ fn without_leader(
             "save the other partitions with `consume {topic} --partition N`, and run `topic delete {topic}`, because it has no other replica"
         )
     };
-    let next_step = if leaderless.can_awaited_node_return(health) {
-        format!("bring back {}. Only if that is lost for good, {last_resort}", leaderless.describe_awaited())
+    let next_step = if leaderless.can_any_awaited_node_return(health) {
+        format!(
+            "bring back {}. Only if that is lost for good, {last_resort}",
+            leaderless.describe_awaited_nodes()
+        )
     } else {
         format!("a removed node cannot return, so {last_resort}")
     };
@@ -148,8 +155,8 @@ impl<'a> SymptomGroups<'a> {
         } else {
             return;
         };
-        group.count += 1;
-        group.nodes.extend(awaited_nodes);
+        group.partition_count += 1;
+        group.awaited_nodes.extend(awaited_nodes);
         if group.listed_partitions.len() < LISTED_PARTITIONS_MAX {
             group.listed_partitions.push((&topic.name, partition_number));
         }
@@ -163,25 +170,30 @@ impl SymptomGroup<'_> {
     }
 
     /// Returns whether any of the nodes that they wait for has not been removed.
-    fn can_awaited_node_return(&self, health: &ClusterHealth) -> bool {
+    fn can_any_awaited_node_return(&self, health: &ClusterHealth) -> bool {
         let members = health.members.iter().map(|member| &member.node);
-        members.chain(&health.suspended).any(|node| self.nodes.contains(node))
+        members.chain(&health.suspended).any(|node| self.awaited_nodes.contains(node))
     }
 
-    fn names(&self) -> String {
+    fn format_names(&self) -> String {
         let listed_partitions: Vec<String> = self
             .listed_partitions
             .iter()
             .map(|(topic, partition_number)| format!("{topic}/{partition_number}"))
             .collect();
-        listed_partitions.join(", ") + if self.count > listed_partitions.len() { ", …" } else { "" }
+        listed_partitions.join(", ")
+            + if self.partition_count > listed_partitions.len() { ", …" } else { "" }
     }
 
     fn describe_partitions(&self) -> String {
-        format!("{} ({})", counted(self.count, "partition"), self.names())
+        format!("{} ({})", counted(self.partition_count, "partition"), self.format_names())
     }
 
-    fn describe_awaited(&self) -> String {
-        if self.nodes.is_empty() { "more replicas".to_owned() } else { nodes(self.nodes.iter().copied()) }
+    fn describe_awaited_nodes(&self) -> String {
+        if self.awaited_nodes.is_empty() {
+            "more replicas".to_owned()
+        } else {
+            nodes(self.awaited_nodes.iter().copied())
+        }
     }
 }

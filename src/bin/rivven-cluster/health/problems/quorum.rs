@@ -14,25 +14,25 @@ use crate::plural::counted;
 
 /// Explains why no node lists the members.
 pub fn examine_outage(outage: &Outage, findings: &mut Vec<Finding>) {
-    let mut silence_reasons = Vec::new();
+    let mut no_answer_reasons = Vec::new();
     for (address, status) in &outage.addresses {
         match status {
-            Ok(status) => findings.push(outside_cluster(status)),
+            Ok(status) => findings.push(explain_non_member(status)),
             Err(reason) if reason.ends_with("does not answer") => {
-                silence_reasons.push(format!("{address} does not answer"))
+                no_answer_reasons.push(format!("{address} does not answer"))
             }
-            Err(reason) if reason.contains(address.as_str()) => silence_reasons.push(reason.clone()),
-            Err(reason) => silence_reasons.push(format!("{address}: {reason}")),
+            Err(reason) if reason.contains(address.as_str()) => no_answer_reasons.push(reason.clone()),
+            Err(reason) => no_answer_reasons.push(format!("{address}: {reason}")),
         }
     }
-    if !silence_reasons.is_empty() {
+    if !no_answer_reasons.is_empty() {
         let next_step =
             "`run` on each of these hosts; if the nodes run, check these addresses, and that UDP passes";
-        findings.push(Finding::problem("no_answer", silence_reasons.join("; "), next_step));
+        findings.push(Finding::problem("no_answer", no_answer_reasons.join("; "), next_step));
     }
 }
 
-fn outside_cluster(status: &Status) -> Finding {
+fn explain_non_member(status: &Status) -> Finding {
     let node = status.node;
     let unreachable_peers = status.peers.iter().filter_map(|peer| match &peer.state {
         LinkState::Down { reason } => Some(format!("{} ({reason})", peer.name)),
@@ -53,7 +53,7 @@ fn outside_cluster(status: &Status) -> Finding {
 }
 
 /// Explains why no leader has answered.
-pub fn without_leader(health: &ClusterHealth) -> Option<Finding> {
+pub fn explain_missing_leader(health: &ClusterHealth) -> Option<Finding> {
     if health.leader.is_some() {
         return None;
     }
@@ -85,12 +85,12 @@ pub fn without_leader(health: &ClusterHealth) -> Option<Finding> {
     let message = format!(
         "a quorum needs {quorum_size}, with only {running_summary}, so nothing can be read or written"
     );
-    let most_current_voter =
+    let longest_log_voter =
         running_voters.iter().max_by_key(|member| raft_status_of(member).map(|raft| raft.indexes.last));
-    let last_resort = match most_current_voter {
-        Some(most_current_voter) => format!(
+    let last_resort = match longest_log_voter {
+        Some(longest_log_voter) => format!(
             "stop all nodes, and run `recover --unsafe` on the one with the best log, probably node {}",
-            most_current_voter.node
+            longest_log_voter.node
         ),
         None => "run `recover --unsafe` on a learner, or `restore`".to_owned(),
     };
