@@ -20,7 +20,7 @@ use crate::waiting::with_wait_notice;
 /// A DNS lookup that takes longer than this suggests that the first name server is down.
 const SLOW_LOOKUP_THRESHOLD: Duration = Duration::from_secs(2);
 /// Lets the system choose the port.
-const ANY_PORT: u16 = 0;
+pub const ANY_PORT: u16 = 0;
 /// Files in a data directory that need not be writable: the marker of `init` and `join`, and the cache of member addresses.
 const MAY_BE_READ_ONLY: [&str; 2] = ["enrolled", "members"];
 

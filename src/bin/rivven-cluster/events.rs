@@ -1,11 +1,10 @@
 //! Prints the events of a node, as text or JSON.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::Event;
-use rivven_cluster::raft::Membership;
+use rivven_cluster::raft::{Membership, SoftState};
 use rivven_cluster::swim;
 use serde::Serialize;
 
@@ -19,10 +18,11 @@ struct TimestampedEvent<'a> {
     event: &'a Event,
 }
 
-/// Whether each line has its time. Released scripts match whole lines, and decode JSON as an [`Event`], so they get none.
+/// Whether each line has a timestamp. Off by default, because existing scripts match whole lines, or decode each line as
+/// an [`Event`].
 static TIMESTAMPS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// Adds the time to all later lines.
+/// Adds a timestamp to all later lines.
 pub fn enable_timestamps() {
     TIMESTAMPS_ENABLED.store(true, Ordering::Relaxed);
 }
@@ -39,18 +39,18 @@ pub fn print_json(event: &Event) {
     if matches!(event, Event::MessageDenied { .. }) {
         return;
     }
-    let line = if TIMESTAMPS_ENABLED.load(Ordering::Relaxed) {
+    let encode_result = if TIMESTAMPS_ENABLED.load(Ordering::Relaxed) {
         serde_json::to_string(&TimestampedEvent { time: timestamp(), event })
     } else {
         serde_json::to_string(event)
     };
-    match line {
+    match encode_result {
         Ok(line) => EVENTS.send(format!("{line}\n").into_bytes()),
         Err(error) => tracing::error!("cannot print an event: {error}"),
     }
 }
 
-/// Prints an event as text. Clients change the metadata all the time, so only the debug log has those events.
+/// Prints an event as text. Denied messages are left to the audit log, and the frequent metadata changes to the debug log.
 pub fn print_text(event: &Event) {
     if !matches!(event, Event::MessageDenied { .. } | Event::Metadata { .. }) {
         print_line(&describe(event));
@@ -59,20 +59,14 @@ pub fn print_text(event: &Event) {
 
 fn describe(event: &Event) -> String {
     match event {
-        Event::Formed { voters } => {
-            let voters: Vec<String> = voters.iter().map(ToString::to_string).collect();
-            format!("the cluster has formed; its voters are {}", voters.join(", "))
-        }
+        Event::Formed { voters } => format!("the cluster has formed; its voters are {}", join_ids(voters)),
         Event::FormationRefused(refusal) => format!("operator action required: {refusal}"),
         Event::TakenIn => "this node has joined the cluster".to_owned(),
         Event::Membership(membership) => describe_membership(membership),
-        Event::Standing(soft_state) => {
-            let leader =
-                soft_state.leader.map_or("no leader".to_owned(), |leader| format!("node {leader} leads"));
-            format!("{} in term {}; {leader}", soft_state.role, soft_state.term)
-        }
-        Event::Alarm { from, refusal } => {
-            format!("ALARM: node {from} violated the Raft protocol: {refusal:?}")
+        // The role, the term or the known leader has changed.
+        Event::Standing(soft_state) => describe_soft_state(soft_state),
+        Event::Alarm { from, refusal: violation } => {
+            format!("ALARM: node {from} violated the Raft protocol: {violation:?}")
         }
         Event::Halted { reason } => format!("halted: {reason}"),
         Event::SnapshotUnreadable { reason } => format!("the leader's snapshot cannot be read: {reason}"),
@@ -109,7 +103,7 @@ fn describe(event: &Event) -> String {
             format!("the database failed on {reader}: {reason:?}")
         }
         Event::ReaderDropped { reader, .. } => format!("ended {reader}, which retained too much"),
-        Event::DatabaseAdopted { rows, .. } => format!("continues with its database at index {rows}"),
+        Event::DatabaseAdopted { rows: index, .. } => format!("continues with its database at index {index}"),
         Event::Problem(problem) => format!("ATTENTION: {problem}"),
         Event::ProblemEnded(problem) => format!("resolved: {problem}"),
         Event::Gossip(event) => describe_gossip(*event),
@@ -117,29 +111,39 @@ fn describe(event: &Event) -> String {
             "many nodes seem to have failed at once: they are fenced one at a time".to_owned()
         }
         Event::Metadata { at, .. } => format!("the metadata changed at {at}"),
-        Event::Resigning { to, unfitness: Some(unfitness), .. } => {
-            format!("transfers its leadership to node {to}, because {unfitness}")
+        Event::Resigning { to, unfitness: Some(reason), .. } => {
+            format!("transfers its leadership to node {to}, because {reason}")
         }
-        Event::Resigning { to, .. } => {
+        Event::Resigning { to, unfitness: None, .. } => {
             format!("transfers its leadership to node {to}, which has a higher priority")
         }
         Event::MessageDenied { from } => format!("dropped a message of node {from}, which may not send it"),
+        // The driver of the node has broken a rule of its contract.
         Event::DutyViolated { reason, .. } => reason.clone(),
         other => format!("{other:?}"),
     }
 }
 
-fn describe_membership(membership: &Membership) -> String {
-    let format_ids = |nodes: &BTreeSet<NodeId>| {
-        let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-        nodes.join(", ")
+fn describe_soft_state(soft_state: &SoftState) -> String {
+    let leadership = match soft_state.leader {
+        Some(leader) => format!("node {leader} leads"),
+        None => "no leader".to_owned(),
     };
+    format!("{} in term {}; {leadership}", soft_state.role, soft_state.term)
+}
+
+fn describe_membership(membership: &Membership) -> String {
     let joint_suffix = if membership.is_joint() { ", jointly with the previous voters" } else { "" };
-    let voters = format!("voters are {}{joint_suffix}", format_ids(membership.voters()));
+    let voters_text = format!("voters are {}{joint_suffix}", join_ids(membership.voters()));
     if membership.learners().is_empty() {
-        return voters;
+        return voters_text;
     }
-    format!("{voters}; learners are {}", format_ids(membership.learners()))
+    format!("{voters_text}; learners are {}", join_ids(membership.learners()))
+}
+
+fn join_ids<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    let ids: Vec<String> = nodes.into_iter().map(ToString::to_string).collect();
+    ids.join(", ")
 }
 
 fn describe_gossip(event: swim::Event) -> String {
@@ -152,6 +156,7 @@ fn describe_gossip(event: swim::Event) -> String {
         swim::Event::Left(node) => format!("node {node} has left"),
         swim::Event::Isolated => "this node is isolated: no member answers".to_owned(),
         swim::Event::Reconnected => "members answer again".to_owned(),
+        // The value is the local health multiplier of Lifeguard, where 0 is healthy.
         swim::Event::HealthChanged(0) => "this node responds in time again".to_owned(),
         swim::Event::HealthChanged(score) => {
             format!("this node finds itself slow to respond: score {score} of 7 (0 is healthy)")

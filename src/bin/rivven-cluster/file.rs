@@ -4,14 +4,15 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use rivven_cluster::config::{ClientFile, NodeFile, Runnable, Settings, TlsPaths};
+use rivven_cluster::config::{ClientFile, NodeFile, TlsPaths};
 use rivven_cluster::quic::{CredentialFiles, Credentials};
 
 use crate::output::Failure;
 
 /// Returns the default of `--config`. `init` and `join` write that file, and the other commands read it.
 ///
-/// The variable is not clap's `env`, whose value would conflict with options such as `--data-dir`.
+/// `RIVVEN_CONFIG` is read here, because with clap's `env` attribute its value would count as an explicit `--config`,
+/// which conflicts with options such as `--data-dir`.
 pub fn default_path() -> &'static OsStr {
     static PATH: LazyLock<OsString> = LazyLock::new(|| {
         let from_environment = std::env::var_os("RIVVEN_CONFIG").filter(|path| !path.is_empty());
@@ -20,7 +21,7 @@ pub fn default_path() -> &'static OsStr {
     &PATH
 }
 
-/// Reads the file of a node. If there is none at the path, the error says what to use.
+/// Reads the configuration file of a node. The error has advice if the file is missing, or is a PEM file.
 pub fn read(path: &Path) -> Result<NodeFile, Failure> {
     NodeFile::read(path).map_err(|error| {
         if matches!(path.try_exists(), Ok(false)) {
@@ -35,10 +36,13 @@ pub fn read(path: &Path) -> Result<NodeFile, Failure> {
     })
 }
 
-/// Reads a file from `access issue`. The error for a bare certificate, such as the `client.pem` of `init`, says how to use that.
+/// Reads a client file, which `access issue` writes: certificate, key, CA and addresses in one PEM file.
+///
+/// If the path is a bare certificate with a separate key, such as the `client.pem` of `init`, the error says how to use it.
 pub fn read_client(path: &Path) -> Result<ClientFile, Failure> {
     ClientFile::read(path).map_err(|error| {
-        if !path.with_extension("key").is_file() {
+        let has_separate_key = path.with_extension("key").is_file();
+if !has_separate_key {
             return error.into();
         }
         Failure(format!(
@@ -60,23 +64,26 @@ pub fn directory_of(config_path: &Path) -> Result<&Path, Failure> {
     }
 }
 
-/// Reads the settings of a file, and the certificate of its node.
-pub fn load(path: &Path) -> Result<(Settings, Runnable, Credentials), Failure> {
-    let NodeFile { settings, runnable, .. } = read(path)?;
-    let files = runnable.tls.files();
-    let credentials = settings.credentials(path, &files)?;
-    Ok((settings, runnable, credentials))
+/// Reads the configuration file of a node, and the certificate, key and CA that it names.
+pub fn read_with_credentials(path: &Path) -> Result<(NodeFile, Credentials), Failure> {
+    let node_file = read(path)?;
+    let credentials = node_file.settings.credentials(path, &node_file.runnable.tls.files())?;
+    Ok((node_file, credentials))
 }
 
-/// Returns the files of another certificate: `certs/operator` selects `certs/operator.pem` and `certs/operator.key`. If
-/// the node's CA file does not exist, `ca.pem` next to the certificate is used. A client's file has everything.
-pub fn credential_files(key_stem: &Path, tls: &TlsPaths) -> CredentialFiles {
+/// Returns the files of a certificate other than the node's own.
+///
+/// `key_stem` is a path without extension: `certs/operator` selects `certs/operator.pem` and `certs/operator.key`. If the
+/// node's CA file does not exist, `ca.pem` next to the certificate is used. `key_stem` may also be the path of a client
+/// file, which contains all three.
+pub fn credential_files(key_stem: &Path, node_tls: &TlsPaths) -> CredentialFiles {
     if ClientFile::is_at(key_stem) {
         return CredentialFiles::single(key_stem);
     }
 
     let adjacent_ca = key_stem.with_file_name("ca.pem");
-    let authority = if !tls.ca.exists() && adjacent_ca.exists() { adjacent_ca } else { tls.ca.clone() };
+    let authority =
+        if !node_tls.ca.exists() && adjacent_ca.exists() { adjacent_ca } else { node_tls.ca.clone() };
     CredentialFiles {
         authority,
         certificate: key_stem.with_added_extension("pem"),
@@ -86,5 +93,8 @@ pub fn credential_files(key_stem: &Path, tls: &TlsPaths) -> CredentialFiles {
 
 /// Returns the path of the operator's certificate and key for a configuration file, without `.pem` and `.key`.
 pub fn operator_key_stem(config_path: &Path) -> PathBuf {
-    NodeFile::read(config_path).map_or_else(|_| config_path.with_file_name("operator"), |file| file.operator)
+    match NodeFile::read(config_path) {
+        Ok(node_file) => node_file.operator,
+        Err(_) => config_path.with_file_name("operator"),
+    }
 }

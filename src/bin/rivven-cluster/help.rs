@@ -23,12 +23,15 @@ const GROUPS: &[(&str, &[&str])] = &[
 
 /// Returns `root` with a help template that lists its commands by group.
 pub fn grouped(root: Command) -> Command {
-    // Building adds the `help` command. A copy is built, because subcommands must get their usage lines from the parse.
+    // The `help` command exists only after `build`. `root` itself stays unbuilt, because clap must derive the usage lines
+    // of the subcommands when it parses the arguments.
     let mut built_root = root.clone();
     built_root.build();
     let header_style = root.get_styles().get_header();
     let literal_style = root.get_styles().get_literal();
-    let name_width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
+    let all_names = GROUPS.iter().flat_map(|(_, names)| *names);
+    let name_width = all_names.map(|name| name.len()).max().unwrap_or(0);
+    // `{style}` turns a style on, and `{style:#}` resets it. The placeholders that stay in the template are clap's.
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
         let _ = writeln!(template, "\n{header_style}{heading}:{header_style:#}");

@@ -16,7 +16,9 @@ use crate::{check, connection, file, values};
 
 /// Pause between two attempts of `run --join`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Name of the file next to the configuration file that keeps `run` from starting the node.
+/// Interval between two checks of the hold file or the configuration file.
+const FILE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// While a file of this name exists next to the configuration file, `run` does not start the node.
 const HOLD_FILE: &str = "hold";
 
 #[derive(clap::Args)]
@@ -45,18 +47,22 @@ fn with_rack_and_role(folder: NodeFolder, rack: Option<&String>, is_learner: boo
 }
 
 impl SetupOptions {
-    /// Opens the node's directory. If the node will run on this host, also checks that the host has the `--metrics` address.
-    fn open(&self, is_learner: bool, will_run_here: bool) -> Result<(NodeFolder, NodeOptions), Failure> {
-        if will_run_here && let Some(address) = self.metrics {
-            check::check_is_local(address)
-                .map_err(|problem| Failure(format!("--metrics {address}: {problem}")))?;
-        }
+    /// Checks that this host has the IP address of `--metrics`.
+    fn check_metrics_address(&self) -> Result<(), Failure> {
+        let Some(address) = self.metrics else { return Ok(()) };
+        check::check_is_local(address).map_err(|problem| Failure(format!("--metrics {address}: {problem}")))
+    }
+
+    fn node_options(&self) -> NodeOptions {
+        NodeOptions { metrics_address: self.metrics }
+    }
+
+    fn open_folder(&self, is_learner: bool) -> Result<NodeFolder, Failure> {
         let directory = match &self.folder {
             Some(folder) => folder,
             None => file::directory_of(&self.config)?,
         };
-        let folder = with_rack_and_role(NodeFolder::open(directory)?, self.rack.as_ref(), is_learner);
-        Ok((folder, NodeOptions { metrics_address: self.metrics }))
+        Ok(with_rack_and_role(NodeFolder::open(directory)?, self.rack.as_ref(), is_learner))
     }
 }
 
@@ -140,17 +146,18 @@ pub struct UnattendedOptions {
 
 pub fn parse_reachable_address(text: &str) -> Result<PeerName, String> {
     let address = text.parse::<PeerName>().map_err(|error| error.to_string())?;
-    config::check_address(&address).map(|()| address)
+    config::check_address(&address)?;
+    Ok(address)
 }
 
 pub async fn init(options: &InitOptions) -> Result<(), Failure> {
     let InitOptions { cluster, address, reuse_ca, target: setup } = options;
+    setup.check_metrics_address()?;
     let is_learner = false;
-    let will_run_here = true;
-    let (folder, node_options) = setup.open(is_learner, will_run_here)?;
+    let folder = setup.open_folder(is_learner)?;
     let folder = if *reuse_ca { folder.reusing_authority() } else { folder };
-    // Creates the cluster with its founding record.
-    let token = folder.found(cluster, address, &node_options)?;
+    // `found` bootstraps the cluster: it writes the CA, the certificates and the configuration file.
+    let token = folder.found(cluster, address, &setup.node_options())?;
     check::warn_of_problems(&folder.file()).await;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));
     println!("If your application embeds the node, start it with {} instead.\n", folder.file().display());
@@ -170,40 +177,52 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
         // Clap requires `--token` if `--token-file` is absent.
         None => options.token.as_deref().unwrap_or_default().parse()?,
     };
+    let setup = &options.target;
     let will_run_here = !options.no_verify;
-    let (folder, node_options) = options.target.open(options.learner, will_run_here)?;
-    let configured_address = || Some(NodeFile::read(&folder.file()).ok()?.runnable.advertise_address);
-    let address = options
-        .address
-        .clone()
-        .or_else(configured_address)
-        .or_else(|| options.members.iter().find_map(local_address_towards));
-    let address = address
-        .ok_or_else(|| Failure("no route to any member: check their names, or use --address".to_owned()))?;
-    let mut config = JoinConfig::new(token, options.members.clone(), address);
-    config.replaces = options.replace.map(connection::to_node_id).transpose()?;
-    config.timeout = options.timeout;
-    config.verifies_address = !options.no_verify;
-    let members: Vec<&str> = options.members.iter().map(PeerName::as_str).collect();
-    let awaited = format!("the cluster at {} to admit this node", members.join(", "));
-    let joined = with_wait_notice(&awaited, folder.ensure_member(&config, &node_options)).await?;
-    if config.verifies_address {
+    if will_run_here {
+        setup.check_metrics_address()?;
+    }
+    let folder = setup.open_folder(options.learner)?;
+    let address = choose_advertise_address(options, &folder)?;
+    let mut join_config = JoinConfig::new(token, options.members.clone(), address);
+    join_config.replaces = options.replace.map(connection::to_node_id).transpose()?;
+    join_config.timeout = options.timeout;
+    join_config.verifies_address = will_run_here;
+    let member_addresses: Vec<&str> = options.members.iter().map(PeerName::as_str).collect();
+    let wait_description = format!("the cluster at {} to admit this node", member_addresses.join(", "));
+    let node_options = setup.node_options();
+    let joined =
+        with_wait_notice(&wait_description, folder.ensure_member(&join_config, &node_options)).await?;
+    if will_run_here {
         check::warn_of_problems(&folder.file()).await;
     }
     println!(
         "this is node {}, at {}. Start it:\n\n  {}\n",
         joined.node(),
-        config.address,
+        join_config.address,
         run_command(&folder)
     );
     println!("If your application embeds the node, start it with {} instead.", folder.file().display());
-    for line in join_notes(&joined).iter() {
-        println!("{line}");
+    for note in join_notes(&joined) {
+        println!("{note}");
     }
     Ok(())
 }
 
-/// Says what a join has done besides setting up the node.
+/// Returns `--address`, or else the address in an existing configuration file, or else one that routes to a member.
+fn choose_advertise_address(options: &JoinOptions, folder: &NodeFolder) -> Result<PeerName, Failure> {
+    if let Some(address) = &options.address {
+        return Ok(address.clone());
+    }
+    if let Ok(node_file) = NodeFile::read(&folder.file()) {
+        return Ok(node_file.runnable.advertise_address);
+    }
+    let local_address = options.members.iter().find_map(local_address_towards);
+    local_address
+        .ok_or_else(|| Failure("no route to any member: check their names, or use --address".to_owned()))
+}
+
+/// Returns lines that say what a join has done besides setting up the node.
 fn join_notes(joined: &Joined) -> Vec<String> {
     match joined {
         Joined::Admitted {
@@ -258,13 +277,17 @@ impl UnattendedOptions {
             tokio::select! {
                 biased;
                 () = wait_until(|| hold_path.exists()) => {}
-                joined = self.join(config_path) => if !hold_path.exists() { return joined },
+                join_result = self.join_until_set_up(config_path) => {
+                    if !hold_path.exists() {
+                        return join_result;
+                    }
+                }
             }
         }
     }
 
     /// Retries the join until the node with the configuration file at `config_path` is set up. Does nothing without `--join`.
-    async fn join(&self, config_path: &Path) -> Result<(), Failure> {
+    async fn join_until_set_up(&self, config_path: &Path) -> Result<(), Failure> {
         // Clap requires both of these options with `--join`, and rejects them without it.
         let Some(token_file) = &self.token_file else { return Ok(()) };
         let Some(address) = &self.address else { return Ok(()) };
@@ -273,38 +296,43 @@ impl UnattendedOptions {
             self.rack.as_ref(),
             self.learner,
         );
-        let mut last_reported_error = String::new();
-        while !matches!(folder.confirmed_state(&self.join).await?, FolderState::Ready(_)) {
-            let config_before = std::fs::read(config_path).ok();
+        let seed_members = &self.join;
+        let node_options = NodeOptions { metrics_address: self.metrics };
+        let mut last_reported_error = None;
+        while !matches!(folder.confirmed_state(seed_members).await?, FolderState::Ready(_)) {
+            let file_content_before = std::fs::read(config_path).ok();
             let attempt = async {
-                let config = JoinConfig::new(read_token(token_file)?, self.join.clone(), address.clone());
-                Ok::<_, Failure>(
-                    folder.ensure_member(&config, &NodeOptions { metrics_address: self.metrics }).await?,
-                )
+                let join_config =
+                    JoinConfig::new(read_token(token_file)?, seed_members.clone(), address.clone());
+                folder.ensure_member(&join_config, &node_options).await.map_err(Failure::from)
             };
             // `init` or `restore` may set the directory up meanwhile.
             let outcome = tokio::select! {
                 biased;
                 outcome = attempt => outcome,
-                () = wait_until(|| std::fs::read(config_path).ok() != config_before) => continue,
+                () = wait_until(|| std::fs::read(config_path).ok() != file_content_before) => continue,
             };
             match outcome {
                 Ok(joined) => {
-                    for line in join_notes(&joined).iter() {
-                        tracing::warn!("{line}");
+                    for note in join_notes(&joined) {
+                        tracing::warn!("{note}");
                     }
                     return Ok(());
                 }
-                Err(failure) if failure.0 != last_reported_error => {
-                    tracing::warn!("waiting for `init`, or for a token that the cluster accepts: {failure}");
-                    last_reported_error = failure.0;
+                Err(failure) => {
+                    let Failure(message) = &failure;
+                    if last_reported_error.as_ref() != Some(message) {
+                        tracing::warn!(
+                            "waiting for `init`, or for a token that the cluster accepts: {failure}"
+                        );
+                        last_reported_error = Some(message.clone());
+                    }
                 }
-                Err(_) => {}
             }
             sleep(RETRY_INTERVAL).await;
         }
-        if let Ok(file) = NodeFile::read(config_path) {
-            self.warn_of_ignored_flags(&file, address);
+        if let Ok(node_file) = NodeFile::read(config_path) {
+            self.warn_of_ignored_flags(&node_file, address);
         }
         // A mismatch is only a warning: after `init`, the token file may hold a token of the previous cluster until this
         // node can create a new one.
@@ -320,10 +348,10 @@ impl UnattendedOptions {
     }
 
     /// Warns of the flags that differ from the file of a node that is set up already.
-    fn warn_of_ignored_flags(&self, file: &NodeFile, address: &PeerName) {
-        let config_path = file.path.display();
-        let settings = &file.settings;
-        let stored_address = &file.runnable.advertise_address;
+    fn warn_of_ignored_flags(&self, node_file: &NodeFile, address: &PeerName) {
+        let config_path = node_file.path.display();
+        let settings = &node_file.settings;
+        let stored_address = &node_file.runnable.advertise_address;
         if stored_address != address {
             tracing::warn!(
                 "the node keeps its address {stored_address}; to use {address}, change advertise_address in {config_path}"
@@ -347,12 +375,13 @@ impl UnattendedOptions {
 
 async fn wait_until(condition: impl Fn() -> bool) {
     while !condition() {
-        sleep(RETRY_INTERVAL / 4).await;
+        sleep(FILE_POLL_INTERVAL).await;
     }
 }
 
+/// Reads a join token from a file, or from standard input if the path is `-`. The error names the path.
 fn read_token(path: &Path) -> Result<JoinToken, Failure> {
-    let read = || {
+    let read_and_parse = || -> Result<JoinToken, Failure> {
         let bytes = if path == Path::new("-") {
             let mut bytes = Vec::new();
             std::io::stdin().read_to_end(&mut bytes)?;
@@ -360,25 +389,25 @@ fn read_token(path: &Path) -> Result<JoinToken, Failure> {
         } else {
             std::fs::read(path)?
         };
-        match config::decode(&bytes)? {
-            text if text.trim().is_empty() => {
-                Err(Failure("it is empty: put the output of `token create` into it".to_owned()))
-            }
-            text => Ok(text.parse()?),
+        let text = config::decode(&bytes)?;
+        if text.trim().is_empty() {
+            return Err(Failure("it is empty: put the output of `token create` into it".to_owned()));
         }
+        Ok(text.parse()?)
     };
-    read().map_err(|Failure(problem)| Failure(format!("{}: {problem}", path.display())))
+    read_and_parse().map_err(|Failure(problem)| Failure(format!("{}: {problem}", path.display())))
 }
 
 /// Returns the local IP address that routes to a member, with that member's port. Sends no packet.
 fn local_address_towards(member: &PeerName) -> Option<PeerName> {
     // Prefers IPv4, because `false` sorts first.
-    let member = member.as_str().to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?;
+    let member_address = member.as_str().to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?;
     let unspecified_ip: IpAddr =
-        if member.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((unspecified_ip, 0)).ok()?;
-    socket.connect(member).ok()?;
-    SocketAddr::new(socket.local_addr().ok()?.ip(), member.port()).to_string().parse().ok()
+        if member_address.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((unspecified_ip, check::ANY_PORT)).ok()?;
+    socket.connect(member_address).ok()?;
+    let local_ip = socket.local_addr().ok()?.ip();
+    SocketAddr::new(local_ip, member_address.port()).to_string().parse().ok()
 }
 
 /// Returns the shell command that starts the node.
@@ -386,5 +415,7 @@ fn run_command(folder: &NodeFolder) -> String {
     if folder.file() == Path::new(file::default_path()) {
         return "rivven-cluster run".to_owned();
     }
-    format!("rivven-cluster run --config '{}'", folder.file().display().to_string().replace('\'', "'\\''"))
+    // Inside single quotes, the shell needs `'\''` for a single quote.
+    let escaped_path = folder.file().display().to_string().replace('\'', "'\\''");
+    format!("rivven-cluster run --config '{escaped_path}'")
 }

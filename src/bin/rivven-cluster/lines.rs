@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Maximum number of lines that wait for a reader.
 const QUEUED_LINES_MAX: usize = 8192;
-/// Maximum time that the process waits at its end until the last lines are written.
+/// Maximum time that the exiting process waits until the queued lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Events of a node, on the standard output.
@@ -22,7 +22,8 @@ pub static EVENTS: LineQueue = LineQueue {
     thread_name: "rivven events",
     report_dropped: |dropped_count| {
         tracing::warn!("standard output was blocked: {dropped_count} events are missing from it");
-        String::new()
+        // Scripts parse this output, so it gets no notice.
+        None
     },
     sender: OnceLock::new(),
     dropped_count: AtomicU64::new(0),
@@ -31,7 +32,7 @@ pub static EVENTS: LineQueue = LineQueue {
 pub static LOG: LineQueue = LineQueue {
     thread_name: "rivven log",
     report_dropped: |dropped_count| {
-        format!("standard error was blocked: {dropped_count} lines are missing here\n")
+        Some(format!("standard error was blocked: {dropped_count} lines are missing here\n"))
     },
     sender: OnceLock::new(),
     dropped_count: AtomicU64::new(0),
@@ -41,9 +42,9 @@ pub static LOG: LineQueue = LineQueue {
 pub struct LineQueue {
     /// Name of the thread that writes.
     thread_name: &'static str,
-    /// Reports the number of dropped lines. Returns a text that is written in their place.
-    report_dropped: fn(u64) -> String,
-    /// Empty until the thread was started.
+    /// Called with the number of dropped lines. Logs it, or returns a notice to write in their place.
+    report_dropped: fn(u64) -> Option<String>,
+    /// The channel to the writing thread. Unset before [`LineQueue::start`].
     sender: OnceLock<SyncSender<Message>>,
     /// Number of lines that were dropped since the last report.
     dropped_count: AtomicU64,
@@ -51,14 +52,14 @@ pub struct LineQueue {
 
 enum Message {
     Text(Vec<u8>),
-    /// Request to confirm that everything before it is written.
+    /// Asks the thread to confirm on this channel that all earlier messages are written.
     Flush(SyncSender<()>),
 }
 
 impl LineQueue {
     /// Starts the thread that writes to `output`.
     pub fn start(&'static self, output: &impl AsFd) -> io::Result<()> {
-        // The handles of the standard library have a lock, which a blocked write would keep.
+        // The descriptor is duplicated, because a blocked write through `Stdout` or `Stderr` would hold their global lock.
         let file = File::from(output.as_fd().try_clone_to_owned()?);
         let (sender, messages) = sync_channel(QUEUED_LINES_MAX);
         std::thread::Builder::new()
@@ -69,21 +70,28 @@ impl LineQueue {
     }
 
     fn write_messages(&self, mut file: File, messages: &Receiver<Message>) {
-        // A node keeps running when its output is closed or goes to a full disk.
+        // Write errors are ignored: a node keeps running when its output is closed or goes to a full disk.
         for message in messages {
             match message {
-                Message::Text(text) => _ = file.write_all(&text),
-                Message::Flush(confirmation_sender) => _ = confirmation_sender.try_send(()),
+                Message::Text(text) => {
+                    let _ = file.write_all(&text);
+                }
+                Message::Flush(confirmation_sender) => {
+                    let _ = confirmation_sender.try_send(());
+                }
             }
             let dropped_count = self.dropped_count.swap(0, Ordering::Relaxed);
-            if dropped_count > 0 {
-                let _ = file.write_all((self.report_dropped)(dropped_count).as_bytes());
+            if dropped_count > 0
+                && let Some(notice) = (self.report_dropped)(dropped_count)
+            {
+                let _ = file.write_all(notice.as_bytes());
             }
         }
     }
 
-    /// Writes a text, which consists of whole lines, as soon as the reader allows it. Without its thread, this writes to the
-    /// standard error.
+    /// Queues a text of whole lines, or drops it if the queue is full.
+    ///
+    /// Before [`LineQueue::start`], this writes directly to standard error.
     pub fn send(&self, text: Vec<u8>) {
         let Some(sender) = self.sender.get() else {
             let _ = io::stderr().write_all(&text);
@@ -95,7 +103,7 @@ impl LineQueue {
         }
     }
 
-    /// Waits until all lines are written, but not for a reader that has stalled.
+    /// Waits until all queued lines are written, for at most [`FLUSH_TIMEOUT`]. Does not wait if the queue is full.
     pub fn flush(&self) {
         let Some(sender) = self.sender.get() else { return };
         let (confirmation_sender, confirmation) = sync_channel(1);
@@ -105,12 +113,13 @@ impl LineQueue {
     }
 }
 
-/// Writes to an output in the form that `tracing` expects: one call for each event.
+/// Adapts a [`LineQueue`] to [`Write`] for `tracing`, which writes each event with one call, so texts are whole lines.
 pub struct Writer(pub &'static LineQueue);
 
 impl Write for Writer {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.0.send(text.to_vec());
+        let Writer(queue) = self;
+        queue.send(text.to_vec());
         Ok(text.len())
     }
 

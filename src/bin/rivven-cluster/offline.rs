@@ -14,7 +14,7 @@ use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Durable, Holdings};
 use serde_json::json;
 
-use crate::file::load;
+use crate::file::read_with_credentials;
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 use crate::status::describe_formation;
@@ -55,9 +55,10 @@ impl DataDirOptions {
         {
             return Ok((path.clone(), Owner { cluster: cluster.clone(), node }));
         }
-        let (settings, runnable, credentials) = load(&self.config)?;
-        let owner = Owner { cluster: credentials.identity().cluster.clone(), node: settings.node_id };
-        Ok((runnable.data_dir, owner))
+        let (node_file, credentials) = read_with_credentials(&self.config)?;
+        let owner =
+            Owner { cluster: credentials.identity().cluster.clone(), node: node_file.settings.node_id };
+        Ok((node_file.runnable.data_dir, owner))
     }
 }
 

@@ -10,10 +10,10 @@ use super::survey::{MemberState, Survey};
 use super::text::describe_leadership;
 use crate::members::role;
 
-/// The problems that repeat what the events about the leader and the members say.
+/// Kinds of findings that get no event, because the events about the leader and the members say the same.
 const REDUNDANT_KINDS: [&str; 5] = ["no_quorum", "no_leader", "node_down", "not_ready", "settling"];
 
-/// What the earlier surveys have shown.
+/// Remembers the previous survey, to compare the next one with it.
 #[derive(Default)]
 pub struct ChangeTracker {
     /// The text that says which node leads. `None` until a member has answered.
@@ -23,7 +23,7 @@ pub struct ChangeTracker {
     finding_keys: Option<BTreeSet<FindingKey>>,
 }
 
-/// What identifies a problem from one survey to the next.
+/// What identifies a finding from one survey to the next.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct FindingKey {
     kind: &'static str,
@@ -39,11 +39,12 @@ impl FindingKey {
 struct MemberSummary {
     role: &'static str,
     state: MemberState,
+    /// Changes with each restart. `None` until the member has answered.
     boot_id: Option<BootId>,
 }
 
 impl ChangeTracker {
-    /// Returns what has happened since the last call.
+    /// Returns a line of text for each change since the last call.
     pub fn update(&mut self, survey: &Survey, findings: &[Finding]) -> Vec<String> {
         let mut events = Vec::new();
         if let Ok(health) = &survey.health {
@@ -68,46 +69,49 @@ impl ChangeTracker {
         let mut previous_members = std::mem::take(&mut self.members);
         for member in &health.members {
             let node = member.node;
-            let mut current_member = MemberSummary {
-                // A change of the leader is an event of its own, so the leader counts as a voter.
-                role: role(member.part, false),
+            // A change of the leader is an event of its own, so the leader counts as a voter.
+            let is_leader = false;
+            let mut current = MemberSummary {
+                role: role(member.part, is_leader),
                 state: MemberState::of(health, member),
                 boot_id: member.status.as_ref().map(|status| status.boot),
             };
             match previous_members.remove(&node) {
-                None => events.push(format!("node {node} has become a member, as a {}", current_member.role)),
-                Some(previous_member) => {
-                    current_member.boot_id = current_member.boot_id.or(previous_member.boot_id);
-                    if previous_member.boot_id.is_some() && previous_member.boot_id != current_member.boot_id
-                    {
+                None => events.push(format!("node {node} has become a member, as a {}", current.role)),
+                Some(previous) => {
+                    // A member that is down keeps its last boot ID, so that its restart is detected.
+                    current.boot_id = current.boot_id.or(previous.boot_id);
+                    if previous.boot_id.is_some() && previous.boot_id != current.boot_id {
                         events.push(format!("node {node} has restarted"));
                     }
-                    if previous_member.role != current_member.role {
+                    if previous.role != current.role {
                         events.push(format!(
                             "node {node} has changed from {} to {}",
-                            previous_member.role, current_member.role
+                            previous.role, current.role
                         ));
                     }
-                    if previous_member.state != current_member.state {
-                        events.push(format!("node {node} is {}", current_member.state.name()));
+                    if previous.state != current.state {
+                        events.push(format!("node {node} is {}", current.state.name()));
                     }
                 }
             }
-            self.members.insert(node, current_member);
+            self.members.insert(node, current);
         }
         events.extend(previous_members.keys().map(|node| format!("node {node} is no longer a member")));
     }
 
-    /// Without a leader, most problems are invisible, so none counts as ended.
+    /// Adds an event for each finding that has appeared or ended.
     fn compare_findings(&mut self, findings: &[Finding], has_leader: bool, events: &mut Vec<String>) {
-        let explicit_problems = || findings.iter().filter(|finding| !REDUNDANT_KINDS.contains(&finding.kind));
-        let mut current_keys: BTreeSet<_> = explicit_problems().map(FindingKey::of).collect();
+        let tracked_findings: Vec<&Finding> =
+            findings.iter().filter(|finding| !REDUNDANT_KINDS.contains(&finding.kind)).collect();
+        let mut current_keys: BTreeSet<_> = tracked_findings.iter().copied().map(FindingKey::of).collect();
         if let Some(previous_keys) = &self.finding_keys {
-            for finding in
-                explicit_problems().filter(|finding| !previous_keys.contains(&FindingKey::of(finding)))
-            {
-                events.push(format!("{}: {}", finding.kind, finding.message));
+            for finding in tracked_findings {
+                if !previous_keys.contains(&FindingKey::of(finding)) {
+                    events.push(format!("{}: {}", finding.kind, finding.message));
+                }
             }
+            // Without a leader, most problems are invisible, so none counts as ended.
             if !has_leader {
                 current_keys.extend(previous_keys);
             }

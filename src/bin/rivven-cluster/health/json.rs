@@ -11,7 +11,7 @@ use super::survey::{MemberState, Placement, Survey};
 #[derive(Serialize)]
 pub struct Report<'a> {
     healthy: bool,
-    /// Missing if no member answers, so that a script does not read "no bad partitions" into that.
+    /// Omitted if no member answers, because a script would take counts of zero for a healthy cluster.
     #[serde(flatten)]
     cluster: Option<Cluster<'a>>,
     problems: &'a [Finding],
@@ -22,6 +22,7 @@ struct Cluster<'a> {
     leader: Option<NodeId>,
     tolerated_failures: usize,
     members: Vec<Member<'a>>,
+    /// Members that are suspended because of a damaged disk.
     suspended: &'a [NodeId],
     pending_joins: &'a [PendingJoin],
     leaderless_partitions: usize,
@@ -41,10 +42,13 @@ struct Member<'a> {
     /// Reason why the member is not ready.
     not_ready: Option<&'a str>,
     can_stop: bool,
+    /// Reason why the member must not be stopped now.
     stop_obstacle: Option<String>,
     problems: Vec<ProblemJson>,
+    /// Number of committed log entries that the member has not applied.
     lag: Option<u64>,
     partitions: Option<Placement>,
+    /// The member's release, load, disk usage and certificate expiry.
     vitals: Option<&'a Vitals>,
 }
 
@@ -52,18 +56,19 @@ struct Member<'a> {
 #[derive(Serialize)]
 pub struct ProblemJson {
     kind: &'static str,
+    /// The other node that the problem is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     peer: Option<NodeId>,
     message: String,
 }
 
 impl<'a> Report<'a> {
-    pub fn new(survey: &'a Survey, problems: &'a [Finding]) -> Report<'a> {
+    pub fn new(survey: &'a Survey, findings: &'a [Finding]) -> Report<'a> {
         let health = survey.health.as_ref().ok();
         Report {
             healthy: health.is_some_and(ClusterHealth::is_healthy),
             cluster: health.map(Cluster::new),
-            problems,
+            problems: findings,
         }
     }
 }
@@ -85,8 +90,10 @@ impl<'a> Cluster<'a> {
 
 impl<'a> Member<'a> {
     fn new(health: &ClusterHealth, member: &'a MemberHealth) -> Member<'a> {
-        let alarm = |alarm: &String| ProblemJson { kind: "alarm", peer: None, message: alarm.clone() };
-        let problems = member.problems.iter().map(ProblemJson::from);
+        let mut problems: Vec<ProblemJson> = member.problems.iter().map(ProblemJson::from).collect();
+        for alarm in &member.alarms {
+            problems.push(ProblemJson { kind: "alarm", peer: None, message: alarm.clone() });
+        }
         Member {
             node: member.node,
             part: member.part,
@@ -96,7 +103,7 @@ impl<'a> Member<'a> {
             not_ready: member.not_ready.as_deref(),
             can_stop: member.stop_obstacle.is_none(),
             stop_obstacle: member.stop_obstacle.as_ref().map(ToString::to_string),
-            problems: problems.chain(member.alarms.iter().map(alarm)).collect(),
+            problems,
             lag: member.lag,
             partitions: Placement::of(health, member.node),
             vitals: member.vitals(),

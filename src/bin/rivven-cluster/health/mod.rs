@@ -1,4 +1,6 @@
-//! `health`: shows the whole cluster on one screen, once or continuously, and waits until it is as a script needs it.
+//! `health`: shows the whole cluster on one screen, once or continuously, or waits until it meets a condition.
+//!
+//! Each round queries all members. Their answers are a survey.
 //!
 //! ```text
 //!   survey ──► problems ──► text or json
@@ -64,20 +66,22 @@ pub struct Options {
     json: bool,
 }
 
-/// What the exit code answers.
+/// The condition under which the command succeeds.
 #[derive(Clone, Copy)]
 enum Condition {
     Healthy,
     CanStop(NodeId),
+    /// This many nodes can fail at once.
     Tolerates(usize),
 }
 
 pub async fn health(options: &Options) -> Result<(), Failure> {
     let condition = match (options.can_stop, options.tolerates) {
         (Some(node), _) => Condition::CanStop(to_node_id(node)?),
-        (None, Some(failures)) => Condition::Tolerates(failures),
+        (None, Some(failure_count)) => Condition::Tolerates(failure_count),
         (None, None) => Condition::Healthy,
     };
+    // `--timeout` limits the whole command with `--wait`, and otherwise each wait for a leader.
     let timeout = options.connection.timeout;
     if options.watch {
         let surveyor = Surveyor::open(&options.connection, timeout.unwrap_or(WATCH_LEADER_TIMEOUT))?;
@@ -86,8 +90,8 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
     let survey = if options.wait {
         let time_limit = timeout.unwrap_or(WAIT_TIME_LIMIT);
         let surveyor = Surveyor::open(&options.connection, time_limit.min(LEADER_TIMEOUT))?;
-        with_wait_notice(&condition.description(), wait_for_condition(surveyor, condition, time_limit))
-            .await?
+        let final_survey = wait_for_condition(surveyor, condition, time_limit);
+        with_wait_notice(&condition.description(), final_survey).await?
     } else {
         let mut surveyor = Surveyor::open(&options.connection, timeout.unwrap_or(LEADER_TIMEOUT))?;
         let survey = with_wait_notice("all members to answer", surveyor.survey()).await?;
@@ -102,7 +106,7 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
             println!("{line}");
         }
     }
-    condition.check(&survey).map_err(Failure)
+    condition.check(&survey)
 }
 
 /// Returns the first survey that meets the condition, or the last one within the time limit.
@@ -118,8 +122,8 @@ async fn wait_for_condition(
             sleep(POLL_INTERVAL).await;
             surveyor.survey().await
         };
-        let Ok(next_survey) = timeout_at(deadline, next_survey).await else { break };
-        survey = next_survey?;
+        let Ok(survey_result) = timeout_at(deadline, next_survey).await else { break };
+        survey = survey_result?;
     }
     surveyor.close();
     Ok(survey)
@@ -131,37 +135,40 @@ impl Condition {
             Condition::Healthy => "a healthy cluster".to_owned(),
             Condition::CanStop(node) => format!("a cluster that can spare node {node}"),
             Condition::Tolerates(failure_count) => {
-                format!("a cluster that tolerates {}", format_failure_count(failure_count))
+                format!("a cluster that tolerates {}", counted(failure_count, "failure"))
             }
         }
     }
 
-    /// Returns the reason why the condition does not hold.
-    fn check(self, survey: &Survey) -> Result<(), String> {
-        let health = survey.health.as_ref().map_err(|outage| outage.error.clone())?;
+    /// Fails with the reason if the condition does not hold.
+    fn check(self, survey: &Survey) -> Result<(), Failure> {
+        let health = survey.health.as_ref().map_err(|outage| Failure(outage.error.clone()))?;
         match self {
             Condition::Healthy if health.is_healthy() => Ok(()),
-            Condition::Healthy => Err("the cluster is not healthy".to_owned()),
+            Condition::Healthy => Err(Failure("the cluster is not healthy".to_owned())),
             Condition::CanStop(node) => check_can_stop(health, node),
-            Condition::Tolerates(_) if health.leader.is_none() => Err("the cluster has no leader".to_owned()),
-            Condition::Tolerates(failure_count) if health.tolerated_failures >= failure_count => Ok(()),
-            Condition::Tolerates(failure_count) => Err(format!(
-                "the cluster tolerates {}, not {failure_count}",
-                format_failure_count(health.tolerated_failures)
-            )),
+            Condition::Tolerates(failure_count) => check_tolerates(health, failure_count),
         }
     }
 }
 
-fn check_can_stop(health: &ClusterHealth, node: NodeId) -> Result<(), String> {
-    let member = health.members.iter().find(|member| member.node == node);
-    let member = member.ok_or_else(|| format!("node {node} is no member: see the IDs above"))?;
+fn check_can_stop(health: &ClusterHealth, node: NodeId) -> Result<(), Failure> {
+    let Some(member) = health.members.iter().find(|member| member.node == node) else {
+        return Err(Failure(format!("node {node} is no member: see the IDs above")));
+    };
     match &member.stop_obstacle {
-        Some(obstacle) => Err(format!("do not stop node {node} now: {obstacle}")),
+        Some(obstacle) => Err(Failure(format!("do not stop node {node} now: {obstacle}"))),
         None => Ok(()),
     }
 }
 
-fn format_failure_count(failure_count: usize) -> String {
-    counted(failure_count, "failure")
+fn check_tolerates(health: &ClusterHealth, failure_count: usize) -> Result<(), Failure> {
+    if health.leader.is_none() {
+        return Err(Failure("the cluster has no leader".to_owned()));
+    }
+    if health.tolerated_failures < failure_count {
+        let tolerated_text = counted(health.tolerated_failures, "failure");
+        return Err(Failure(format!("the cluster tolerates {tolerated_text}, not {failure_count}")));
+    }
+    Ok(())
 }

@@ -10,9 +10,9 @@ use crate::plural::counted;
 
 /// Maximum number of events on the screen.
 const EVENTS_MAX: usize = 12;
-/// Number of events that stay on the screen even if not all problems fit.
+/// Number of events that stay on the screen even if not all findings fit.
 const EVENTS_MIN: usize = 3;
-/// Height of a terminal that does not report its size.
+/// Number of rows of a terminal that does not report its size.
 const DEFAULT_HEIGHT: usize = 24;
 
 // ANSI escape sequences.
@@ -22,65 +22,74 @@ const ERASE_BELOW: &str = "\x1b[J";
 
 #[derive(Default)]
 pub struct Screen {
+    /// The lines of the latest events, oldest first.
     events: Vec<String>,
     /// Time of day of the last round.
     last_round_time: String,
 }
 
 impl Screen {
-    /// Notes a round with this timestamp, and its events.
+    /// Records the time and the events of a round, and drops the oldest events beyond [`EVENTS_MAX`].
     pub fn record_round(&mut self, timestamp: &str, events: &[String]) {
-        time_of_day(timestamp).clone_into(&mut self.last_round_time);
-        self.events.extend(
-            events
-                .iter()
-                .map(|event| text::escape_control_characters(&format!("{}  {event}", self.last_round_time))),
-        );
-        self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
+        self.last_round_time = time_of_day(timestamp).to_owned();
+        for event in events {
+            let line = format!("{}  {event}", self.last_round_time);
+            self.events.push(text::escape_control_characters(&line));
+        }
+        let excess_count = self.events.len().saturating_sub(EVENTS_MAX);
+        self.events.drain(..excess_count);
     }
 
-    /// Returns what overwrites the whole terminal. It changes no mode, so an interruption leaves the last view.
-    pub fn render(&self, survey: &Survey, findings: &[Finding], verdict: Vec<String>) -> String {
-        let size = rustix::termios::tcgetwinsize(io::stdout())
-            .ok()
-            .filter(|size| size.ws_row > 0 && size.ws_col > 0);
-        let height = size.map_or(DEFAULT_HEIGHT, |size| usize::from(size.ws_row));
-        let width = size.map_or(text::view_width(), |size| usize::from(size.ws_col));
+    /// Returns the text and the escape sequences that overwrite the whole terminal. `footer` follows the findings.
+    ///
+    /// The frame does not switch to the alternate screen, so the last view stays visible after Ctrl-C.
+    pub fn render(&self, survey: &Survey, findings: &[Finding], footer: Vec<String>) -> String {
+        let (height, width) = match rustix::termios::tcgetwinsize(io::stdout()) {
+            Ok(size) if size.ws_row > 0 && size.ws_col > 0 => {
+                (usize::from(size.ws_row), usize::from(size.ws_col))
+            }
+            Ok(_) | Err(_) => (DEFAULT_HEIGHT, text::view_width()),
+        };
+        // The last row stays free for the cursor, so that the terminal does not scroll.
+        let lines_max = height - 1;
         let mut frame = CURSOR_HOME.to_owned();
-        for line in self.lines(survey, findings, verdict, height - 1) {
-            // Erasing comes first, because after a full line it would remove the last character.
+        for line in self.lines(survey, findings, footer, lines_max) {
+            // The row is erased first, because erasing after a line of full width would remove its last character.
             frame += &format!("{ERASE_LINE}{}\n", text::truncate_to_width(&line, width));
         }
         frame + ERASE_BELOW
     }
 
-    /// Returns at most this many lines: the table, the first problems, the verdict and the last events.
+    /// Returns at most `lines_max` lines: the table, the first findings, the footer and the latest events.
     fn lines(
         &self,
         survey: &Survey,
         findings: &[Finding],
         mut footer: Vec<String>,
-        height: usize,
+        lines_max: usize,
     ) -> Vec<String> {
         let mut lines = text::overview(survey);
         footer.extend([String::new(), format!("events until {} UTC:", self.last_round_time)]);
-        let findings_end = height.saturating_sub(footer.len() + self.events.len().min(EVENTS_MIN));
-        for (shown_count, finding) in findings.iter().enumerate() {
+        let reserved_event_rows = self.events.len().min(EVENTS_MIN);
+        let rows_above_footer = lines_max.saturating_sub(footer.len() + reserved_event_rows);
+        for (index, finding) in findings.iter().enumerate() {
             let mut finding_lines = text::finding_lines(finding);
-            let remaining_count = findings.len() - shown_count;
-            // If more problems follow, one line must stay free to say so.
-            let reserved_rows = if remaining_count > 1 { 1 } else { 0 };
-            if shown_count > 0 && lines.len() + finding_lines.len() + reserved_rows > findings_end {
-                lines.push(format!("{}: see `health`", counted(remaining_count, "more finding")));
+            let unshown_count = findings.len() - index;
+            // If more findings follow, one row must stay free to say so.
+            let notice_rows = if unshown_count > 1 { 1 } else { 0 };
+            let fits = lines.len() + finding_lines.len() + notice_rows <= rows_above_footer;
+            // The first finding is shown in any case.
+            if !fits && index > 0 {
+                lines.push(format!("{}: see `health`", counted(unshown_count, "more finding")));
                 break;
             }
             lines.append(&mut finding_lines);
         }
         lines.append(&mut footer);
-        let rows_for_events = height.saturating_sub(lines.len());
+        let rows_for_events = lines_max.saturating_sub(lines.len());
         let hidden_event_count = self.events.len().saturating_sub(rows_for_events);
         lines.extend_from_slice(&self.events[hidden_event_count..]);
-        lines.truncate(height);
+        lines.truncate(lines_max);
         lines
     }
 }

@@ -13,27 +13,35 @@ use crate::clock::unix_now;
 use crate::connection::ConnectionOptions;
 use crate::output::Failure;
 
-/// The answers of one round.
+/// The result of querying all members once.
 pub struct Survey {
     pub cluster: ClusterName,
     pub health: Result<ClusterHealth, Outage>,
     /// The wall clock of this host at the end of the round, in Unix seconds.
     pub now_seconds: u64,
-    /// The expiry of the command's certificate, in Unix seconds.
+    /// The expiry of the certificate with which this command connects, in Unix seconds.
     pub certificate_expires_at: Option<u64>,
 }
 
-/// No node has listed the members.
+/// What is known if no node has answered with the list of members.
 pub struct Outage {
+    /// Why the request for the cluster's health has failed.
     pub error: String,
-    /// Each known address, with its status or the reason why it has not answered.
-    pub addresses: Vec<(PeerName, Result<Status, String>)>,
+    /// One for each known address, in the order of the addresses.
+    pub replies: Vec<StatusReply>,
 }
 
+pub struct StatusReply {
+    pub address: PeerName,
+    /// The status of the node at that address, or the reason why it has not answered.
+    pub status: Result<Status, String>,
+}
+
+/// A client that takes surveys.
 pub struct Surveyor {
     client: Client,
     cluster: ClusterName,
-    /// The addresses of the members, or those of the file until a member has answered.
+    /// The addresses of the members, or those of the configuration file until a member has answered.
     addresses: Vec<PeerName>,
     certificate_expires_at: Option<u64>,
 }
@@ -43,27 +51,33 @@ pub struct Surveyor {
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
     Ready,
+    /// Its replicas are being moved to other nodes.
     Draining,
+    /// It is marked as draining, and has no replicas left.
     Drained,
+    /// The controller has fenced it, so it leads no partitions.
     Fenced,
     Unready,
     Down,
 }
 
-/// The partitions of a member.
+/// The partition counts of a member.
 #[derive(Clone, Copy, Serialize)]
 pub struct Placement {
+    /// Number of partitions of which the member has a replica.
     pub replicas: usize,
     /// Number of partitions that the member leads.
     pub leads: usize,
 }
 
 impl Surveyor {
-    /// Opens a client that waits this long for a leader.
-    pub fn open(connection: &ConnectionOptions, timeout: Duration) -> Result<Surveyor, Failure> {
+    /// Opens a client that waits up to `leader_timeout` for a leader.
+    pub fn open(connection: &ConnectionOptions, leader_timeout: Duration) -> Result<Surveyor, Failure> {
         let cluster_config = connection.read_cluster_config()?;
+        let client = connection.client_with_default_timeout(leader_timeout)?;
         Ok(Surveyor {
-            client: connection.client_with_default_timeout(timeout)?.with_timeout(timeout),
+            // This overrides `--timeout`, which with `--wait` is the limit of the whole command.
+            client: client.with_timeout(leader_timeout),
             cluster: cluster_config.credentials.identity().cluster.clone(),
             certificate_expires_at: cluster_config.credentials.expires(),
             addresses: cluster_config.addresses,
@@ -87,27 +101,34 @@ impl Surveyor {
         })
     }
 
-    /// Asks the cluster once. The outer error is a refusal, and the inner one an outage.
+    /// Asks the cluster once. An outage is a valid result of a survey, whereas a [`Failure`] ends the command.
     async fn query(&self) -> Result<Result<ClusterHealth, Outage>, Failure> {
-        let error = match self.client.cluster_health().await {
-            Ok(health) => return Ok(Ok(health)),
-            Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) => error.to_string(),
-            Err(error) => return Err(error.into()),
-        };
+        match self.client.cluster_health().await {
+            Ok(health) => Ok(Ok(health)),
+            Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) => {
+                let outage = Outage { error: error.to_string(), replies: self.query_each_address().await };
+                Ok(Err(outage))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn query_each_address(&self) -> Vec<StatusReply> {
         let mut requests = JoinSet::new();
         for address in self.addresses.clone() {
             let client = self.client.clone();
             requests.spawn(async move {
                 let status = match client.status(&address).await {
+                    Ok(status) => Ok(status),
                     Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason)) => Err(reason),
-                    result => result.map_err(|error| error.to_string()),
+                    Err(error) => Err(error.to_string()),
                 };
-                (address, status)
+                StatusReply { address, status }
             });
         }
-        let mut addresses = requests.join_all().await;
-        addresses.sort_by(|(first_address, _), (second_address, _)| first_address.cmp(second_address));
-        Ok(Err(Outage { error, addresses }))
+        let mut replies = requests.join_all().await;
+        replies.sort_by(|left, right| left.address.cmp(&right.address));
+        replies
     }
 
     pub fn close(&self) {
@@ -115,39 +136,42 @@ impl Surveyor {
     }
 }
 
-/// Returns whether the client has spent its time on a node that has failed or is cut off, although another one could answer.
+/// Returns whether the query has found no leader although a member claims to lead, or no member although one runs Raft.
+///
+/// The client has then spent its timeout on a node that has failed or is cut off, and another node could answer.
 fn should_query_again(health: &Result<ClusterHealth, Outage>) -> bool {
     let claims_to_lead = |member: &MemberHealth| {
         let raft = member.status.as_ref().and_then(|status| status.raft.as_ref());
         member.not_ready.is_none() && raft.is_some_and(|raft| raft.leader == Some(member.node))
     };
+    let runs_raft = |reply: &StatusReply| reply.status.as_ref().is_ok_and(|status| status.raft.is_some());
     match health {
         Ok(health) => health.leader.is_none() && health.members.iter().any(claims_to_lead),
-        Err(outage) => outage
-            .addresses
-            .iter()
-            .any(|(_, status)| status.as_ref().is_ok_and(|status| status.raft.is_some())),
+        Err(outage) => outage.replies.iter().any(runs_raft),
     }
 }
 
-/// Returns the used part of the file system, as `df` does.
+/// Returns the usage of the file system, rounded up as `df` does, or `None` if it is unknown.
 pub fn disk_used_percent(vitals: &Vitals) -> Option<u128> {
     let used_bytes = u128::from(vitals.disk_used_bytes?);
     let total_bytes = used_bytes + u128::from(vitals.disk_free_bytes?);
-    (total_bytes > 0).then(|| (used_bytes * 100).div_ceil(total_bytes))
+    if total_bytes == 0 {
+        return None;
+    }
+    Some((used_bytes * 100).div_ceil(total_bytes))
 }
 
 impl MemberState {
     pub fn of(health: &ClusterHealth, member: &MemberHealth) -> MemberState {
-        let node_record = health.metadata.as_ref().and_then(|metadata| metadata.node(member.node));
-        let has_replicas =
-            || Placement::of(health, member.node).is_some_and(|placement| placement.replicas > 0);
         if member.status.is_none() {
             return MemberState::Down;
         }
         if member.not_ready.is_some() {
             return MemberState::Unready;
         }
+        let node_record = health.metadata.as_ref().and_then(|metadata| metadata.node(member.node));
+        let has_replicas =
+            || Placement::of(health, member.node).is_some_and(|placement| placement.replicas > 0);
         match node_record {
             Some(node_record) if node_record.is_draining && has_replicas() => MemberState::Draining,
             Some(node_record) if node_record.is_draining => MemberState::Drained,
@@ -169,12 +193,15 @@ impl MemberState {
 }
 
 impl Placement {
-    /// Returns `None` without a leader, and for a node that hosts no partitions.
+    /// Returns `None` without a leader, and for a node that is not registered with the partition controller.
     pub fn of(health: &ClusterHealth, node: NodeId) -> Option<Placement> {
         let metadata = health.metadata.as_ref()?;
-        metadata.node(node)?;
+        let is_registered = metadata.node(node).is_some();
+        if !is_registered {
+            return None;
+        }
         let partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
-        let leads = partitions().filter(|partition| partition.leader == Some(node)).count();
-        Some(Placement { replicas: partitions().count(), leads })
+        let led_count = partitions().filter(|partition| partition.leader == Some(node)).count();
+        Some(Placement { replicas: partitions().count(), leads: led_count })
     }
 }

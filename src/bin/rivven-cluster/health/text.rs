@@ -1,4 +1,4 @@
-//! Lays a survey out as lines of at most 100 columns, or fewer on a narrow terminal.
+//! Lays a survey out as lines of at most 100 characters, or fewer on a narrow terminal.
 
 use std::time::Duration;
 
@@ -22,6 +22,10 @@ const ADDRESS_WIDTH_MIN: usize = 8;
 const RIGHT_ALIGNED_COLUMNS: [usize; 6] = [0, 5, 6, 7, 8, 9];
 const COLUMN_GAP: &str = "  ";
 const UNKNOWN_CELL: &str = "-";
+/// Indentation of continuation lines.
+pub const INDENT: &str = "  ";
+/// Indentation that aligns continuation lines with the text after `next: `.
+const NEXT_STEP_INDENT: &str = "        ";
 
 /// Returns the width of the view.
 pub fn view_width() -> usize {
@@ -44,45 +48,49 @@ pub fn overview(survey: &Survey) -> Vec<String> {
     let Ok(health) = &survey.health else {
         return vec![format!("cluster {}: no member answers", survey.cluster), String::new()];
     };
-    let mut lines = wrap(&format!("cluster {}: {}", survey.cluster, headline(health)), COLUMN_GAP);
+    let mut lines = wrap(&format!("cluster {}: {}", survey.cluster, headline(health)), INDENT);
     lines.push(String::new());
     lines.extend(table(health));
     lines.push(String::new());
     lines
 }
 
-/// Returns the lines of a problem, and an empty one.
+/// Returns the lines of a finding, followed by an empty line.
 pub fn finding_lines(finding: &Finding) -> Vec<String> {
     let label = match finding.severity {
         Severity::Problem => "PROBLEM",
         Severity::Note => "NOTE",
     };
-    let mut lines = wrap(&format!("{label} {}: {}", finding.kind, finding.message), COLUMN_GAP);
-    lines.extend(wrap(&format!("{COLUMN_GAP}next: {}", finding.next), "        "));
+    let mut lines = wrap(&format!("{label} {}: {}", finding.kind, finding.message), INDENT);
+    lines.extend(wrap(&format!("{INDENT}next: {}", finding.next), NEXT_STEP_INDENT));
     lines.push(String::new());
     lines
 }
 
+/// Returns the closing lines: the unhealthy partitions, the tolerated failures, and whether the cluster is healthy.
 pub fn verdict(survey: &Survey) -> Vec<String> {
     let Ok(health) = &survey.health else { return vec!["healthy: no".to_owned()] };
-    let mut tolerance_line = format!("tolerates: {}", counted(health.tolerated_failures, "failure"));
-    let indispensable_member =
-        health.members.iter().find_map(|member| Some((member.node, member.stop_obstacle.as_ref()?)));
-    if let Some((node, obstacle)) = indispensable_member
-        && health.leader.is_some()
-    {
-        tolerance_line += &format!("; node {node} cannot stop, because {obstacle}");
-    }
     let mut lines = Vec::new();
-    let ClusterHealth { leaderless, under_replicated, .. } = health;
-    if leaderless + under_replicated > 0 {
+    let ClusterHealth { leaderless: leaderless_count, under_replicated: under_replicated_count, .. } =
+        *health;
+    if leaderless_count > 0 || under_replicated_count > 0 {
         let racks_suffix = if health.crowded.is_empty() { "" } else { ", or in too few racks" };
-        let text = format!(
-            "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync or missing{racks_suffix}"
+        let partitions_line = format!(
+            "partitions: {leaderless_count} without a leader, {under_replicated_count} with replicas out of sync or missing{racks_suffix}"
         );
-        lines.extend(wrap(&text, COLUMN_GAP));
+        lines.extend(wrap(&partitions_line, INDENT));
     }
-    lines.extend(wrap(&tolerance_line, COLUMN_GAP));
+    let mut tolerance_line = format!("tolerates: {}", counted(health.tolerated_failures, "failure"));
+    if health.leader.is_some() {
+        // Only the first member that cannot stop is named.
+        for member in &health.members {
+            if let Some(obstacle) = &member.stop_obstacle {
+                tolerance_line += &format!("; node {} cannot stop, because {obstacle}", member.node);
+                break;
+            }
+        }
+    }
+    lines.extend(wrap(&tolerance_line, INDENT));
     lines.push(format!("healthy: {}", yes_or_no(health.is_healthy())));
     lines
 }
@@ -122,18 +130,21 @@ fn table(health: &ClusterHealth) -> Vec<String> {
     let table_width = widths.iter().sum::<usize>() + COLUMN_GAP.len() * (widths.len() - 1);
     let excess_width = table_width.saturating_sub(view_width());
     widths[ADDRESS_COLUMN] = widths[ADDRESS_COLUMN].saturating_sub(excess_width).max(ADDRESS_WIDTH_MIN);
-    let format_row = |row: &[String; COLUMN_TITLES.len()]| {
-        let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
-            let cell = truncate_to_width(cell, width);
-            if RIGHT_ALIGNED_COLUMNS.contains(&column) {
-                format!("{cell:>width$}")
-            } else {
-                format!("{cell:<width$}")
-            }
-        });
-        cells.collect::<Vec<_>>().join(COLUMN_GAP).trim_end().to_owned()
-    };
-    rows.iter().map(format_row).collect()
+    rows.iter().map(|row| format_row(row, &widths)).collect()
+}
+
+/// Truncates or pads each cell to the width of its column, and joins the cells.
+fn format_row(cells: &[String], widths: &[usize]) -> String {
+    let mut padded_cells = Vec::new();
+    for (column, &width) in widths.iter().enumerate() {
+        let cell = truncate_to_width(&cells[column], width);
+        if RIGHT_ALIGNED_COLUMNS.contains(&column) {
+            padded_cells.push(format!("{cell:>width$}"));
+        } else {
+            padded_cells.push(format!("{cell:<width$}"));
+        }
+    }
+    padded_cells.join(COLUMN_GAP).trim_end().to_owned()
 }
 
 fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.len()] {
@@ -145,22 +156,22 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.
         None if member.status.is_some() => Some("earlier".to_owned()),
         None => None,
     };
-    // The slowest of the three kinds of request that has a measurement.
-    let p99 = vitals.and_then(|vitals| vitals.commit_p99.max(vitals.read_p99).max(vitals.produce_p99));
+    let slowest_p99 = vitals.and_then(|vitals| {
+        [vitals.commit_p99, vitals.read_p99, vitals.produce_p99].into_iter().flatten().max()
+    });
+    let is_leader = health.leader == Some(member.node);
+    let placement = Placement::of(health, member.node);
     [
         member.node.to_string(),
-        crate::members::role(member.part, health.leader == Some(member.node)).to_owned(),
+        crate::members::role(member.part, is_leader).to_owned(),
         escape_control_characters(member.address.as_ref().map_or("unknown", PeerName::as_str)),
         MemberState::of(health, member).name().to_owned(),
         or_unknown(release),
         or_unknown(member.lag.map(short_number)),
-        or_unknown(
-            Placement::of(health, member.node)
-                .map(|placement| format!("{}/{}", placement.leads, placement.replicas)),
-        ),
+        or_unknown(placement.map(|placement| format!("{}/{}", placement.leads, placement.replicas))),
         or_unknown(vitals.and_then(disk_used_percent).map(|percent| format!("{percent}%"))),
         or_unknown(vitals.map(|vitals| short_number(vitals.requests_per_second))),
-        or_unknown(p99.map(short_duration)),
+        or_unknown(slowest_p99.map(short_duration)),
         yes_or_no(member.stop_obstacle.is_none()).to_owned(),
     ]
 }
@@ -173,6 +184,7 @@ fn short_number(number: u64) -> String {
     }
 }
 
+/// Formats a duration in tenths of a millisecond below 10 ms, in milliseconds below 10 s, and otherwise in seconds.
 fn short_duration(duration: Duration) -> String {
     let tenths_of_ms = duration.as_micros().div_ceil(100);
     match tenths_of_ms {
@@ -186,7 +198,7 @@ fn yes_or_no(is_true: bool) -> &'static str {
     if is_true { "yes" } else { "no" }
 }
 
-/// Shortens a text to a width.
+/// Shortens a text to `width` characters, of which the last is then an ellipsis.
 pub fn truncate_to_width(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
@@ -208,27 +220,28 @@ pub fn wrap(text: &str, indent: &str) -> Vec<String> {
 }
 
 fn wrap_at(width: usize, text: &str, indent: &str) -> Vec<String> {
-    let text = escape_control_characters(text);
-    let mut remaining_chars: Vec<char> = text.chars().collect();
+    let mut remaining_chars: Vec<char> = escape_control_characters(text).chars().collect();
     let mut lines = Vec::new();
     while remaining_chars.len() > width {
-        // An odd number of backquotes precedes a position inside a command.
-        let is_quoted = |position: usize| {
-            remaining_chars[..position].iter().filter(|character| **character == '`').count() % 2 == 1
-        };
-        let break_candidates =
-            || (indent.len() + 1..=width).rev().filter(|position| remaining_chars[*position] == ' ');
-        let line_end = break_candidates()
-            .find(|position| !is_quoted(*position))
-            .or_else(|| break_candidates().next())
-            .unwrap_or(width);
-        lines.push(remaining_chars[..line_end].iter().collect());
-        let after_break =
-            remaining_chars[line_end..].iter().copied().skip_while(|character| *character == ' ');
-        remaining_chars = indent.chars().chain(after_break).collect();
+        let (line, rest) = remaining_chars.split_at(break_position(&remaining_chars, indent.len(), width));
+        lines.push(line.iter().collect());
+        let trimmed_rest = rest.iter().copied().skip_while(|character| *character == ' ');
+        remaining_chars = indent.chars().chain(trimmed_rest).collect();
     }
     lines.push(remaining_chars.into_iter().collect());
     lines
+}
+
+/// Returns where to break a line that is longer than `width`: at the last space outside backquotes, or else at the last
+/// space, or else at `width`. Spaces of the indentation do not count.
+fn break_position(line: &[char], indent_width: usize, width: usize) -> usize {
+    let is_inside_backquotes = |position: usize| {
+        let backquote_count = line[..position].iter().filter(|character| **character == '`').count();
+        backquote_count % 2 == 1
+    };
+    let spaces: Vec<usize> = (indent_width + 1..=width).filter(|position| line[*position] == ' ').collect();
+    let last_unquoted_space = spaces.iter().rfind(|position| !is_inside_backquotes(**position));
+    last_unquoted_space.or(spaces.last()).copied().unwrap_or(width)
 }
 
 #[cfg(test)]
@@ -238,10 +251,10 @@ mod tests {
     #[test]
     fn wrapping_keeps_a_command_together_and_escapes_control_characters() {
         let first = "x".repeat(90);
-        let lines = wrap_at(100, &format!("{first} `member cancel 4` \x1b[2J"), COLUMN_GAP);
+        let lines = wrap_at(100, &format!("{first} `member cancel 4` \x1b[2J"), INDENT);
         assert_eq!(lines, [&first, "  `member cancel 4` \\u{1b}[2J"]);
         let lengths: Vec<usize> =
-            wrap_at(100, &"ü".repeat(250), COLUMN_GAP).iter().map(|line| line.chars().count()).collect();
+            wrap_at(100, &"ü".repeat(250), INDENT).iter().map(|line| line.chars().count()).collect();
         assert_eq!(lengths, [100, 100, 54]);
     }
 

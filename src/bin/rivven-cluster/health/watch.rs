@@ -14,11 +14,13 @@ use super::screen::Screen;
 use super::survey::Surveyor;
 use super::text;
 use crate::clock::timestamp;
-use crate::output::Failure;
+use crate::output::{Failure, record_write_result};
 use crate::waiting::with_wait_notice;
 
-/// Pause between two rounds, and the time after which a round is late.
+/// Pause between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the screen shows the age of its view while a survey is overdue.
+const OVERDUE_REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A line of `--watch --json`.
 #[derive(Serialize)]
@@ -31,9 +33,9 @@ struct Round<'a> {
 
 /// Runs until the process is interrupted or its output is closed.
 pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
-    let can_redraw = io::stdout().is_terminal()
-        && std::env::var_os("TERM").is_none_or(|terminal_type| terminal_type != "dumb");
-    let mut screen = (can_redraw && !json).then(Screen::default);
+    let is_dumb_terminal = std::env::var_os("TERM").is_some_and(|terminal_type| terminal_type == "dumb");
+    let can_redraw = io::stdout().is_terminal() && !is_dumb_terminal;
+    let mut screen = if can_redraw && !json { Some(Screen::default()) } else { None };
     let mut change_tracker = ChangeTracker::default();
     let mut survey = with_wait_notice("all members to answer", surveyor.survey()).await?;
     let mut is_first_round = true;
@@ -49,10 +51,13 @@ pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
             serde_json::to_string(&round)? + "\n"
         } else {
             let mut lines = if is_first_round { text::view(&survey, &findings) } else { Vec::new() };
-            lines.extend(events.iter().flat_map(|event| text::wrap(&format!("{time}  {event}"), "  ")));
+            for event in &events {
+                lines.extend(text::wrap(&format!("{time}  {event}"), text::INDENT));
+            }
             lines.iter().map(|line| format!("{line}\n")).collect()
         };
-        if !print_and_flush(&output) {
+        let is_output_open = print_and_flush(&output);
+        if !is_output_open {
             return Ok(());
         }
         is_first_round = false;
@@ -60,10 +65,10 @@ pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
         sleep(ROUND_INTERVAL).await;
         let mut pending_survey = pin!(surveyor.survey());
         survey = loop {
-            if let Ok(next_survey) = timeout(ROUND_INTERVAL, &mut pending_survey).await {
-                break next_survey?;
+            if let Ok(survey_result) = timeout(OVERDUE_REDRAW_INTERVAL, &mut pending_survey).await {
+                break survey_result?;
             }
-            // The last verdict must not stay on the screen while the cluster fails.
+            // The cluster may be failing, so a notice replaces the previous verdict.
             if let Some(screen) = &screen {
                 let age_seconds = shown_at.elapsed().as_secs();
                 let delay_notice =
@@ -76,6 +81,6 @@ pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
 
 /// Returns `false` if the output is closed.
 fn print_and_flush(text: &str) -> bool {
-    let mut output = io::stdout().lock();
-    crate::output::record_write_result(output.write_all(text.as_bytes()).and_then(|()| output.flush()))
+    let mut stdout = io::stdout().lock();
+    record_write_result(stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()))
 }

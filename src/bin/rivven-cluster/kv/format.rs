@@ -1,4 +1,4 @@
-//! How keys, values and their absence reach the user.
+//! The output formats of `kv`: tab-separated raw bytes, or JSON.
 
 use std::ffi::OsStr;
 use std::io::{self, Write as _};
@@ -24,30 +24,32 @@ pub(super) struct Format {
 }
 
 impl Format {
-    /// Returns how JSON contains the bytes; `None` prints lines of bytes.
-    pub(super) fn encoding(&self) -> Option<Encoding> {
-        match (self.json, self.base64) {
-            (_, true) => Some(Encoding::Base64),
-            (true, false) => Some(Encoding::Text),
-            (false, false) => None,
+    /// Returns the encoding of keys and values in JSON output, or `None` for plain output.
+    pub(super) fn json_encoding(&self) -> Option<Encoding> {
+        if self.base64 {
+            Some(Encoding::Base64)
+        } else if self.json {
+            Some(Encoding::Text)
+        } else {
+            None
         }
     }
 }
 
-/// Returns a line with fields that are separated by tabs.
+/// Joins the fields with tabs, and appends a newline.
 pub(super) fn tab_separated_line(fields: &[&[u8]]) -> Vec<u8> {
     let mut line = fields.join(&b'\t');
     line.push(b'\n');
     line
 }
 
-/// Prints any bytes at once. Returns false once the reader has closed the pipe.
+/// Writes raw bytes to standard output, and flushes it. Returns `false` if the output is closed.
 pub fn print_bytes(bytes: &[u8]) -> bool {
-    let mut out = io::stdout().lock();
-    output::record_write_result(out.write_all(bytes).and_then(|()| out.flush()))
+    let mut stdout = io::stdout().lock();
+    output::record_write_result(stdout.write_all(bytes).and_then(|()| stdout.flush()))
 }
 
-/// Returns the bytes of an argument.
+/// Returns the bytes of a command-line argument, which need not be UTF-8.
 pub fn to_bytes(argument: &OsStr) -> Bytes {
     Bytes::copy_from_slice(argument.as_bytes())
 }

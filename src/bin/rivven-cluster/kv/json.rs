@@ -26,10 +26,10 @@ pub const TRANSACTION_HELP: &str = r#"The file is a JSON object. All three field
     "otherwise": [{"get": {"key": "from"}}]
   }"#;
 
-/// How JSON contains bytes.
+/// How keys and values, which are arbitrary bytes, are written as JSON strings.
 #[derive(Clone, Copy)]
 pub enum Encoding {
-    /// As text. What is not UTF-8 is replaced.
+    /// As text. Invalid UTF-8 becomes the replacement character.
     Text,
     /// In Base64, so that any bytes survive.
     Base64,
@@ -47,6 +47,7 @@ pub struct TransactionDocument {
     otherwise: Vec<Step>,
 }
 
+/// A key, and the tests that it must pass.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Condition {
@@ -59,6 +60,7 @@ struct Condition {
     version: Option<u64>,
 }
 
+/// An [`Operation`], as users write it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
 enum Step {
@@ -67,6 +69,7 @@ enum Step {
     Get(Keys),
 }
 
+/// A [`Range`], as users write it.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Keys {
@@ -75,38 +78,39 @@ enum Keys {
 }
 
 impl TransactionDocument {
-    /// Parses a transaction. The error names the place of a wrong or unknown key.
+    /// Parses a transaction. The error has the JSON path of an invalid or unknown field.
     pub fn parse(json: &[u8]) -> Result<TransactionDocument, Failure> {
-        let mut json = serde_json::Deserializer::from_slice(json);
-        let document = serde_path_to_error::deserialize(&mut json)?;
-        json.end()?;
+        let mut deserializer = serde_json::Deserializer::from_slice(json);
+        let document = serde_path_to_error::deserialize(&mut deserializer)?;
+        // Rejects trailing characters.
+        deserializer.end()?;
         Ok(document)
     }
 
-    /// Returns the transaction for the cluster.
+    /// Decodes the keys and values, and returns the transaction to send.
     pub fn into_transaction(self, encoding: Encoding) -> Result<Transaction, Failure> {
         let mut transaction = Transaction::new();
         for condition in self.conditions {
-            let key_name = condition.key.clone();
-            let (key, tests) = condition.tests(encoding)?;
+            let key_text = condition.key.clone();
+            let (key, tests) = condition.into_key_and_tests(encoding)?;
             if tests.is_empty() {
                 return Err(Failure(format!(
-                    "the condition for key {key_name:?} has no test: add \"exists\", \"value\" or an index"
+                    "the condition for key {key_text:?} has no test: add \"exists\", \"value\" or an index"
                 )));
             }
             transaction.conditions.extend(tests.into_iter().map(|test| (key.clone(), test)));
         }
-        let operations = |steps: Vec<Step>| -> Result<Vec<Operation>, Failure> {
+        let to_operations = |steps: Vec<Step>| -> Result<Vec<Operation>, Failure> {
             steps.into_iter().map(|step| step.into_operation(encoding)).collect()
         };
-        transaction.then = operations(self.then)?;
-        transaction.otherwise = operations(self.otherwise)?;
+        transaction.then = to_operations(self.then)?;
+        transaction.otherwise = to_operations(self.otherwise)?;
         Ok(transaction)
     }
 }
 
 impl Condition {
-    fn tests(self, encoding: Encoding) -> Result<(Bytes, Vec<Test>), Failure> {
+    fn into_key_and_tests(self, encoding: Encoding) -> Result<(Bytes, Vec<Test>), Failure> {
         let value = self.value.map(|value| encoding.decode(value)).transpose()?;
         let tests = [
             self.exists.map(|exists| if exists { Test::Present } else { Test::Absent }),
@@ -142,7 +146,7 @@ impl Keys {
 /// Keys that were read at one index.
 #[derive(Serialize)]
 pub struct KeyList {
-    /// Index at which they were read. A watch can continue there.
+    /// Log index at which the keys were read. A watch can start after it.
     pub at: Option<LogIndex>,
     /// The keys, in order.
     pub keys: Vec<KeyJson>,
@@ -160,9 +164,13 @@ pub struct KeyJson {
 }
 
 impl KeyJson {
-    /// Adds how often the key was set.
     pub fn with_version(self, version: Option<u64>) -> KeyJson {
         KeyJson { version, ..self }
+    }
+
+    pub fn without_value(mut self) -> KeyJson {
+        self.stored.value = None;
+        self
     }
 }
 
@@ -174,6 +182,7 @@ struct EntryJson {
     value: Option<String>,
     created: LogIndex,
     modified: LogIndex,
+    /// ID of the session that owns the key, if the key is ephemeral.
     session: Option<LogIndex>,
 }
 
@@ -199,9 +208,17 @@ pub struct TransactionResult {
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum OperationResult {
-    Put { before: Option<EntryJson> },
-    Delete { count: u64 },
-    Get { keys: Vec<KeyJson>, next: Option<String> },
+    Put {
+        before: Option<EntryJson>,
+    },
+    Delete {
+        count: u64,
+    },
+    Get {
+        keys: Vec<KeyJson>,
+        /// The first key that did not fit into the result.
+        next: Option<String>,
+    },
 }
 
 impl Encoding {
@@ -222,21 +239,10 @@ impl Encoding {
         }
     }
 
-    /// Returns a key with its value.
-    pub fn key_json(self, (key, entry): &(Bytes, Entry)) -> KeyJson {
+    pub fn key_json(self, key: &[u8], entry: &Entry) -> KeyJson {
         KeyJson { key: self.encode(key), stored: self.entry_json(entry), version: None }
     }
 
-    /// Returns a key without its value.
-    pub fn key_json_without_value(self, (key, entry): &(Bytes, Entry)) -> KeyJson {
-        KeyJson {
-            key: self.encode(key),
-            stored: EntryJson { value: None, ..self.entry_json(entry) },
-            version: None,
-        }
-    }
-
-    /// Returns a change of a key.
     pub fn change_json(self, change: &Change<Entry>) -> ChangeJson {
         let to_json = |entry: &Option<Entry>| entry.as_ref().map(|entry| self.entry_json(entry));
         let before = to_json(&change.before);
@@ -244,11 +250,13 @@ impl Encoding {
         ChangeJson { at: change.at, key: self.encode(&change.key), before, after }
     }
 
-    /// Returns the result of a transaction.
+    /// Fails if the transaction has a kind of outcome that this release does not know.
     pub fn transaction_result(self, transacted: &Transacted) -> Result<TransactionResult, Failure> {
-        let outcomes: Result<Vec<OperationResult>, Failure> =
-            transacted.outcomes.iter().map(|outcome| self.operation_result(outcome)).collect();
-        Ok(TransactionResult { is_met: transacted.is_met, at: transacted.at, outcomes: outcomes? })
+        let mut outcomes = Vec::new();
+        for outcome in &transacted.outcomes {
+            outcomes.push(self.operation_result(outcome)?);
+        }
+        Ok(TransactionResult { is_met: transacted.is_met, at: transacted.at, outcomes })
     }
 
     fn operation_result(self, outcome: &Outcome) -> Result<OperationResult, Failure> {
@@ -258,8 +266,8 @@ impl Encoding {
             }
             Outcome::Deleted(count) => OperationResult::Delete { count: *count },
             Outcome::Scanned(page) => OperationResult::Get {
-                keys: page.entries.iter().map(|entry| self.key_json(entry)).collect(),
-                next: page.next.as_ref().map(|next| self.encode(next)),
+                keys: page.entries.iter().map(|(key, entry)| self.key_json(key, entry)).collect(),
+                next: page.next.as_ref().map(|next_key| self.encode(next_key)),
             },
             _ => {
                 return Err(Failure(

@@ -1,7 +1,8 @@
 //! The arguments that select one key, or all keys with a prefix.
 //!
-//! The documented form is `--prefix P`. Users of etcdctl write `P --prefix`, so the option takes the key as its value if it has
-//! none. Without either, as after an unset shell variable, the command line is invalid: it never means all keys.
+//! The documented form is `--prefix P`. Users of etcdctl write `P --prefix`, so a `--prefix` without a value makes the key
+//! a prefix. A `--prefix` with neither a value nor a key, as an unset shell variable leaves it, is an error: it never
+//! selects all keys.
 
 use std::ffi::{OsStr, OsString};
 
@@ -18,18 +19,18 @@ pub(super) enum Keys {
     Prefix(OsString),
 }
 
-// The arguments as they are typed. A doc comment would become the help text of a command.
+// The arguments as clap parses them. This is no doc comment, because clap would use that as the help of the command.
 #[derive(Args)]
 struct RawKeys {
     /// The key.
     key: Option<OsString>,
+    // `None` without `--prefix`, and `Some(None)` for `--prefix` without a value.
     /// Select all keys that start with this prefix.
     #[arg(long)]
     prefix: Option<Option<OsString>>,
 }
 
 impl Keys {
-    /// Returns the key or the prefix.
     pub(super) fn key_or_prefix(&self) -> &OsStr {
         let (Keys::One(text) | Keys::Prefix(text)) = self;
         text
@@ -42,7 +43,7 @@ impl Keys {
         }
     }
 
-    /// Returns the range of a command for which a key is a prefix, too.
+    /// Returns the range of all keys that start with the argument, even without `--prefix`, as `kv list` needs it.
     pub(super) fn prefix_range(&self) -> Range {
         crate::values::warn_of_wildcards(self.key_or_prefix());
         Range::prefix(to_bytes(self.key_or_prefix()))
@@ -53,10 +54,12 @@ impl FromArgMatches for Keys {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Keys, clap::Error> {
         let RawKeys { key, prefix } = RawKeys::from_arg_matches(matches)?;
         let missing_argument = |message| clap::Error::raw(ErrorKind::MissingRequiredArgument, message);
-        // `prefix` is `Some(None)` for `--prefix` without a value.
         match (key, prefix) {
             (Some(key), None) => Ok(Keys::One(key)),
-            (None, Some(Some(prefix))) | (Some(prefix), Some(None)) => Ok(Keys::Prefix(prefix)),
+            // `--prefix P`
+            (None, Some(Some(prefix))) => Ok(Keys::Prefix(prefix)),
+            // `P --prefix`
+            (Some(key), Some(None)) => Ok(Keys::Prefix(key)),
             (None, None) => Err(missing_argument("name a key, or use `--prefix <PREFIX>`\n")),
             (None, Some(None)) => {
                 Err(missing_argument("`--prefix` needs a value; `--prefix ''` selects all keys\n"))

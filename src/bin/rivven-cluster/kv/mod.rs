@@ -188,24 +188,23 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
                 return Ok(ExitCode::from(EXIT_ABSENT));
             }
         }
-        Action::Put { key, value, ttl, json, .. } => {
-            write::put(client, key, value, ttl.map(Duration::from_secs), *json).await?;
+        Action::Put { key, value, ttl: ttl_seconds, json, .. } => {
+            write::put(client, key, value, ttl_seconds.map(Duration::from_secs), *json).await?;
         }
         Action::Delete { keys, confirmation, json, .. } => {
             write::delete(client, keys, confirmation, *json).await?;
         }
-        Action::List { keys, revision, limit, keys_only, count, format, .. } => {
+        Action::List { keys, revision, limit, keys_only, count: count_only, format, .. } => {
             let range = keys.as_ref().map_or_else(Range::all, Keys::prefix_range);
-            if *count {
-                // The number is also its JSON.
-                let count = client.count(range).await?;
-                println!("{count}");
+            if *count_only {
+                // A bare number is valid JSON, so the format does not matter.
+                let key_count = client.count(range).await?;
+                println!("{key_count}");
             } else {
-                let pager = Pager::open(client, range, revision.index()).await?;
-                let pager = match limit {
-                    Some(limit) => pager.limited_to(*limit),
-                    None => pager,
-                };
+                let mut pager = Pager::open(client, range, revision.index()).await?;
+                if let Some(limit) = limit {
+                    pager.set_key_limit(*limit);
+                }
                 read::list(pager, *keys_only, format).await?;
             }
         }

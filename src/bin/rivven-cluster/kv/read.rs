@@ -5,13 +5,14 @@ use std::process::ExitCode;
 
 use rivven_cluster::history::Compacted;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{Entry, Page, Range, Refusal, SCANNED_MAX, Scan};
+use rivven_cluster::kv::{Page, Range, Refusal, SCANNED_MAX, Scan};
 use rivven_cluster::quic::{Client, ClientError};
 
 use super::format::{EXIT_ABSENT, Format, print_bytes, tab_separated_line, to_bytes};
-use super::json::KeyList;
+use super::json::{Encoding, KeyList};
 use crate::output::{Failure, print_json};
 
+/// Prints the value of a key, now or at the log index `at`. With `raw`, no newline follows it.
 pub(super) async fn get(
     client: &Client,
     key: &OsStr,
@@ -19,22 +20,21 @@ pub(super) async fn get(
     raw: bool,
     format: &Format,
 ) -> Result<ExitCode, Failure> {
-    let page =
-        Pager::open(client, Range::key(to_bytes(key)), at).await?.next().await.map_err(to_read_failure)?;
-    let Some(key_and_entry) = page.as_ref().and_then(|page| page.entries.first()) else {
+    let mut pager = Pager::open(client, Range::key(to_bytes(key)), at).await?;
+    let page = pager.next().await.map_err(to_read_failure)?;
+    let Some((stored_key, entry)) = page.as_ref().and_then(|page| page.entries.first()) else {
         match at {
             Some(at) => eprintln!("error: key {key:?} did not exist at index {at}"),
             None => eprintln!("error: key {key:?} does not exist"),
         }
         return Ok(ExitCode::from(EXIT_ABSENT));
     };
-    let (_, entry) = key_and_entry;
     let value = &entry.value[..];
-    match format.encoding() {
+    match format.json_encoding() {
         Some(encoding) => {
-            // The history has no versions, and nodes of earlier releases do not count them.
+            // The version is known only for the current value, and the request for it fails on nodes of earlier releases.
             let version = if at.is_none() { client.version(to_bytes(key)).await.ok() } else { None };
-            print_json(&encoding.key_json(key_and_entry).with_version(version))?;
+            print_json(&encoding.key_json(stored_key, entry).with_version(version))?;
         }
         None if raw => {
             print_bytes(value);
@@ -47,28 +47,42 @@ pub(super) async fn get(
 }
 
 /// Prints keys, and returns how many it has read.
-pub(super) async fn list(mut pager: Pager<'_>, keys_only: bool, format: &Format) -> Result<usize, Failure> {
-    let Some(encoding) = format.encoding() else {
-        let mut key_count = 0;
-        while let Some(page) = pager.next().await.map_err(to_read_failure)? {
-            key_count += page.entries.len();
-            let mut lines = Vec::new();
-            for (key, Entry { value, .. }) in &page.entries {
-                let fields = [&key[..], &value[..]];
-                lines.extend(tab_separated_line(if keys_only { &fields[..1] } else { &fields[..] }));
-            }
-            if !print_bytes(&lines) {
-                break;
+pub(super) async fn list(pager: Pager<'_>, keys_only: bool, format: &Format) -> Result<usize, Failure> {
+    match format.json_encoding() {
+        Some(encoding) => list_as_json(pager, keys_only, encoding).await,
+        None => list_as_lines(pager, keys_only).await,
+    }
+}
+
+async fn list_as_lines(mut pager: Pager<'_>, keys_only: bool) -> Result<usize, Failure> {
+    let mut key_count = 0;
+    while let Some(page) = pager.next().await.map_err(to_read_failure)? {
+        key_count += page.entries.len();
+        let mut output = Vec::new();
+        for (key, entry) in &page.entries {
+            if keys_only {
+                output.extend(tab_separated_line(&[&key[..]]));
+            } else {
+                output.extend(tab_separated_line(&[&key[..], &entry.value[..]]));
             }
         }
-        return Ok(key_count);
-    };
+        let is_output_open = print_bytes(&output);
+        if !is_output_open {
+            break;
+        }
+    }
+    Ok(key_count)
+}
+
+async fn list_as_json(mut pager: Pager<'_>, keys_only: bool, encoding: Encoding) -> Result<usize, Failure> {
     let mut key_list = KeyList { at: None, keys: Vec::new() };
     while let Some(page) = pager.next().await.map_err(to_read_failure)? {
+        // The list has the index of its first page.
         key_list.at.get_or_insert(page.at);
-        let key =
-            |entry| if keys_only { encoding.key_json_without_value(entry) } else { encoding.key_json(entry) };
-        key_list.keys.extend(page.entries.iter().map(key));
+        for (key, entry) in &page.entries {
+            let key_json = encoding.key_json(key, entry);
+            key_list.keys.push(if keys_only { key_json.without_value() } else { key_json });
+        }
     }
     print_json(&key_list)?;
     Ok(key_list.keys.len())
@@ -77,18 +91,20 @@ pub(super) async fn list(mut pager: Pager<'_>, keys_only: bool, format: &Format)
 /// The number of keys that may be read without `--limit`.
 const UNLIMITED: usize = usize::MAX;
 
-/// Reads a range page by page. All pages come from one log index.
+/// Reads a range page by page. All pages come from one log index, unless that index is compacted meanwhile.
 pub(super) struct Pager<'a> {
     client: &'a Client,
     /// `None` after the last page.
     next_scan: Option<Scan>,
-    /// Whether the user has chosen the index. Otherwise the pages continue at a later one if it is compacted.
+    /// Whether the user has chosen the log index. If it is compacted, a pinned read fails, and any other read continues
+    /// with the current keys.
     is_index_pinned: bool,
     /// Number of keys that may still be read.
     remaining_key_count: usize,
 }
 
 impl<'a> Pager<'a> {
+    /// Reads the current keys.
     pub(super) fn current(client: &'a Client, range: Range) -> Pager<'a> {
         Pager {
             client,
@@ -98,15 +114,15 @@ impl<'a> Pager<'a> {
         }
     }
 
-    /// Reads at a log index, or else the current keys.
+    /// Reads the keys at the log index `at`, or the current keys if it is `None`.
     pub(super) async fn open(
         client: &'a Client,
         range: Range,
         at: Option<LogIndex>,
     ) -> Result<Pager<'a>, Failure> {
         if at.is_some() {
-            // A scan returns the current keys for an index in the future, and for any index before the store has a history.
-            // Opening a watch rejects the former, and starts the history.
+            // A scan silently returns the current keys if the index is in the future, or if the store records no history yet.
+            // Opening a watch rejects a future index, and makes the store record its history.
             drop(client.watch(range.clone(), at).await.map_err(to_read_failure)?);
         }
         let first_scan = Scan { at, ..Scan::of(range) };
@@ -118,8 +134,8 @@ impl<'a> Pager<'a> {
         })
     }
 
-    pub(super) fn limited_to(self, key_limit: usize) -> Pager<'a> {
-        Pager { remaining_key_count: key_limit, ..self }
+    pub(super) fn set_key_limit(&mut self, key_limit: usize) {
+        self.remaining_key_count = key_limit;
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Page>, ClientError> {
@@ -132,7 +148,7 @@ impl<'a> Pager<'a> {
                 );
                 self.client.scan(Scan { at: None, ..scan.clone() }).await?
             }
-            page => page?,
+            scan_result => scan_result?,
         };
         self.remaining_key_count = self.remaining_key_count.saturating_sub(page.entries.len());
         if let Some(next_key) = page.next.clone()
@@ -144,13 +160,11 @@ impl<'a> Pager<'a> {
     }
 }
 
-/// Words the failure of a read at an index. The message of the library speaks of watches.
+/// Converts the error of a read. [`Compacted`] gets its own message, because that of the library is about watches.
 fn to_read_failure(error: ClientError) -> Failure {
-    let ClientError::Refused(Refusal::Compacted(Compacted { after: requested_index, kept: nearest_index })) =
-        error
-    else {
-        return error.into();
-    };
+    let ClientError::Refused(Refusal::Compacted(compacted)) = error else { return error.into() };
+    // `kept` is the available index that is nearest to the requested one: the start of the history, or the end of the log.
+    let Compacted { after: requested_index, kept: nearest_index } = compacted;
     if requested_index > nearest_index {
         Failure(format!(
             "cannot read at index {requested_index}: the cluster's log ends at index {nearest_index}"

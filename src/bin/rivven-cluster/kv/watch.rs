@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rivven_cluster::access::DenialKind;
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Entry, Range, Refusal, Scan};
@@ -17,6 +18,13 @@ use crate::output::Failure;
 /// Pause before the watch tries again after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Why the watch retries. A failure is reported only if its reason differs from that of the previous one.
+#[derive(Clone, Copy, PartialEq)]
+enum RetryReason {
+    Unavailable,
+    Denied(DenialKind),
+}
+
 /// Prints changes until the reader closes the pipe. Retries while the cluster is unavailable.
 ///
 /// If the watch falls behind compaction, this prints the current keys as puts, and a delete for each printed key that
@@ -27,12 +35,12 @@ pub(super) async fn watch(
     after: Option<LogIndex>,
     format: &Format,
 ) -> Result<(), Failure> {
-    // A watch that was never permitted fails here. One that loses its access waits for it.
+    // This scan makes the command fail if it lacks permission from the start. If it loses access later, the loop retries.
     client.scan(Scan { limit: 1, ..Scan::of(range.clone()) }).await?;
     let mut watch = client.watch(range.clone(), after).await?;
-    // The failure that was reported last: `Some(None)` for an outage, and `Some(Some(_))` for a denial.
-    let mut reported_failure = None;
+    let mut reported_reason: Option<RetryReason> = None;
     let mut needs_resync = false;
+    // The keys that exist in the reader's view: those whose last printed change is a put.
     let mut printed_keys = BTreeSet::new();
     loop {
         let next_changes = if needs_resync {
@@ -57,41 +65,48 @@ pub(super) async fn watch(
                 needs_resync = true;
                 continue;
             }
-            Err(error) if matches!(error, ClientError::Unavailable(_)) || error.denial().is_some() => {
-                if reported_failure != Some(error.denial()) {
-                    reported_failure = Some(error.denial());
+            Err(error) => {
+                let Some(reason) = retry_reason(&error) else { return Err(error.into()) };
+                if reported_reason != Some(reason) {
+                    reported_reason = Some(reason);
                     eprintln!("cannot watch, retrying: {error}");
                 }
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            Err(error) => return Err(error.into()),
         };
-        reported_failure = None;
+        reported_reason = None;
         needs_resync = false;
-        let mut lines = Vec::new();
+        let mut output = Vec::new();
         for change in &changes {
             if change.after.is_some() {
                 printed_keys.insert(change.key.clone());
             } else {
                 printed_keys.remove(&change.key);
             }
-            match format.encoding() {
-                Some(encoding) => {
-                    serde_json::to_writer(&mut lines, &encoding.change_json(change))?;
-                    lines.push(b'\n');
-                }
-                None => lines.extend(change_line(change)),
-            }
+            output.extend(format_change(change, format)?);
         }
-        if !lines.is_empty() && !print_bytes(&lines) {
+        if output.is_empty() {
+            continue;
+        }
+        let is_output_open = print_bytes(&output);
+        if !is_output_open {
             return Ok(());
         }
     }
 }
 
-/// Returns the current keys of a range as changes, with a deletion for each of the other keys. Also returns a watch for the
-/// changes after that.
+/// Returns `None` for an error that ends the watch.
+fn retry_reason(error: &ClientError) -> Option<RetryReason> {
+    match error.denial() {
+        Some(kind) => Some(RetryReason::Denied(kind)),
+        None if matches!(error, ClientError::Unavailable(_)) => Some(RetryReason::Unavailable),
+        None => None,
+    }
+}
+
+/// Returns a put for each current key of a range, a delete for each of `printed_keys` that is gone, and a watch for all
+/// later changes.
 async fn resync(
     client: &Client,
     range: &Range,
@@ -99,24 +114,36 @@ async fn resync(
 ) -> Result<(Vec<Change<Entry>>, Watch), ClientError> {
     let mut pager = Pager::current(client, range.clone());
     let mut changes = Vec::new();
-    let mut at = LogIndex::default();
+    // There is always a first page, which sets the index.
+    let mut read_index = LogIndex::default();
     let mut deleted_keys = printed_keys.clone();
     while let Some(page) = pager.next().await? {
-        at = page.at;
+        read_index = page.at;
         for (key, entry) in page.entries {
             deleted_keys.remove(&key);
             changes.push(Change { at: entry.modified, key, before: None, after: Some(entry) });
         }
     }
-    changes.extend(deleted_keys.into_iter().map(|key| Change { at, key, before: None, after: None }));
-    Ok((changes, client.watch(range.clone(), Some(at)).await?))
+    changes.extend(deleted_keys.into_iter().map(|key| Change {
+        at: read_index,
+        key,
+        before: None,
+        after: None,
+    }));
+    Ok((changes, client.watch(range.clone(), Some(read_index)).await?))
 }
 
-fn change_line(change: &Change<Entry>) -> Vec<u8> {
-    let at = change.at.to_string();
-    let key = &change.key[..];
-    match &change.after {
-        Some(entry) => tab_separated_line(&[at.as_bytes(), &b"put"[..], key, &entry.value[..]]),
-        None => tab_separated_line(&[at.as_bytes(), &b"delete"[..], key]),
+/// Returns the output line of a change.
+fn format_change(change: &Change<Entry>, format: &Format) -> Result<Vec<u8>, Failure> {
+    if let Some(encoding) = format.json_encoding() {
+        let mut line = serde_json::to_vec(&encoding.change_json(change))?;
+        line.push(b'\n');
+        return Ok(line);
     }
+    let index = change.at.to_string();
+    let key = &change.key[..];
+    Ok(match &change.after {
+        Some(entry) => tab_separated_line(&[index.as_bytes(), &b"put"[..], key, &entry.value[..]]),
+        None => tab_separated_line(&[index.as_bytes(), &b"delete"[..], key]),
+    })
 }

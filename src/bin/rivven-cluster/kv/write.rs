@@ -33,26 +33,32 @@ pub(super) async fn put(
 ) -> Result<(), Failure> {
     let value =
         if value == "-" { Bytes::from(read_file_or_stdin(Path::new(value))?) } else { to_bytes(value) };
-    let at = match ttl {
-        Some(ttl) => put_ephemeral(client, Operation::hold(to_bytes(key), value), ttl).await?,
+    let index = match ttl {
+        Some(ttl) => put_ephemeral(client, to_bytes(key), value, ttl).await?,
         None => client.put(to_bytes(key), value).await?.index,
     };
     if json {
-        return print_json(&json!({ "at": at }));
+        return print_json(&json!({ "at": index }));
     }
-    println!("set at index {at}");
+    println!("set at index {index}");
     Ok(())
 }
 
-/// Writes a key in a session that is never renewed.
-async fn put_ephemeral(client: &Client, put: Operation, ttl: Duration) -> Result<LogIndex, ClientError> {
+/// Sets a key that is deleted after `ttl`, because its session is never renewed. Returns the log index of the write.
+async fn put_ephemeral(
+    client: &Client,
+    key: Bytes,
+    value: Bytes,
+    ttl: Duration,
+) -> Result<LogIndex, ClientError> {
     let session = client.open_session(ttl).await?;
-    let transacted = session.transact(&Transaction::new().then(put)).await;
-    if let Err(ClientError::Rejected(_) | ClientError::Refused(_)) = &transacted {
+    let ephemeral_put = Operation::hold(key, value);
+    let transact_result = session.transact(&Transaction::new().then(ephemeral_put)).await;
+    if let Err(ClientError::Rejected(_) | ClientError::Refused(_)) = &transact_result {
         // The session has no key, and would count against the client's quota until it expires.
         let _ = session.end().await;
     }
-    Ok(transacted?.at)
+    Ok(transact_result?.at)
 }
 
 pub(super) async fn delete(
@@ -63,11 +69,11 @@ pub(super) async fn delete(
 ) -> Result<(), Failure> {
     let range = keys.range();
     confirm_deletion(client, &range, confirmation).await?;
-    let count = delete_range(client, to_bytes(keys.key_or_prefix()), range).await?;
+    let deleted_count = delete_range(client, to_bytes(keys.key_or_prefix()), range).await?;
     if json {
-        return print_json(&json!({ "deleted": count }));
+        return print_json(&json!({ "deleted": deleted_count }));
     }
-    println!("{count} deleted");
+    println!("{deleted_count} deleted");
     Ok(())
 }
 
@@ -93,8 +99,11 @@ async fn confirm_deletion(
     }
 }
 
-/// Deletes the keys of a range, which begins at `start`. Returns how many existed.
-async fn delete_range(client: &Client, start: Bytes, range: Range) -> Result<u64, Failure> {
+/// Deletes the keys of a range, whose lower bound is `range_start`. Returns how many existed.
+///
+/// A transaction deletes at most [`DELETED_MAX`] keys. While the whole range has more, this deletes a batch from its start,
+/// and tries the whole range again.
+async fn delete_range(client: &Client, range_start: Bytes, range: Range) -> Result<u64, Failure> {
     let mut deleted_count = 0;
     let mut batch_range = range.clone();
     loop {
@@ -108,11 +117,11 @@ async fn delete_range(client: &Client, start: Bytes, range: Range) -> Result<u64
                 batch_range = range.clone();
             }
             Err(ClientError::Refused(Refusal::TooManyKeys)) => {
-                // The next transaction deletes only as many keys as are allowed, from the start of the range.
-                let first_keys = Scan { limit: DELETED_MAX, ..Scan::of(range.clone()) };
-                let next_key = client.scan(first_keys).await?.next;
-                batch_range =
-                    next_key.map_or(range.clone(), |next_key| Range::between(start.clone(), next_key));
+                let batch_scan = Scan { limit: DELETED_MAX, ..Scan::of(range.clone()) };
+                batch_range = match client.scan(batch_scan).await?.next {
+                    Some(first_key_after_batch) => Range::between(range_start.clone(), first_key_after_batch),
+                    None => range.clone(),
+                };
             }
             Err(error) => return Err(error.into()),
         }
@@ -129,9 +138,10 @@ pub(super) async fn transact(
     confirmation: &Confirmation,
     format: &Format,
 ) -> Result<ExitCode, Failure> {
-    let encoding = format.encoding();
+    let output_encoding = format.json_encoding();
+    let input_encoding = output_encoding.unwrap_or(Encoding::Text);
     let parse_result = TransactionDocument::parse(&read_file_or_stdin(file)?)
-        .and_then(|document| document.into_transaction(encoding.unwrap_or(Encoding::Text)));
+        .and_then(|document| document.into_transaction(input_encoding));
     let transaction = parse_result.map_err(|problem| Failure(format!("{}: {problem}", file.display())))?;
     for operation in transaction.then.iter().chain(&transaction.otherwise) {
         if let Operation::Delete(range) = operation {
@@ -139,7 +149,7 @@ pub(super) async fn transact(
         }
     }
     let transacted = client.transact(&transaction).await?;
-    match encoding {
+    match output_encoding {
         Some(encoding) => print_json(&encoding.transaction_result(&transacted)?)?,
         None => print_transaction_result(&transacted),
     }
@@ -148,33 +158,35 @@ pub(super) async fn transact(
 
 /// Prints the result of a transaction, and then the keys that it has read, a line each.
 fn print_transaction_result(transacted: &Transacted) {
-    let Transacted { is_met, at, outcomes } = transacted;
-    let condition_text = if *is_met { "all conditions hold" } else { "a condition does not hold" };
-    println!("{condition_text}; applied at index {at}");
+    let Transacted { is_met: are_conditions_met, at: index, outcomes } = transacted;
+    let condition_text =
+        if *are_conditions_met { "all conditions hold" } else { "a condition does not hold" };
+    println!("{condition_text}; applied at index {index}");
     for outcome in outcomes {
         if let Outcome::Scanned(page) = outcome {
-            let lines = page
-                .entries
-                .iter()
-                .flat_map(|(key, entry)| tab_separated_line(&[&key[..], &entry.value[..]]));
-            print_bytes(&lines.collect::<Vec<u8>>());
+            let mut output = Vec::new();
+            for (key, entry) in &page.entries {
+                output.extend(tab_separated_line(&[&key[..], &entry.value[..]]));
+            }
+            print_bytes(&output);
         }
     }
 }
 
 /// Reads a file, or the standard input if the path is `-`.
 fn read_file_or_stdin(path: &Path) -> Result<Vec<u8>, Failure> {
-    let problem = |problem: &dyn Display| Failure(format!("{}: {problem}", path.display()));
+    let to_failure = |problem: &dyn Display| Failure(format!("{}: {problem}", path.display()));
     let source: Box<dyn Read> = if path.as_os_str() == "-" {
         Box::new(io::stdin())
     } else {
-        Box::new(File::open(path).map_err(|error| problem(&error))?)
+        Box::new(File::open(path).map_err(|error| to_failure(&error))?)
     };
     let mut content = Vec::new();
+    // The extra byte reveals an input that exceeds the limit.
     let read_limit_bytes = u64::try_from(FRAME_BYTES_MAX + 1)?;
-    source.take(read_limit_bytes).read_to_end(&mut content).map_err(|error| problem(&error))?;
+    source.take(read_limit_bytes).read_to_end(&mut content).map_err(|error| to_failure(&error))?;
     if content.len() > FRAME_BYTES_MAX {
-        return Err(problem(&format_args!("larger than the request limit of {FRAME_BYTES_MAX} bytes")));
+        return Err(to_failure(&format_args!("larger than the request limit of {FRAME_BYTES_MAX} bytes")));
     }
     Ok(content)
 }

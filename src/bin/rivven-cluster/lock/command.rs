@@ -19,15 +19,17 @@ use super::processes::{adopt_orphans, descendants, signal_descendants};
 
 /// Environment variable with the fencing token.
 const TOKEN_VARIABLE: &str = "RIVVEN_FENCING_TOKEN";
-/// Exit code if a command cannot be executed, as shells have it.
+/// Exit code if a command cannot be executed, as in a shell.
 const EXIT_NOT_EXECUTABLE: u8 = 126;
 /// Exit code if a command is not found.
 const EXIT_NOT_FOUND: u8 = 127;
-/// Exit code after a signal, without the number of the signal.
+/// The exit code after a signal is this base plus the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
-/// Interval between two attempts to kill processes that may start others meanwhile.
+/// Exit code if that of the command is unknown or out of range.
+pub const UNKNOWN_EXIT_CODE: u8 = u8::MAX;
+/// Interval between two rounds of SIGKILL. One round can miss processes that are forked meanwhile.
 pub const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// Time after which processes that do not end are reported. The system cannot end one that waits for a broken disk.
+/// Time after which processes that survive SIGKILL are reported, such as one that is blocked on a broken disk.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Signals that are passed on to the command: all that would end this process otherwise, except SIGKILL.
@@ -41,32 +43,35 @@ pub const FORWARDED_SIGNALS: [SignalKind; 7] = [
     SignalKind::terminate(),
 ];
 
-/// A command that is running below its [guard](super::guard). If this process ends, the guard kills it.
+/// A command that runs as a child of its [guard](super::guard) process. If this process exits, the guard kills the command.
 pub struct RunningCommand {
     guard: Child,
     has_own_process_group: bool,
 }
 
 impl RunningCommand {
-    /// Starts a command with a fencing token in its environment. The guard reports if it cannot be started.
+    /// Starts the guard, which starts the command with the fencing token in its environment, or reports why it cannot.
     pub fn start(command: &[OsString], fencing_token: u64) -> io::Result<RunningCommand> {
         adopt_orphans()?;
-        let has_own_process_group = File::open("/dev/tty").is_err();
-        // On Linux, this is the program that runs, even if its file was replaced since.
+        let has_terminal = File::open("/dev/tty").is_ok();
+        let has_own_process_group = !has_terminal;
+        // The guard is a subcommand of this binary. `/proc/self/exe` works even if an upgrade has replaced the file.
         let executable =
             if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
         let mut guard = Command::new(executable);
         guard.arg0("rivven-cluster").args(["guard", "--parent", &getpid().to_string(), "--"]).args(command);
         guard.env(TOKEN_VARIABLE, fencing_token.to_string());
         if has_own_process_group {
+            // 0 creates a group whose ID is the guard's PID.
             guard.process_group(0);
         }
         Ok(RunningCommand { guard: guard.spawn()?, has_own_process_group })
     }
 
-    /// Waits until the command and all that it has started have ended. Returns the exit code of the command.
+    /// Waits until the command and all its descendants have exited. Returns the exit code of the command.
     pub async fn wait_for_exit(&mut self) -> io::Result<u8> {
         let status = self.guard.wait().await?;
+        // If a signal has killed the guard, the command may still run.
         if status.signal().is_some() {
             self.kill_all().await;
         }
@@ -76,13 +81,13 @@ impl RunningCommand {
     /// Passes on a signal that this process received.
     pub fn forward(&self, signal: SignalKind) {
         // A terminal sends these to the whole process group. Many programs stop at once when they get them twice.
-        let is_from_terminal = [SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
-        if self.has_own_process_group || !is_from_terminal {
+        let is_terminal_signal = [SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
+        if self.has_own_process_group || !is_terminal_signal {
             self.send_signal(signal);
         }
     }
 
-    /// Ends everything with SIGTERM, and at `kill_at` with SIGKILL.
+    /// Sends SIGTERM to the command and its descendants, and SIGKILL to those that still run at `kill_at`.
     pub async fn kill(mut self, kill_at: Instant) {
         self.send_signal(SignalKind::terminate());
         if timeout_at(kill_at, self.guard.wait()).await.is_err() {
@@ -90,13 +95,14 @@ impl RunningCommand {
         }
     }
 
-    fn send_signal(&self, signal: SignalKind) {
-        let Some(signal) = Signal::from_named_raw(signal.as_raw_value()) else { return };
+    /// Sends a signal to the command and its descendants.
+    fn send_signal(&self, kind: SignalKind) {
+        let Some(signal) = Signal::from_named_raw(kind.as_raw_value()) else { return };
         let Some(guard_pid) = self.guard_pid() else { return };
         if descendants(guard_pid).is_empty() {
-            // The guard has not started the command yet. It ends by the signal, and never starts it.
-            if let Some(guard_pid) = Pid::from_raw(guard_pid) {
-                let _ = kill_process(guard_pid, signal);
+            // The guard has not started the command yet. The signal terminates the guard, so the command never starts.
+            if let Some(pid) = Pid::from_raw(guard_pid) {
+                let _ = kill_process(pid, signal);
             }
             return;
         }
@@ -106,11 +112,11 @@ impl RunningCommand {
         }
     }
 
-    /// Kills everything that the command has started, and waits until it has ended.
+    /// Sends SIGKILL to the command and its descendants until all have exited, for at most [`KILL_TIMEOUT`].
     async fn kill_all(&mut self) {
         let started_at = Instant::now();
         loop {
-            // Without its guard, what is left belongs to this process.
+            // Once the guard has exited, this process adopts the remaining descendants.
             let root_pid = self.guard_pid().unwrap_or(getpid().as_raw_pid());
             signal_descendants(root_pid, Signal::KILL);
             let has_guard_exited = timeout(KILL_RETRY_INTERVAL, self.guard.wait()).await.is_ok();
@@ -119,22 +125,22 @@ impl RunningCommand {
                 return;
             }
             if started_at.elapsed() >= KILL_TIMEOUT {
-                return eprintln!(
+                eprintln!(
                     "error: these processes cannot be killed and are still running: {}",
                     format_process_ids(&remaining_processes)
                 );
+                return;
             }
         }
     }
 
-    /// Returns the process ID of the guard while it runs.
+    /// Returns the PID of the guard, or `None` once it has been reaped. Until then, no other process can get that PID.
     fn guard_pid(&self) -> Option<i32> {
-        // It keeps its ID until its end was seen here.
         self.guard.id()?.try_into().ok()
     }
 }
 
-fn format_process_ids(processes: &[i32]) -> String {
+pub fn format_process_ids(processes: &[i32]) -> String {
     processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -145,12 +151,13 @@ pub fn exit_code_of_spawn_error(error: &io::Error) -> u8 {
 
 /// Returns the exit code of a program that ends because of a signal.
 pub fn exit_code_of_signal(signal: i32) -> u8 {
-    u8::try_from(SIGNAL_EXIT_BASE + signal).unwrap_or(u8::MAX)
+    u8::try_from(SIGNAL_EXIT_BASE + signal).unwrap_or(UNKNOWN_EXIT_CODE)
 }
 
 fn exit_code(status: ExitStatus) -> u8 {
-    match (status.code(), status.signal()) {
-        (Some(code), _) => u8::try_from(code).unwrap_or(u8::MAX),
-        (None, signal) => exit_code_of_signal(signal.unwrap_or_default()),
+    match status.code() {
+        Some(code) => u8::try_from(code).unwrap_or(UNKNOWN_EXIT_CODE),
+        // A process without an exit code was terminated by a signal.
+        None => exit_code_of_signal(status.signal().unwrap_or_default()),
     }
 }

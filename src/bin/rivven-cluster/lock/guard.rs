@@ -31,16 +31,17 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, wai
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
-use super::command::{FORWARDED_SIGNALS, KILL_RETRY_INTERVAL, exit_code_of_signal, exit_code_of_spawn_error};
+use super::command::{
+    FORWARDED_SIGNALS, KILL_RETRY_INTERVAL, UNKNOWN_EXIT_CODE, exit_code_of_signal, exit_code_of_spawn_error,
+    format_process_ids,
+};
 use super::processes::{adopt_orphans, descendants, signal_descendants};
 use crate::output::Failure;
 use crate::signals::Signals;
 
-/// Interval between two looks at the parent, for systems that do not report its end.
+/// Interval at which the guard checks that its parent still runs, for systems without a parent death signal.
 const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Exit code if that of the command is not known.
-const UNKNOWN_EXIT_CODE: u8 = u8::MAX;
-/// Time after which the guard reports for what it waits.
+/// Time after the command's exit at which the guard lists the descendants that still run.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// Run the command of `lock`, and wait for all its descendants.
@@ -54,7 +55,7 @@ pub struct GuardOptions {
     command: Vec<OsString>,
 }
 
-/// The end of the command, which its descendants may outlive.
+/// The exit of the command, which its descendants may outlive.
 #[derive(Clone, Copy)]
 struct CommandExit {
     code: u8,
@@ -66,7 +67,8 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
     request_parent_death_signal()?;
     let own_pid = getpid().as_raw_pid();
     let parent_pid = Pid::from_raw(options.parent);
-    // `lock` passes on what the command has to know. Signals of a terminal reach the command without help.
+    // The guard catches these signals only to survive them, and to wake up. The command gets them from `lock` or from the
+    // terminal.
     let signal_kinds = [&FORWARDED_SIGNALS[..], &[SignalKind::child()]].concat();
     let mut signals = Signals::listen(&signal_kinds)?;
     let (program, arguments) = options.command.split_first().expect("an argument is required");
@@ -86,30 +88,32 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
                 Ok(Some((pid, status))) if pid == command_pid => {
                     command_exit = Some(CommandExit { code: exit_code(status), at: Instant::now() });
                 }
+                // An adopted descendant has exited, or a signal has interrupted the call.
                 Ok(Some(_)) | Err(Errno::INTR) => {}
+                // All remaining children still run.
                 Ok(None) => break,
-                // No child is left.
+                // `ECHILD`: no child is left.
                 Err(_) => {
-                    return Ok(ExitCode::from(command_exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code)));
+                    let code = command_exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code);
+                    return Ok(ExitCode::from(code));
                 }
             }
         }
-        let is_orphaned = getppid() != parent_pid;
-        if is_orphaned {
+        let has_parent_exited = getppid() != parent_pid;
+        if has_parent_exited {
             signal_descendants(own_pid, Signal::KILL);
         }
         if command_exit.is_some_and(|exit| exit.at.elapsed() >= NOTICE_DELAY) && !has_reported_descendants {
             has_reported_descendants = true;
-            let remaining_processes: Vec<String> =
-                descendants(own_pid).iter().map(ToString::to_string).collect();
-            let remaining_processes = remaining_processes.join(", ");
+            let remaining_processes = format_process_ids(&descendants(own_pid));
             eprintln!(
                 "the command has exited, but its child processes still hold the lock: {remaining_processes}"
             );
         }
+        let poll_interval = if has_parent_exited { KILL_RETRY_INTERVAL } else { PARENT_POLL_INTERVAL };
         tokio::select! {
             _ = signals.next() => {}
-            () = sleep(if is_orphaned { KILL_RETRY_INTERVAL } else { PARENT_POLL_INTERVAL }) => {}
+            () = sleep(poll_interval) => {}
         }
     }
 }
@@ -122,8 +126,9 @@ fn request_parent_death_signal() -> io::Result<()> {
 }
 
 fn exit_code(status: WaitStatus) -> u8 {
-    match (status.exit_status(), status.terminating_signal()) {
-        (Some(code), _) => u8::try_from(code).unwrap_or(UNKNOWN_EXIT_CODE),
-        (None, signal) => exit_code_of_signal(signal.unwrap_or_default()),
+    match status.exit_status() {
+        Some(code) => u8::try_from(code).unwrap_or(UNKNOWN_EXIT_CODE),
+        // A process without an exit code was terminated by a signal.
+        None => exit_code_of_signal(status.terminating_signal().unwrap_or_default()),
     }
 }

@@ -1,17 +1,17 @@
-//! A named problem or note, with the next step.
+//! A problem or note that `health` reports, with the next step for the operator.
 
 use rivven_cluster::id::NodeId;
 use serde::Serialize;
 
 #[derive(Serialize)]
 pub struct Finding {
-    /// The name, for scripts and for the manual.
+    /// A stable identifier such as `node_down`, which scripts match and the manual lists.
     pub kind: &'static str,
     pub severity: Severity,
     /// The node that needs attention, if it is a single one.
     pub node: Option<NodeId>,
     pub message: String,
-    /// What to do.
+    /// The next step for the operator.
     pub next: String,
 }
 
@@ -20,23 +20,26 @@ pub struct Finding {
 pub enum Severity {
     /// The cluster is not healthy.
     Problem,
-    /// It does not change the verdict.
+    /// Worth attention, but does not make the cluster unhealthy.
     Note,
 }
 
 impl Finding {
+    pub(super) fn new(
+        severity: Severity,
+        kind: &'static str,
+        message: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Finding {
+        Finding { kind, severity, node: None, message: message.into(), next: next_step.into() }
+    }
+
     pub(super) fn problem(
         kind: &'static str,
         message: impl Into<String>,
         next_step: impl Into<String>,
     ) -> Finding {
-        Finding {
-            kind,
-            severity: Severity::Problem,
-            node: None,
-            message: message.into(),
-            next: next_step.into(),
-        }
+        Finding::new(Severity::Problem, kind, message, next_step)
     }
 
     pub(super) fn note(
@@ -44,7 +47,7 @@ impl Finding {
         message: impl Into<String>,
         next_step: impl Into<String>,
     ) -> Finding {
-        Finding { severity: Severity::Note, ..Finding::problem(kind, message, next_step) }
+        Finding::new(Severity::Note, kind, message, next_step)
     }
 
     /// Returns whether another problem is usually the cause of this one.

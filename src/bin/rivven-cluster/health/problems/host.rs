@@ -1,4 +1,4 @@
-//! Problems that the vitals of the members show: clocks, certificates, disk space, and recent alarms.
+//! Problems in the [`Vitals`] of the members: clock skew, certificates, disk space, duplicate IDs and lost log entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,34 +7,37 @@ use rivven_cluster::node::Vitals;
 use rivven_cluster::quic::ClusterHealth;
 
 use super::finding::{Finding, Severity};
-use super::phrases::{nodes, renewal_advice};
+use super::phrases::{BYTES_PER_MIB, nodes, renewal_advice};
 use crate::clock::rounded_duration;
 use crate::health::survey::disk_used_percent;
 
-/// Least difference between two clocks that is reported, in seconds. Nodes report whole seconds.
+/// Smallest clock skew that is reported. Nodes report whole seconds.
 const SKEW_NOTICE_SECONDS: u64 = 5;
-/// Time before its expiry from which a certificate is reported, in seconds.
+/// A certificate is reported if it expires within this time: 14 days.
 const EXPIRY_NOTICE_SECONDS: u64 = 14 * 86_400;
-/// Use of a disk from which it is reported, in percent.
+/// Lowest disk usage that is reported.
 const DISK_NOTICE_PERCENT: u128 = 90;
 
 pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Finding>) {
-    let members: Vec<(NodeId, &Vitals)> =
-        health.members.iter().filter_map(|member| Some((member.node, member.vitals()?))).collect();
-    let severity = if health.has_clock_skew() { Severity::Problem } else { Severity::Note };
-    examine_clocks(&members, now_seconds, severity, findings);
-    examine_certificates(&members, now_seconds, findings);
+    let mut vitals_by_node = BTreeMap::new();
+    for member in &health.members {
+        if let Some(vitals) = member.vitals() {
+            vitals_by_node.insert(member.node, vitals);
+        }
+    }
+    // Only a skew of several minutes makes the cluster unhealthy.
+    let skew_severity = if health.has_clock_skew() { Severity::Problem } else { Severity::Note };
+    examine_clocks(&vitals_by_node, now_seconds, skew_severity, findings);
+    examine_certificates(&vitals_by_node, now_seconds, findings);
     let duplicate_ids: BTreeSet<NodeId> =
-        members.iter().filter_map(|(_, vitals)| vitals.duplicate_id).collect();
+        vitals_by_node.values().filter_map(|vitals| vitals.duplicate_id).collect();
     for node in duplicate_ids {
         let message =
             format!("two processes have had the ID {node} within the last 15 minutes, and both vote");
-        findings.push(
-            Finding::note("duplicate_id", message, "stop the copy immediately, if it still runs")
-                .for_node(node),
-        );
+        let next_step = "stop the copy immediately, if it still runs";
+        findings.push(Finding::note("duplicate_id", message, next_step).for_node(node));
     }
-    for (node, vitals) in members {
+    for (node, vitals) in vitals_by_node {
         if let Some(peer) = vitals.raft_violation {
             let message = format!(
                 "within the last 15 minutes, a message of node {peer} has shown to node {node} that one of them lost acknowledged entries"
@@ -42,11 +45,12 @@ pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Find
             let next_step = "stop any copy of these nodes; if a disk has reverted to an older state, `member remove` its node, and `join` it again";
             findings.push(Finding::note("data_lost", message, next_step).for_node(node));
         }
+        // A full disk is reported as `disk_full` instead.
         if let Some(percent) = disk_used_percent(vitals)
             && percent >= DISK_NOTICE_PERCENT
             && !vitals.is_disk_full
         {
-            let free_mib = vitals.disk_free_bytes.unwrap_or(0) >> 20;
+            let free_mib = vitals.disk_free_bytes.unwrap_or(0) / BYTES_PER_MIB;
             let message = format!("the disk of node {node} is {percent}% full, with {free_mib} MiB left");
             let next_step = "add space, or shorten a retention with `topic configure`";
             findings.push(Finding::note("disk_filling", message, next_step).for_node(node));
@@ -54,14 +58,15 @@ pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Find
     }
 }
 
-/// Compares each clock with the median of all, in which that of this host breaks a tie.
+/// Reports the members whose wall clock differs from the median, and this host if its clock does.
 fn examine_clocks(
-    members: &[(NodeId, &Vitals)],
+    vitals_by_node: &BTreeMap<NodeId, &Vitals>,
     now_seconds: u64,
     severity: Severity,
     findings: &mut Vec<Finding>,
 ) {
-    let mut clocks: Vec<u64> = members.iter().filter_map(|(_, vitals)| vitals.wall_clock).collect();
+    let mut clocks: Vec<u64> = vitals_by_node.values().filter_map(|vitals| vitals.wall_clock).collect();
+    // An even number of clocks has no middle one, so the clock of this host breaks the tie.
     if clocks.len().is_multiple_of(2) {
         clocks.push(now_seconds);
     }
@@ -71,8 +76,7 @@ fn examine_clocks(
         let direction = if clock > median_clock { "ahead of" } else { "behind" };
         format!("{} {direction}", rounded_duration(clock.abs_diff(median_clock)))
     };
-    let next_step = "correct the clock of that host, for example with NTP";
-    for (node, vitals) in members {
+    for (node, vitals) in vitals_by_node {
         if let Some(clock) = vitals.wall_clock
             && clock.abs_diff(median_clock) >= SKEW_NOTICE_SECONDS
         {
@@ -80,26 +84,26 @@ fn examine_clocks(
                 "the clock of node {node} is {} the others, so it misjudges certificates and retention",
                 describe_skew(clock)
             );
-            findings.push(Finding {
-                severity,
-                ..Finding::note("clock_skew", message, next_step).for_node(*node)
-            });
+            let next_step = "correct the clock of that host, for example with NTP";
+            findings.push(Finding::new(severity, "clock_skew", message, next_step).for_node(*node));
         }
     }
     if now_seconds.abs_diff(median_clock) >= SKEW_NOTICE_SECONDS {
         let message = format!("the clock of this host is {} that of the cluster", describe_skew(now_seconds));
-        findings.push(Finding::note(
-            "clock_skew",
-            message,
-            "correct the clock that is wrong, for example with NTP",
-        ));
+        let next_step = "correct the clock that is wrong, for example with NTP";
+        findings.push(Finding::note("clock_skew", message, next_step));
     }
 }
 
-fn examine_certificates(members: &[(NodeId, &Vitals)], now_seconds: u64, findings: &mut Vec<Finding>) {
-    let mut expiring_nodes = Vec::new();
-    let mut expiring_callers = BTreeMap::new();
-    for (node, vitals) in members {
+/// Reports certificate files that cannot be loaded, and certificates of nodes and connected clients that expire soon.
+fn examine_certificates(
+    vitals_by_node: &BTreeMap<NodeId, &Vitals>,
+    now_seconds: u64,
+    findings: &mut Vec<Finding>,
+) {
+    let mut expiry_by_node = BTreeMap::new();
+    let mut expiry_by_client = BTreeMap::new();
+    for (node, vitals) in vitals_by_node {
         if let Some(error) = &vitals.certificate_error {
             let message =
                 format!("node {node} cannot load its certificate files, and uses the previous ones: {error}");
@@ -109,35 +113,31 @@ fn examine_certificates(members: &[(NodeId, &Vitals)], now_seconds: u64, finding
         if let Some(expires_at) = vitals.certificate_expires
             && expires_soon(expires_at, now_seconds)
         {
-            expiring_nodes.push((expires_at, *node));
+            expiry_by_node.insert(*node, expires_at);
         }
-        if let Some((name, expires_at)) = vitals.caller_expires.clone()
+        if let Some((client_name, expires_at)) = vitals.caller_expires.clone()
             && expires_soon(expires_at, now_seconds)
         {
-            expiring_callers.insert(name, expires_at);
+            expiry_by_client.insert(client_name, expires_at);
         }
     }
-    if let Some((expires_at, earliest_node)) = expiring_nodes.iter().min() {
-        let mut message = format!(
-            "the certificate of node {earliest_node}, or its CA, {}",
-            describe_expiry(*expires_at, now_seconds)
-        );
+    // All nodes share one finding, which names the node whose certificate expires first.
+    if let Some((&first_node, &expires_at)) = expiry_by_node.iter().min_by_key(|(_, expires_at)| **expires_at)
+    {
+        let expiry_text = describe_expiry(expires_at, now_seconds);
+        let mut message = format!("the certificate of node {first_node}, or its CA, {expiry_text}");
         let other_nodes: Vec<NodeId> =
-            expiring_nodes.iter().map(|(_, node)| *node).filter(|node| node != earliest_node).collect();
+            expiry_by_node.keys().copied().filter(|node| *node != first_node).collect();
         if !other_nodes.is_empty() {
             message += &format!("; the same is due for {}", nodes(other_nodes));
         }
-        findings.push(
-            Finding::note("certificate_expires", message, renewal_advice(*earliest_node))
-                .for_node(*earliest_node),
-        );
+        let next_step = renewal_advice(first_node);
+        findings.push(Finding::note("certificate_expires", message, next_step).for_node(first_node));
     }
-    for (name, expires_at) in expiring_callers {
-        let message = format!(
-            "the certificate of {name}, which is connected, {}",
-            describe_expiry(expires_at, now_seconds)
-        );
-        let next_step = format!("`access issue {name}`, and replace its file");
+    for (client_name, expires_at) in expiry_by_client {
+        let expiry_text = describe_expiry(expires_at, now_seconds);
+        let message = format!("the certificate of {client_name}, which is connected, {expiry_text}");
+        let next_step = format!("`access issue {client_name}`, and replace its file");
         findings.push(Finding::note("certificate_expires", message, next_step));
     }
 }

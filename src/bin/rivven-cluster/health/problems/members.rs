@@ -7,7 +7,7 @@ use rivven_cluster::node::{Health, LinkState, NotReady, Problem};
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::finding::Finding;
-use super::phrases::{nodes, renewal_advice, stuck_replacement_advice};
+use super::phrases::{BYTES_PER_MIB, nodes, renewal_advice, stuck_replacement_advice};
 use crate::health::survey::Survey;
 use crate::plural::counted;
 
@@ -17,14 +17,18 @@ const APPLY_LAG_MAX: Duration = Duration::from_secs(5);
 pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, findings: &mut Vec<Finding>) {
     let node = member.node;
     let Some(status) = &member.status else {
-        return findings.push(explain_no_answer(health, member, survey).for_node(node));
+        findings.push(explain_no_answer(health, member, survey).for_node(node));
+        return;
     };
     let mut member_findings = Vec::new();
+    // The node refuses to form or join a cluster with its peers.
     if let Some(refusal) = &status.refusal {
         let next_step = format!("follow that message; `status --node {node}` shows its peers");
         member_findings.push(Finding::problem("refused", format!("node {node}: {refusal}"), next_step));
     }
-    if let Some(divergence) = member.machine.as_ref().and_then(|machine| machine.difference.as_ref()) {
+    if let Some(state_machine) = &member.machine
+        && let Some(divergence) = &state_machine.difference
+    {
         let next_step =
             "stop any rollout; restart the wrong node with its previous binary, or replace it with `join`";
         member_findings.push(Finding::problem("diverged", format!("node {node}: {divergence}"), next_step));
@@ -35,59 +39,45 @@ pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, f
     member_findings
         .extend(member.problems.iter().filter_map(|problem| explain_reported_problem(node, problem)));
     member_findings.extend(explain_not_ready(health, member, &member_findings));
-    findings.extend(
-        member_findings.into_iter().map(|finding| Finding { node: finding.node.or(Some(node)), ..finding }),
-    );
+    for mut finding in member_findings {
+        // A finding is about this member, unless it names a peer.
+        finding.node.get_or_insert(node);
+        findings.push(finding);
+    }
 }
 
 /// Explains a member that does not answer. The reason of a failed handshake arrives only as text.
 fn explain_no_answer(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Finding {
     let node = member.node;
     let address = member.address.as_ref().map_or("an unknown address", PeerName::as_str);
-    let reason = member.not_ready.as_deref().unwrap_or_default();
-    let reason =
-        reason.strip_prefix("it does not answer (").and_then(|rest| rest.strip_suffix(')')).unwrap_or(reason);
+    let reason = no_answer_reason(member);
     if reason.contains("its certificate has expired") {
         let message = format!(
             "node {node} runs, but its certificate has expired, or is not valid yet by the clock of this host"
         );
         return Finding::problem("certificate_expired", message, renewal_advice(node));
     }
-    if reason.contains("our certificate has expired")
-        && survey.certificate_expires_at.is_none_or(|expires_at| expires_at > survey.now_seconds)
-    {
+    let is_own_certificate_valid =
+        survey.certificate_expires_at.is_none_or(|expires_at| expires_at > survey.now_seconds);
+    if reason.contains("our certificate has expired") && is_own_certificate_valid {
         let message = format!("node {node} takes a valid certificate for expired, so its clock is wrong");
-        return Finding::problem(
-            "clock_skew",
-            message,
-            "correct the clock of its host, for example with NTP",
-        );
+        let next_step = "correct the clock of its host, for example with NTP";
+        return Finding::problem("clock_skew", message, next_step);
     }
     if reason.contains("certificate") {
+        let message = format!("node {node} runs, but {reason}");
         let next_step = "`check` with that node's --config; all nodes need certificates from the same CA";
-        return Finding::problem(
-            "certificate_rejected",
-            format!("node {node} runs, but {reason}"),
-            next_step,
-        );
+        return Finding::problem("certificate_rejected", message, next_step);
     }
     let is_timeout = reason.ends_with("does not answer") || reason.ends_with("no answer in time");
     let detail = if is_timeout { String::new() } else { format!(" ({reason})") };
     let mut message = format!("node {node} does not answer at {address}{detail}");
     if let Some(join) = health.pending_joins.iter().find(|join| join.replaces.contains(&node)) {
-        let wait_advice = || format!("wait until node {} has replaced it", join.node);
-        return Finding::problem(
-            "node_down",
-            message,
-            stuck_replacement_advice(health, node).unwrap_or_else(wait_advice),
-        );
+        let next_step = stuck_replacement_advice(health, node)
+            .unwrap_or_else(|| format!("wait until node {} has replaced it", join.node));
+        return Finding::problem("node_down", message, next_step);
     }
-    let is_connected_to_node = |other_member: &&MemberHealth| {
-        let mut peers = other_member.status.iter().flat_map(|status| &status.peers);
-        peers.any(|peer| peer.state == LinkState::Up { node })
-    };
-    let connected_nodes: Vec<NodeId> =
-        health.members.iter().filter(is_connected_to_node).map(|other_member| other_member.node).collect();
+    let connected_nodes = members_connected_to(health, node);
     let next_step = if !connected_nodes.is_empty() {
         message += &format!(", although it has just been connected to {}", nodes(connected_nodes));
         "repeat `health`; if this stays, check the network and the firewall from here to that address"
@@ -99,15 +89,33 @@ fn explain_no_answer(health: &ClusterHealth, member: &MemberHealth, survey: &Sur
     Finding::problem("node_down", message, next_step)
 }
 
-/// Names the conditions of [`Health::alarms`], and the like.
+/// Returns `REASON` from a `not_ready` text of the form `it does not answer (REASON)`, and otherwise the whole text.
+fn no_answer_reason(member: &MemberHealth) -> &str {
+    let text = member.not_ready.as_deref().unwrap_or_default();
+    text.strip_prefix("it does not answer (").and_then(|rest| rest.strip_suffix(')')).unwrap_or(text)
+}
+
+fn members_connected_to(health: &ClusterHealth, node: NodeId) -> Vec<NodeId> {
+    let mut connected_nodes = Vec::new();
+    for member in &health.members {
+        if let Some(status) = &member.status
+            && status.peers.iter().any(|peer| peer.state == LinkState::Up { node })
+        {
+            connected_nodes.push(member.node);
+        }
+    }
+    connected_nodes
+}
+
+/// Reports a full disk, damaged records, and a state machine that is unreadable, too large or slow.
 fn add_alarm_findings(node: NodeId, node_health: &Health, findings: &mut Vec<Finding>) {
     if let Some(vitals) = &node_health.vitals
         && vitals.is_disk_full
     {
-        let free_space_text = vitals
-            .disk_free_bytes
-            .map(|bytes| format!(" ({} MiB are left)", bytes >> 20))
-            .unwrap_or_default();
+        let free_space_text = match vitals.disk_free_bytes {
+            Some(free_bytes) => format!(" ({} MiB are left)", free_bytes / BYTES_PER_MIB),
+            None => String::new(),
+        };
         let message = format!(
             "the disk of node {node} is down to its reserve{free_space_text}, so it accepts only deletions"
         );
@@ -138,18 +146,19 @@ fn add_alarm_findings(node: NodeId, node_health: &Health, findings: &mut Vec<Fin
             "a command has waited {} s for the state machine of node {node}",
             node_health.apply_lag.as_secs()
         );
-        findings.push(Finding::note(
-            "state_machine_slow",
-            message,
-            "look for a slow or hanging `apply` or `query`",
-        ));
+        let next_step = "look for a slow or hanging `apply` or `query`";
+        findings.push(Finding::note("state_machine_slow", message, next_step));
     }
 }
 
-/// Names a problem that a node has diagnosed. Those of the network and the membership are merged elsewhere.
+/// Explains a problem that `node` reports.
+///
+/// Returns `None` for the problems that [`network`](super::network), [`quorum`](super::quorum) and [`explain_not_ready`]
+/// cover.
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other problem has its advice in its message")]
 fn explain_reported_problem(node: NodeId, problem: &Problem) -> Option<Finding> {
     let text = problem.to_string();
+    // The text has the form `CAUSE; ADVICE`, or is only a cause.
     let (cause, advice) = text.split_once("; ").unwrap_or((&text, "read its log"));
     let next_step = match problem {
         Problem::Unreachable { .. }
@@ -161,8 +170,8 @@ fn explain_reported_problem(node: NodeId, problem: &Problem) -> Option<Finding> 
             "check that disk and its other users; to replace it, `token create`, and `join` on that host"
                 .to_owned()
         }
-        Problem::FollowerBehind { node, .. } => {
-            format!("`status --node {node}`, and check its disk and its network")
+        Problem::FollowerBehind { node: follower, .. } => {
+            format!("`status --node {follower}`, and check its disk and its network")
         }
         _ => format!("{advice}; see `status --node {node}`"),
     };
@@ -170,7 +179,7 @@ fn explain_reported_problem(node: NodeId, problem: &Problem) -> Option<Finding> 
     Some(finding.for_node(problem.peer().unwrap_or(node)))
 }
 
-/// Says why a member is not ready, unless another problem does.
+/// Explains why a member is not ready. Returns `None` if it is ready, or if another finding has the cause.
 fn explain_not_ready(
     health: &ClusterHealth,
     member: &MemberHealth,
@@ -180,7 +189,8 @@ fn explain_not_ready(
     let text = member.not_ready.as_deref()?;
     let has_finding = |kind: &str| member_findings.iter().any(|finding| finding.kind == kind);
     let (cause, advice) = text.split_once("; ").unwrap_or((text, "wait"));
-    let next_step = match member.health.as_ref().and_then(|node_health| node_health.ready.as_ref().err()) {
+    let reason = member.health.as_ref().and_then(|node_health| node_health.ready.as_ref().err());
+    let next_step = match reason {
         Some(NotReady::NoLeader | NotReady::Unconfirmed) if health.leader.is_none() => return None,
         Some(NotReady::DiskHung) if has_finding("disk_hung") => return None,
         Some(NotReady::DiskFull) if has_finding("disk_full") => return None,

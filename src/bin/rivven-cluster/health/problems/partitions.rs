@@ -17,10 +17,15 @@ const LISTED_PARTITIONS_MAX: usize = 4;
 #[derive(Default)]
 struct SymptomGroup<'a> {
     partition_count: usize,
-    /// The topic and the number of the first [`LISTED_PARTITIONS_MAX`] partitions.
-    listed_partitions: Vec<(&'a str, usize)>,
-    /// The nodes that they wait for.
+    /// The first [`LISTED_PARTITIONS_MAX`] partitions.
+    listed_partitions: Vec<PartitionName<'a>>,
+    /// The nodes whose replicas must return or catch up to end the symptom.
     awaited_nodes: BTreeSet<NodeId>,
+}
+
+struct PartitionName<'a> {
+    topic: &'a str,
+    number: usize,
 }
 
 #[derive(Default)]
@@ -42,7 +47,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     }
     let SymptomGroups { leaderless, rejecting_writes, out_of_sync, moving, lacking_replicas } = groups;
     findings.extend(explain_leaderless(health, metadata, &leaderless));
-    if let Some(topic) = rejecting_writes.topic() {
+    if let Some(topic) = rejecting_writes.first_topic() {
         let message = format!(
             "{} cannot be written, with fewer replicas in sync than `min_in_sync`",
             rejecting_writes.describe_partitions()
@@ -51,7 +56,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
             format!("bring back {}; see `topic describe {topic}`", rejecting_writes.describe_awaited_nodes());
         findings.push(Finding::problem("partitions_reject_writes", message, next_step));
     }
-    if let Some(topic) = out_of_sync.topic() {
+    if let Some(topic) = out_of_sync.first_topic() {
         let message = format!(
             "replicas on {} are out of sync for {}",
             out_of_sync.describe_awaited_nodes(),
@@ -74,11 +79,10 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
             counted_are(moving.partition_count, "partition"),
             moving.format_names()
         );
+        // The cluster is unhealthy only while the new replicas are out of sync.
         let severity = if moving.awaited_nodes.is_empty() { Severity::Note } else { Severity::Problem };
-        findings.push(Finding {
-            severity,
-            ..Finding::note("partitions_moving", message, "wait; `plan show` has the progress")
-        });
+        let next_step = "wait; `plan show` has the progress";
+        findings.push(Finding::new(severity, "partitions_moving", message, next_step));
     }
     if lacking_replicas.partition_count > 0 {
         let message = format!(
@@ -89,18 +93,21 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
             "add a node with `token create` and `join`, or add space; `plan show` says what is missing";
         findings.push(Finding::problem("partitions_lack_replicas", message, next_step));
     }
-    if let Some(CrowdedPartition { topic, partition, rack, replicas, .. }) = health.crowded.first() {
-        let mut message =
-            format!("{topic}/{partition} could span more racks: it has {replicas} replicas in rack {rack:?}");
-        if health.crowded.len() > 1 {
-            message += &format!(", and so could {} more", health.crowded.len() - 1);
-        }
-        findings.push(Finding::problem(
-            "partitions_crowded",
-            message,
-            "wait; `plan show` says what the moves wait for",
-        ));
+    findings.extend(explain_crowded(&health.crowded));
+}
+
+/// Explains partitions whose replicas span fewer racks than they could.
+fn explain_crowded(crowded_partitions: &[CrowdedPartition]) -> Option<Finding> {
+    let (first, others) = crowded_partitions.split_first()?;
+    let CrowdedPartition { topic, partition, rack, replicas: replica_count, .. } = first;
+    let mut message = format!(
+        "{topic}/{partition} could span more racks: it has {replica_count} replicas in rack {rack:?}"
+    );
+    if !others.is_empty() {
+        message += &format!(", and so could {} more", others.len());
     }
+    let next_step = "wait; `plan show` says what the moves wait for";
+    Some(Finding::problem("partitions_crowded", message, next_step))
 }
 
 fn explain_leaderless(
@@ -108,13 +115,15 @@ fn explain_leaderless(
     metadata: &Metadata,
     leaderless: &SymptomGroup<'_>,
 ) -> Option<Finding> {
-    let topic = leaderless.topic()?;
+    let topic = leaderless.first_topic()?;
     let message = format!(
         "{} cannot be read or written without {}",
         leaderless.describe_partitions(),
         leaderless.describe_awaited_nodes()
     );
-    let last_resort = if metadata.topic_named(topic).is_some_and(|(_, topic)| topic.spec.replicas > 1) {
+    let is_replicated =
+        metadata.topic_named(topic).is_some_and(|(_, topic_metadata)| topic_metadata.spec.replicas > 1);
+    let last_resort = if is_replicated {
         format!("`topic elect {topic} --unsafe`, which loses records")
     } else {
         format!(
@@ -133,11 +142,13 @@ fn explain_leaderless(
 }
 
 impl<'a> SymptomGroups<'a> {
+    /// Adds a partition to the group of its worst symptom, unless it is healthy.
     fn add(&mut self, topic: &'a TopicSpec, partition_number: usize, partition: &Partition) {
         let mut awaited_nodes: Vec<NodeId> = partition.replicas.clone();
         awaited_nodes.retain(|node| !partition.in_sync.contains(node));
         let is_being_added = |node: &NodeId| partition.adding().any(|added| added == *node);
         let group = if partition.leader.is_none() {
+            // Only a replica with all committed records can become the leader: one in the ISR, or an eligible one.
             let complete_replicas: Vec<NodeId> = [&partition.in_sync[..], &partition.eligible[..]].concat();
             if !complete_replicas.is_empty() {
                 awaited_nodes = complete_replicas;
@@ -145,7 +156,8 @@ impl<'a> SymptomGroups<'a> {
             &mut self.leaderless
         } else if partition.in_sync.len() < partition.min_in_sync(topic.min_in_sync) {
             &mut self.rejecting_writes
-        } else if !awaited_nodes.iter().all(is_being_added) {
+        } else if awaited_nodes.iter().any(|node| !is_being_added(node)) {
+            // A replica that a reassignment adds is expected to lag.
             awaited_nodes.retain(|node| !is_being_added(node));
             &mut self.out_of_sync
         } else if partition.reassignment.is_some() {
@@ -158,31 +170,31 @@ impl<'a> SymptomGroups<'a> {
         group.partition_count += 1;
         group.awaited_nodes.extend(awaited_nodes);
         if group.listed_partitions.len() < LISTED_PARTITIONS_MAX {
-            group.listed_partitions.push((&topic.name, partition_number));
+            group.listed_partitions.push(PartitionName { topic: &topic.name, number: partition_number });
         }
     }
 }
 
 impl SymptomGroup<'_> {
     /// Returns the topic of the first partition, unless the group is empty.
-    fn topic(&self) -> Option<&str> {
-        self.listed_partitions.first().map(|(topic, _)| *topic)
+    fn first_topic(&self) -> Option<&str> {
+        self.listed_partitions.first().map(|partition| partition.topic)
     }
 
-    /// Returns whether any of the nodes that they wait for has not been removed.
+    /// Returns whether an awaited node is still a member, or is only suspended. A removed node cannot return.
     fn can_any_awaited_node_return(&self, health: &ClusterHealth) -> bool {
         let members = health.members.iter().map(|member| &member.node);
         members.chain(&health.suspended).any(|node| self.awaited_nodes.contains(node))
     }
 
     fn format_names(&self) -> String {
-        let listed_partitions: Vec<String> = self
+        let names: Vec<String> = self
             .listed_partitions
             .iter()
-            .map(|(topic, partition_number)| format!("{topic}/{partition_number}"))
+            .map(|partition| format!("{}/{}", partition.topic, partition.number))
             .collect();
-        listed_partitions.join(", ")
-            + if self.partition_count > listed_partitions.len() { ", …" } else { "" }
+        let ellipsis = if self.partition_count > names.len() { ", …" } else { "" };
+        names.join(", ") + ellipsis
     }
 
     fn describe_partitions(&self) -> String {
