@@ -2,17 +2,19 @@
 //!
 //! A [`Said`] is one such value. [`ResultCapture`] records the values, and [`Playback`] returns them in a replay.
 //!
-//! The type is released and has only three variants, so each variant stands for several results. The call that the replay is
-//! making decides what the next value means:
+//! `Said` is public and cannot gain variants, so each of its three variants stands for several results. The call that the
+//! replay is making decides what the next value means:
 //!
 //! | Call | `Answer` | `Restored` | `State` |
 //! |---|---|---|---|
 //! | command, deadline | the result | `Err`: the call failed | |
 //! | query | the answer | `Err`: it panicked; `Ok`: it runs on a frozen copy | it waits for a change |
-//! | released queries, hashes, growth | the encoded result | | |
+//! | released queries, hashes, `grows` | the encoded result | | |
 //! | authorization | | the verdict | |
 //! | restore | | the result | the message of a panic |
 //! | initial state | | | the state |
+//!
+//! A *redacted* recording omits user data: of an answer it keeps only the length, unless the answer is an [`envelope`].
 
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
@@ -25,26 +27,29 @@ use crate::application::access::Denial;
 use crate::application::state_machine::{Hashes, Replay, RestoreError};
 use crate::node::Said;
 
-/// Keeps a copy of each value until the recorder takes it. The list is `None` until the capture has started.
+/// Keeps a copy of each return value of the state machine until the flight recorder takes it.
 #[derive(Debug, Default)]
-pub(in crate::node) struct ResultCapture(RefCell<Option<Vec<Said>>>);
+pub(in crate::node) struct ResultCapture {
+    /// `None` until the capture has started.
+    values: RefCell<Option<Vec<Said>>>,
+}
 
 impl ResultCapture {
-    /// Begins to copy. Until then, the other methods do nothing.
+    /// Starts the capture. Until then, the other methods do nothing.
     pub(in crate::node) fn start(&self) {
-        self.0.borrow_mut().get_or_insert_default();
+        self.values.borrow_mut().get_or_insert_default();
     }
 
+    /// Takes the values that were recorded since the last call.
     pub(in crate::node) fn take(&self) -> Vec<Said> {
-        let mut recorded = self.0.borrow_mut();
-        let Some(values) = &mut *recorded else { return Vec::new() };
+        let Some(values) = &mut *self.values.borrow_mut() else { return Vec::new() };
         // The next batch of commands has about as many answers.
         let next_values = Vec::with_capacity(values.len());
         core::mem::replace(values, next_values)
     }
 
     fn push(&self, make_value: impl FnOnce() -> Said) {
-        if let Some(values) = &mut *self.0.borrow_mut() {
+        if let Some(values) = &mut *self.values.borrow_mut() {
             values.push(make_value());
         }
     }
@@ -69,15 +74,19 @@ impl ResultCapture {
         self.push(|| Said::State(Bytes::new()));
     }
 
-    /// Records the waiting queries that a change has released. A redacted recording could not match their keys.
+    /// Records which waiting queries a change has released. A replay cannot compute that if their keys are redacted.
     pub(in crate::node) fn record_released_queries(&self, query_numbers: &[u64]) {
-        // The first byte of an envelope's content gives its kind. The `Some` keeps the length of a long list out of that byte.
+        // An envelope reserves the values from 250 on for its first byte. A bare list would begin with its length, which can
+        // reach them, so it is wrapped in `Some`.
         self.push(|| Said::Answer(envelope::encode(&Some(query_numbers))));
     }
 
     /// Records whether the state machine has authorized a command or a query.
     pub(in crate::node) fn record_verdict(&self, verdict: &Result<(), Denial>) {
-        self.push(|| Said::Restored(verdict.as_ref().copied().map_err(Denial::to_string)));
+        self.push(|| match verdict {
+            Ok(()) => Said::Restored(Ok(())),
+            Err(denial) => Said::Restored(Err(denial.to_string())),
+        });
     }
 
     pub(in crate::node) fn record_deadline(&self, deadline: Option<Duration>) {
@@ -90,7 +99,7 @@ impl ResultCapture {
         self.push(|| Said::Answer(if grows { vec![0].into() } else { Bytes::new() }));
     }
 
-    /// Records the hashes at a mark, and the error if the state could not be read back.
+    /// Records the hashes of a divergence check, and the error if the encoded state could not be decoded again.
     pub(in crate::node) fn record_hashes(&self, hashes: Hashes, error: Option<&RestoreError>) {
         self.push(|| Said::Answer(envelope::encode(&hashes)));
         self.record_restore(error);
@@ -101,36 +110,37 @@ impl ResultCapture {
     }
 
     pub(in crate::node) fn record_restore(&self, error: Option<&RestoreError>) {
-        self.record_outcome(error.map(|error| error.0.as_str()));
+        self.push(|| match error {
+            None => Said::Restored(Ok(())),
+            Some(RestoreError(message)) => Said::Restored(Err(message.clone())),
+        });
     }
 
     pub(in crate::node) fn record_restore_panic(&self, message: &str) {
         self.push(|| Said::State(Bytes::copy_from_slice(message.as_bytes())));
     }
-
-    fn record_outcome(&self, error: Option<&str>) {
-        self.push(|| Said::Restored(error.map_or(Ok(()), |error| Err(error.to_owned()))));
-    }
 }
 
-/// Returns the recorded values in order, and defaults after the last one. It unwinds where the recorded call has panicked.
+/// Plays the recorded values back in order.
+///
+/// A call panics if the recorded call has panicked. If the next value does not fit the call, the call returns a default.
 #[derive(Debug, Default)]
 pub(crate) struct Playback {
     values: RefCell<VecDeque<Said>>,
-    /// Number of calls for which the recording had no value.
-    missed: Cell<u64>,
+    missed_calls: Cell<u64>,
 }
 
 impl Playback {
     pub(crate) fn new(values: VecDeque<Said>) -> Playback {
-        Playback { values: RefCell::new(values), missed: Cell::new(0) }
+        Playback { values: RefCell::new(values), missed_calls: Cell::new(0) }
     }
 
     /// Returns the number of calls for which the recording had no value.
     pub(crate) fn missed(&self) -> u64 {
-        self.missed.get()
+        self.missed_calls.get()
     }
 
+    /// Returns the answer to a command or a query, or repeats its panic.
     pub(crate) fn answer(&self) -> Bytes {
         if let Some(Said::Restored(Err(message))) =
             self.take_if(|value| matches!(value, Said::Restored(Err(_))))
@@ -157,11 +167,12 @@ impl Playback {
         envelope::decode(&self.answer()).unwrap_or_default()
     }
 
+    /// Returns whether a command makes the state larger. An empty answer stands for `false`.
     pub(crate) fn grows(&self) -> bool {
         !self.answer().is_empty()
     }
 
-    /// Returns the hashes at a mark. [`restored`](Self::restored) then returns whether the state could be read back.
+    /// Returns the hashes of a divergence check. [`restored`](Self::restored) then returns whether the state could be decoded.
     pub(crate) fn hashes(&self) -> Hashes {
         envelope::decode(&self.answer()).unwrap_or_default()
     }
@@ -173,6 +184,7 @@ impl Playback {
         }
     }
 
+    /// Returns the result of a restore, or repeats its panic.
     pub(crate) fn restored(&self) -> Result<(), RestoreError> {
         if let Some(Said::State(message)) = self.take_if(|value| matches!(value, Said::State(_))) {
             std::panic::resume_unwind(Box::new(String::from_utf8_lossy(&message).into_owned()));
@@ -180,6 +192,7 @@ impl Playback {
         self.take_outcome().map_err(RestoreError)
     }
 
+    /// Takes the success, or the error message, of a restore or an authorization.
     fn take_outcome(&self) -> Result<(), String> {
         match self.take_or_count_miss(|value| matches!(value, Said::Restored(_))) {
             Some(Said::Restored(result)) => result,
@@ -195,7 +208,7 @@ impl Playback {
     fn take_or_count_miss(&self, is_expected: impl FnOnce(&Said) -> bool) -> Option<Said> {
         let value = self.take_if(is_expected);
         if value.is_none() {
-            self.missed.set(self.missed.get() + 1);
+            self.missed_calls.update(|count| count + 1);
         }
         value
     }

@@ -1,7 +1,8 @@
 //! What a node knows about its database between two rounds of maintenance: its free space, and the reads that have failed.
 //!
-//! Each round measures the disk, and grants a *window* of commands that are sure to fit. A leader admits no more than that, and
-//! every node begins the next round when it has applied half of it.
+//! The *cost* of a command is the disk space that it may take, in bytes. Each round measures the free space, and grants a
+//! *window*: the total cost that is sure to fit. A leader admits no more than that, and every node begins the next round
+//! when it has applied half of it.
 
 use core::time::Duration;
 
@@ -12,18 +13,18 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::Problem;
 
-/// Time for which a failed read is a problem, unless the same reader succeeds. The failure of an audit does not expire.
+/// Time for which a failed read is reported, unless a read of the same kind succeeds. The failure of an audit does not expire.
 const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct DatabaseStatus {
-    /// The findings of the last round.
+    /// The disk usage and the limits that the last completed round has measured.
     pub(in crate::node) resources: Resources,
-    /// Cost of the commands that were applied since that round began.
+    /// Cost of the commands that were applied since the last completed round began, which `resources` may not include.
     unmeasured_cost: u64,
-    /// Cost of the commands that were applied since the running round began.
+    /// Cost of the commands that were applied since the latest round began, which may still be running.
     cost_since_round_start: u64,
-    /// Time of the last read of each kind, if it has failed.
+    /// For each kind of reader (queries, audits, backups and so on) whose last read has failed, the time of the failure.
     failures: SortedMap<DatabaseReader, Instant>,
 }
 
@@ -33,10 +34,11 @@ impl DatabaseStatus {
         disk_cost(command_length, self.resources.reserve)
     }
 
+    /// Adds the cost of a command that was applied.
     pub(in crate::node) fn count_command(&mut self, command_length: usize) {
-        self.unmeasured_cost = self.unmeasured_cost.saturating_add(self.command_cost(command_length));
-        self.cost_since_round_start =
-            self.cost_since_round_start.saturating_add(self.command_cost(command_length));
+        let cost = self.command_cost(command_length);
+        self.unmeasured_cost = self.unmeasured_cost.saturating_add(cost);
+        self.cost_since_round_start = self.cost_since_round_start.saturating_add(cost);
     }
 
     pub(in crate::node) fn begin_round(&mut self) {
@@ -58,11 +60,11 @@ impl DatabaseStatus {
             .is_some_and(|window_bytes| self.cost_since_round_start >= window_bytes.div_ceil(2))
     }
 
-    /// Returns whether another command fits into the window, after the commands that are not applied yet.
+    /// Returns whether the window has room for another command after admitted commands of this cost are applied.
     pub(in crate::node) fn has_space_after(&self, unapplied_cost: u64) -> bool {
-        self.resources
-            .window
-            .is_none_or(|window_bytes| self.unmeasured_cost.saturating_add(unapplied_cost) < window_bytes)
+        // Without a window, the free space is unknown and sets no limit.
+        let Some(window_bytes) = self.resources.window else { return true };
+        self.unmeasured_cost.saturating_add(unapplied_cost) < window_bytes
     }
 
     pub(in crate::node) fn record_failure(&mut self, now: Instant, reader: DatabaseReader) {
@@ -73,17 +75,19 @@ impl DatabaseStatus {
         self.failures.remove(&reader);
     }
 
+    /// Returns at most one problem with the free space, and at most one with reads.
     pub(in crate::node) fn problems(&self) -> impl Iterator<Item = Problem> {
         let Resources { usage, is_full, missing_bytes, .. } = self.resources;
         let space_problem = if let Some(missing_bytes) = missing_bytes {
+            // A state that another node sends does not fit on the disk.
             Some(Problem::NoRoomForState { missing_bytes })
-        } else if is_full {
-            usage.free_bytes.map(|free_bytes| Problem::DatabaseFull { free_bytes })
+        } else if is_full && let Some(free_bytes) = usage.free_bytes {
+            Some(Problem::DatabaseFull { free_bytes })
         } else {
             None
         };
-        let read_problem =
-            self.failures.keys().next().map(|reader| Problem::DatabaseUnreadable { reader: *reader });
+        let first_failed_reader = self.failures.keys().next().copied();
+        let read_problem = first_failed_reader.map(|reader| Problem::DatabaseUnreadable { reader });
         space_problem.into_iter().chain(read_problem)
     }
 }

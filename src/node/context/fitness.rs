@@ -1,4 +1,4 @@
-//! Records and looks up the fitness of the members.
+//! Records and looks up the [`Fitness`] of the members: how fast each would serve as the leader, and what prevents it.
 
 use core::time::Duration;
 
@@ -9,16 +9,17 @@ use crate::base::time::Instant;
 use crate::node::Unfitness;
 use crate::node::protocol::fitness::Fitness;
 
-/// Number of longest election timeouts for which a report counts.
+/// Time for which a report is valid, in maximum election timeouts.
 const REPORT_LIFETIME_ELECTION_TIMEOUTS: u32 = 4;
-/// Number of longest election timeouts that is assumed as the delay of a member without a report. Such a member takes over
+/// Command latency that is assumed for a member without a report, in maximum election timeouts. Such a member takes over
 /// only from a leader that is far slower.
 const ASSUMED_DELAY_ELECTION_TIMEOUTS: u32 = 2;
 
 impl Context {
     /// Returns a member's fitness to lead.
     ///
-    /// A member that runs an earlier release does not report it. Its fitness is estimated from whether it is behind or fetches its state.
+    /// A member that runs an earlier release does not report its fitness. It is then estimated from whether the member's state
+    /// machine is behind, and whether the member is fetching its state from another node.
     pub(in crate::node) fn fitness_of(&self, node: NodeId) -> Fitness {
         let peer_report = self.reports.peers.get(&node).copied().unwrap_or_default();
         if let Some(FitnessReport { fitness, .. }) = peer_report.fitness {
@@ -35,16 +36,17 @@ impl Context {
         }
     }
 
-    /// Returns whether a member has reported its fitness within the interval of the reports.
+    /// Returns whether the last fitness report of a member is at most one report interval old.
     pub(in crate::node) fn has_fresh_fitness_report(&self, node: NodeId) -> bool {
         let report_interval = self.config.timing.election_timeout.start;
         let Some(peer_report) = self.reports.peers.get(&node) else { return false };
         let Some(fitness_report) = peer_report.fitness else { return false };
-        // This is `arrived_at + report_interval >= now`, with the lifetime of a report added to both sides.
-        fitness_report.expires_at + report_interval >= self.report_expiry()
+        let remaining_lifetime = fitness_report.expires_at.saturating_since(self.now);
+        let age = self.report_lifetime().saturating_sub(remaining_lifetime);
+        age <= report_interval
     }
 
-    /// Returns whether a member lacks its state. It then votes, but acknowledges no entry and cannot lead.
+    /// Returns whether a member lacks its state and must fetch it. It then votes, but acknowledges no entry and cannot lead.
     pub(in crate::node) fn is_fetching(&self, node: NodeId) -> bool {
         self.fitness_of(node).obstacle == Some(Unfitness::LacksState)
     }
@@ -54,17 +56,25 @@ impl Context {
         self.fitness_of(node).obstacle == Some(Unfitness::Diverged)
     }
 
-    /// Returns the length of the longest command for which this node's database and the other voters have space.
+    /// Returns the length in bytes of the longest command that fits on the disks of this node and the other voters.
+    ///
+    /// `None` if none of these disks is full.
     pub(in crate::node) fn command_limit(&self) -> Option<u64> {
-        let is_full_voter =
-            |node: NodeId| self.fitness_of(node).obstacle == Some(Unfitness::DiskFull) && self.is_voter(node);
-        let full_voters = self.reports.peers.iter().filter(|(node, _)| is_full_voter(**node));
-        let fitness_reports = full_voters.filter_map(|(_, report)| report.fitness);
-        let peer_limits = fitness_reports.filter_map(|report| report.command_limit);
-        peer_limits.chain(self.database.resources.command_limit).min()
+        let voter_limits = self.reports.peers.keys().filter_map(|node| self.command_limit_of_voter(*node));
+        let own_limit = self.database.resources.command_limit;
+        voter_limits.chain(own_limit).min()
     }
 
-    /// Records the limit that follows a report of the fitness. Without such a report, it is ignored.
+    /// Returns the limit that a member has reported, if it is a voter and its disk is full.
+    fn command_limit_of_voter(&self, node: NodeId) -> Option<u64> {
+        let fitness_report = self.reports.peers.get(&node)?.fitness?;
+        let is_disk_full = fitness_report.fitness.obstacle == Some(Unfitness::DiskFull);
+        if is_disk_full && self.is_voter(node) { fitness_report.command_limit } else { None }
+    }
+
+    /// Records the length of the longest command that a member's full disk accepts.
+    ///
+    /// The member sends this limit after its fitness report. It is ignored if that report is missing.
     pub(in crate::node) fn record_command_limit(&mut self, node: NodeId, limit: Option<u64>) {
         if let Some(peer_report) = self.reports.peers.get_mut(&node)
             && let Some(fitness_report) = &mut peer_report.fitness
@@ -73,7 +83,7 @@ impl Context {
         }
     }
 
-    /// Records that a member has requested a chunk of the state.
+    /// Records that a member has requested a chunk of the state, which shows that it lacks its own.
     pub(in crate::node) fn record_fetch(&mut self, node: NodeId) {
         let expires_at = self.report_expiry();
         self.reports.peers.entry(node).or_default().fetching_until = Some(expires_at);
@@ -85,6 +95,7 @@ impl Context {
         }
         let expires_at = self.report_expiry();
         let peer_report = self.reports.peers.entry(node).or_default();
+        // The limit arrives in a message of its own, so the previous one stays in force.
         let command_limit = peer_report.fitness.and_then(|previous_report| previous_report.command_limit);
         peer_report.fitness = Some(FitnessReport { fitness, expires_at, command_limit });
     }
@@ -92,8 +103,8 @@ impl Context {
     /// Records that the state machine of a follower is behind. The follower repeats its report while that lasts.
     pub(in crate::node) fn record_behind(&mut self, node: NodeId) {
         if self.is_voter(node) {
-            let expires_at = self.now + self.election_timeout_max() / 2;
-            self.reports.start_throttling(node, expires_at);
+            let throttling_duration = self.election_timeout_max() / 2;
+            self.reports.start_throttling(node, self.now + throttling_duration);
         }
         if self.is_member(node) {
             let expires_at = self.report_expiry();
@@ -101,8 +112,12 @@ impl Context {
         }
     }
 
-    /// Returns the time at which a report expires that arrives now.
+    /// Returns the expiry time for a report that arrives now.
     fn report_expiry(&self) -> Instant {
-        self.now + self.election_timeout_max() * REPORT_LIFETIME_ELECTION_TIMEOUTS
+        self.now + self.report_lifetime()
+    }
+
+    fn report_lifetime(&self) -> Duration {
+        self.election_timeout_max() * REPORT_LIFETIME_ELECTION_TIMEOUTS
     }
 }

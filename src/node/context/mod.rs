@@ -1,6 +1,7 @@
 //! The context that all parts of a node share: configuration, time, protocols, replicated state and output queues.
 //!
-//! The context does not depend on any part. A part borrows it for the duration of one call.
+//! A [part](super::parts::Part) is one component of the node, such as the executor. The context does not depend on any part.
+//! A part borrows it for the duration of one call.
 
 mod database;
 mod driver;
@@ -32,7 +33,7 @@ use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::lineage::Lineage;
-use crate::cluster_state::session::{ClusterTime, Proposal};
+use crate::cluster_state::session::{ClusterTime, ControlEntry, Proposal};
 use crate::formation::Formation;
 use crate::partition::metadata::{Command, FEATURE_LEVEL, Metadata};
 use crate::raft::{self, Raft, Refusal, Role, Snapshot};
@@ -40,13 +41,16 @@ use crate::swim::Swim;
 
 /// Shared state of a node.
 ///
-/// The type parameters differ only in an [`Image`](super::Image), the serializable copy of a node: `RaftForm` is then the serializable form of Raft, and there are no jobs.
+/// A running node uses the default type parameters. An [`Image`](super::Image), the serializable copy of a node, has a
+/// serializable form of Raft instead, and no jobs.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Context<RaftForm = Raft, JobsForm = Jobs> {
     pub(super) config: Config,
     pub(super) seed: Seed,
+    /// Identifies this start of the node.
     pub(super) boot: BootId,
     pub(super) now: Instant,
+    /// The protocol that bootstraps or joins a cluster.
     pub(super) formation: Formation,
     /// Raft, once the node is a member.
     pub(super) raft: Option<RaftForm>,
@@ -54,9 +58,9 @@ pub(super) struct Context<RaftForm = Raft, JobsForm = Jobs> {
     pub(super) swim: Option<LibraryBox<Swim>>,
     /// Replicated state of the cluster itself, beside the state machine.
     pub(super) cluster_state: ClusterState,
-    /// Lineage of the only cluster that this node may join.
+    /// Lineage (cluster ID and recovery generation) of the only cluster that this node may join.
     pub(super) expected_lineage: Option<Lineage>,
-    /// Size of the hash ring for a cluster that this node bootstraps. `None` stands for the default size.
+    /// Virtual nodes per member on the hash ring of a cluster that this node bootstraps. `None` stands for the default.
     pub(super) virtual_nodes: Option<u32>,
     /// The access policy, including the changes in the log that are not applied yet.
     pub(super) access: LoggedPolicy,
@@ -75,6 +79,7 @@ pub(super) struct Context<RaftForm = Raft, JobsForm = Jobs> {
     pub(super) leadership_start: Option<LeadershipStart>,
     /// Last term in which this node was asked to transfer its leadership.
     pub(super) leadership_transfer_term: Option<Term>,
+    /// The optional work that the I/O driver does for this node.
     pub(super) driver: DriverCapabilities,
     /// Whether the state machine keeps its state in a database on disk.
     pub(super) has_database: bool,
@@ -85,6 +90,7 @@ pub(super) struct Context<RaftForm = Raft, JobsForm = Jobs> {
     pub(super) state_bytes_sent: u64,
     /// Time at which the next timer of the state machine is due, if it has one.
     pub(super) state_machine_deadline: Option<ClusterTime>,
+    /// Holds back outgoing messages until the writes that they depend on are durable.
     pub(super) gate: Gate,
     /// The addresses that this node dials, and the state of each connection.
     pub(super) links: Links,
@@ -100,7 +106,7 @@ pub(super) struct Context<RaftForm = Raft, JobsForm = Jobs> {
     pub(super) outputs: VecDeque<Output>,
 }
 
-/// The moment at which this node became the leader, on its own clock and in cluster time.
+/// The time at which this node became the leader, on its own clock and in cluster time.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct LeadershipStart {
     pub(super) at: Instant,
@@ -108,7 +114,7 @@ pub(super) struct LeadershipStart {
 }
 
 impl<RaftForm, JobsForm> Context<RaftForm, JobsForm> {
-    /// Returns a copy without jobs, and with another form of Raft.
+    /// Returns a copy that has `raft` in place of this Raft, and no jobs. This converts a context to and from an image.
     pub(super) fn copy_with_raft<NewRaftForm, NewJobsForm: Default>(
         &self,
         raft: Option<NewRaftForm>,
@@ -159,6 +165,7 @@ impl Context {
         now: Instant,
     ) -> Context {
         let links = Links::start(&config.peers);
+        let access_secret = seed.stream("fingerprints", 0).draw();
         Context {
             config,
             seed,
@@ -170,7 +177,7 @@ impl Context {
             cluster_state: ClusterState::default(),
             expected_lineage: None,
             virtual_nodes: None,
-            access: LoggedPolicy { secret: seed.stream("fingerprints", 0).draw(), ..LoggedPolicy::default() },
+            access: LoggedPolicy { secret: access_secret, ..LoggedPolicy::default() },
             snapshot: None,
             applied: LogIndex::default(),
             bytes_since_snapshot: 0,
@@ -195,6 +202,7 @@ impl Context {
         }
     }
 
+    /// Returns Raft's role, term and leader.
     pub(super) fn soft_state(&self) -> Option<raft::SoftState> {
         self.raft.as_ref().map(Raft::standing)
     }
@@ -216,7 +224,7 @@ impl Context {
         self.membership().is_some_and(|membership| membership.has_known(node))
     }
 
-    /// Returns whether the access policy revokes the name of a node, even if the node is a member.
+    /// Returns whether the access policy revokes the name under which a node authenticates, even if the node is a member.
     pub(super) fn is_name_revoked(&self, node: NodeId) -> bool {
         self.access.policy.check_revocations(&Caller::Node(node).into()).is_err()
     }
@@ -236,14 +244,15 @@ impl Context {
         self.raft.is_none() && self.expected_lineage.is_some()
     }
 
-    /// Returns the lineage to put into outgoing messages. Below feature level 7 there is none, because a member might not decode it.
+    /// Returns the lineage to put into outgoing messages. Below [`MESSAGE_LINEAGE`] there is none, because a member
+    /// might not decode it.
     pub(super) fn lineage_for_messages(&self) -> Option<Lineage> {
         let includes_lineage =
             self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
         if includes_lineage { self.lineage() } else { None }
     }
 
-    /// Returns whether a node was removed, and no joint change still counts its vote.
+    /// Returns whether a node was removed, and no joint configuration still counts its vote.
     ///
     /// A node also counts as removed if the entries that may have added it were lost in a forced recovery or a restore.
     pub(super) fn was_removed(&self, node: NodeId) -> bool {
@@ -253,14 +262,14 @@ impl Context {
         self.membership().is_some_and(is_removed) || self.may_be_assigned_in_lost_log(node)
     }
 
-    /// Checks whether this node ID may have been assigned by log entries that a forced recovery or a restore has lost.
+    /// Returns whether this node ID may have been assigned by log entries that a forced recovery or a restore has lost.
     pub(super) fn may_be_assigned_in_lost_log(&self, node: NodeId) -> bool {
         let Some(recovery) = self.cluster_state.forced_recovery() else { return false };
         let is_in_assigned_range = recovery.last_assigned.is_some_and(|highest_id| node <= highest_id);
         is_in_assigned_range && self.membership().is_some_and(|membership| !membership.has_known(node))
     }
 
-    /// Checks that the log has reached the feature level of access control, even if that is not applied yet.
+    /// Returns whether the log has reached the feature level of access control, even if that entry is not applied yet.
     pub(super) fn has_access_control(&self) -> bool {
         self.access.is_in_use || self.metadata().feature_level() >= ACCESS_CONTROL
     }
@@ -269,6 +278,7 @@ impl Context {
         self.cluster_state.metadata()
     }
 
+    /// Returns the positions in the Raft log, such as the last index and the commit index.
     pub(super) fn indexes(&self) -> Option<raft::Indexes> {
         self.raft.as_ref().map(Raft::indexes)
     }
@@ -277,26 +287,27 @@ impl Context {
         self.soft_state()?.leader
     }
 
-    /// Returns the longest election timeout.
+    /// Returns the upper end of the range from which election timeouts are drawn.
     pub(super) fn election_timeout_max(&self) -> Duration {
         self.config.timing.election_timeout.end
     }
 
-    /// Checks that this node is the leader.
     pub(super) fn is_leader(&self) -> bool {
         self.soft_state().is_some_and(|soft_state| soft_state.role == Role::Leader)
     }
 
+    /// Returns the last index of the Raft log, or index 0 if this node is not a member yet.
     pub(super) fn last_index(&self) -> LogIndex {
         self.indexes().map_or(LogIndex::default(), |indexes| indexes.last)
     }
 
-    /// Returns whether this node needs a snapshot at this index although its log may contain it: see [`state_transfer`](super::snapshots::state_transfer).
+    /// Returns whether this node needs the snapshot at `index` because its database lacks the state, even if its log reaches
+    /// that far. See [`state_transfer`](super::snapshots::state_transfer).
     pub(super) fn needs_snapshot_at(&self, index: LogIndex) -> bool {
         self.lacks_state && self.applied < index
     }
 
-    /// Checks that the directory holds all decisions of operators about which members vote.
+    /// Returns whether the member directory reflects all decisions of operators about which members vote.
     pub(super) fn has_applied_voting_decisions(&self) -> bool {
         self.applied >= self.last_decision_index
     }
@@ -313,6 +324,7 @@ impl Context {
     pub(super) fn supported_feature_level(&self) -> u16 {
         let configured_max = self.config.limits.feature_level_max.min(FEATURE_LEVEL);
         match &self.config.partitioning {
+            // `features` is a feature level, too.
             Some(partitioning) => partitioning.features.min(configured_max),
             None => configured_max,
         }
@@ -320,7 +332,8 @@ impl Context {
 
     /// Passes an input to Raft, if consensus has started.
     pub(super) fn handle_raft(&mut self, input: raft::Input) {
-        if matches!(input, raft::Input::HandOver(_)) {
+        let is_leadership_transfer = matches!(input, raft::Input::HandOver(_));
+        if is_leadership_transfer {
             self.leadership_transfer_term = self.soft_state().map(|soft_state| soft_state.term);
         }
         if let Some(raft) = &mut self.raft {
@@ -328,17 +341,23 @@ impl Context {
         }
     }
 
-    /// Appends a metadata command to the log. No caller waits for its answer.
+    /// Appends a metadata command to the log, stamped with the cluster time. No caller waits for its answer.
     pub(super) fn propose_metadata(&mut self, command: Command) {
         let entry = Proposal::Metadata(Box::new(command)).seal(self.cluster_time());
-        // The controller's own commands are never this large, but the changes that a peer proposes may be.
+        // An oversized command is dropped. Only a change that a peer has proposed can be that large.
         if entry.len() <= self.config.limits.command_bytes_max {
-            // A note is an internal entry, for which no client waits.
             self.handle_raft(raft::Input::Note(entry));
         }
     }
 
-    /// Counts extra work towards the budget of this step. One unit is the work of applying an ordinary entry.
+    /// Appends a control entry to the log, stamped with the cluster time.
+    ///
+    /// A `Note` is an entry for which no client waits. Raft drops it if this node is not the leader, or is busy.
+    pub(super) fn propose_control_entry(&mut self, control_entry: ControlEntry) {
+        self.handle_raft(raft::Input::Note(control_entry.seal(self.cluster_time())));
+    }
+
+    /// Counts extra work towards the budget that limits one step of the node. Applying an ordinary entry is one unit.
     pub(super) fn count_work(&mut self, work: usize) {
         if let Some(raft) = &mut self.raft {
             raft.record_apply_work(work);
@@ -350,6 +369,7 @@ impl Context {
         self.count_work(usize::MAX);
     }
 
+    /// Lets Raft count and report a message that the node has rejected.
     pub(super) fn count_refusal(&mut self, from: NodeId, refusal: Refusal) {
         if let Some(raft) = &mut self.raft {
             raft.count_refusal(from, refusal);

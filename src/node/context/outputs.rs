@@ -12,7 +12,7 @@ use crate::node::{CallId, Event, Notice, Output, Peer, Rejection, Reply};
 use crate::partition::metadata::Refusal;
 use crate::raft::{self, Position};
 
-/// A write counts as stalled if it is not confirmed within this many longest election timeouts.
+/// Time after which an unconfirmed write counts as stalled, in maximum election timeouts.
 const DISK_STALL_ELECTION_TIMEOUTS: u32 = 4;
 /// Maximum length of a state that the node assembles, decodes or frees without a job, in multiples of `snapshot_part_bytes`.
 const SNAPSHOT_PARTS_PER_STEP: u64 = 4;
@@ -23,18 +23,16 @@ impl Context {
         self.send_when_durable(Peer::Node(node), message, None);
     }
 
-    /// Sends a message as soon as the `Ready` with the number `depends_on` is durable.
+    /// Sends a message as soon as the Raft `Ready` that it depends on, if any, is durable.
     pub(in crate::node) fn send_when_durable(
         &mut self,
         to: Peer,
         message: PeerMessage,
         depends_on: Option<raft::ReadyNumber>,
     ) {
-        let held_count_before = self.gate.held_count();
-        if let Some(outbound) = self.gate.pass_or_hold(self.encode(to, message), depends_on) {
-            self.emit_message(outbound);
-        } else if self.gate.held_count() > held_count_before {
-            self.stats.held += 1;
+        match self.gate.pass_or_hold(self.encode(to, message), depends_on) {
+            Some(outbound) => self.emit_message(outbound),
+            None => self.stats.held += 1,
         }
     }
 
@@ -42,20 +40,22 @@ impl Context {
         OutboundMessage { to, message: compat::message::encode(message, self.config.id, self.boot) }
     }
 
+    /// Outputs a message that has passed the gate.
     pub(in crate::node) fn emit_message(&mut self, outbound: OutboundMessage) {
         self.stats.sent += 1;
         let to = self.resolve_ambiguous_peer(outbound.to);
         self.outputs.push_back(Output::Send { to, message: outbound.message });
     }
 
-    /// Responds to the announcement of the node and disk that `to` and `token` identify.
+    /// Responds to a node that has announced itself. `token` identifies its disk, so that another disk with the same node ID
+    /// ignores the notice.
     pub(in crate::node) fn send_notice(&mut self, to: NodeId, token: Token, notice: Notice) {
         self.send_to(to, PeerMessage::Notice { to, token: Some(token), notice });
     }
 
-    /// Sends a member the address of another node, whether that is the leader or not.
+    /// Tells the member `to` that `node` is at `address`.
     pub(in crate::node) fn send_address(&mut self, to: NodeId, node: NodeId, address: PeerName) {
-        // `Notice::Ask` is a redirect. Its field `leader` may also name a member that has moved.
+        // `Notice::Ask` is a redirect. Despite its name, the field `leader` may be any member that has moved.
         let notice = Notice::Ask { leader: node, address };
         self.send_to(to, PeerMessage::Notice { to, token: None, notice });
     }
@@ -71,7 +71,7 @@ impl Context {
         }
     }
 
-    /// Checks whether the disk has not confirmed a write for longer than any voter waits for a leader.
+    /// Returns whether the write in flight has taken several times as long as any voter waits for a leader.
     ///
     /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
     /// cluster that it cannot serve, nor queue promises that it cannot make durable. Losing messages is always safe.
@@ -80,12 +80,12 @@ impl Context {
             .is_some_and(|duration| duration > self.election_timeout_max() * DISK_STALL_ELECTION_TIMEOUTS)
     }
 
-    /// Returns the time for which the write in flight has been on its way.
+    /// Returns how long the write in flight has taken so far.
     pub(in crate::node) fn in_flight_write_time(&self) -> Option<Duration> {
         self.gate.write_started_at.map(|started_at| self.now.saturating_since(started_at))
     }
 
-    /// Checks that a message that depends on no write leaves at once.
+    /// Returns whether a message that depends on no write would leave at once.
     pub(in crate::node) fn can_send(&self) -> bool {
         self.gate.is_boot_durable() && !self.is_disk_stalled()
     }
@@ -113,16 +113,16 @@ impl Context {
         self.reply(id, reply);
     }
 
-    /// Counts a rejection and returns its reply, without sending it.
+    /// Returns the reply for a rejection, and counts it in the statistics. The caller sends it.
     pub(in crate::node) fn rejection_reply(&mut self, rejection: Rejection) -> Reply {
         self.stats.rejected += 1;
         Reply::Rejected(compat::rejection::encode(rejection, self.metadata().feature_level()))
     }
 
-    /// Returns the reply to a change of the metadata that the leader refuses without an entry.
+    /// Returns the reply to a metadata change that the leader refuses without appending it to the log.
     ///
-    /// The caller may know entries that a new leader, or one with a slow disk, has yet to apply. It then has to retry.
-    /// `is_ahead_of_metadata` says whether the change names a later version than the metadata has.
+    /// `is_ahead_of_metadata` says whether the change names a later version than the applied metadata has. The client may then
+    /// know entries that this leader has yet to apply, so it is told to retry.
     pub(in crate::node) fn metadata_refusal_reply(
         &mut self,
         refusal: Refusal,
@@ -143,16 +143,17 @@ impl Context {
         unapplied_indexes.contains(&topic.value())
     }
 
-    /// Counts a command whose outcome is unknown and returns its reply, without sending it.
+    /// Returns the reply to a command whose outcome is unknown, and counts it in the statistics. The caller sends it.
     pub(in crate::node) fn unknown_outcome_reply(&mut self) -> Reply {
         self.stats.unknown += 1;
         Reply::Unknown
     }
 
-    /// Returns whether a state of this length is too large to be joined, decoded or freed in a step.
+    /// Returns whether a state of this length is too large to be assembled, decoded or freed in one step of the node.
     pub(in crate::node) fn is_too_large_for_step(&self, length_bytes: impl TryInto<u64>) -> bool {
         let step_bytes_max = self.config.limits.snapshot_part_bytes.saturating_mul(SNAPSHOT_PARTS_PER_STEP);
-        length_bytes.try_into().unwrap_or(u64::MAX) > step_bytes_max
+        let Ok(length_bytes) = length_bytes.try_into() else { return true };
+        length_bytes > step_bytes_max
     }
 
     /// Drops a value of about `length_bytes` bytes: at once, or in a job if it is large.
@@ -160,6 +161,8 @@ impl Context {
         if self.is_too_large_for_step(length_bytes) {
             self.has_garbage = true;
             self.jobs.discard(value);
+        } else {
+            drop(value);
         }
     }
 }

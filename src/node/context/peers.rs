@@ -1,4 +1,7 @@
-//! Looks up the addresses of nodes in the directory, in gossip and in the links.
+//! Looks up the addresses of nodes in the member directory, in gossip and in the [links](crate::node::membership::links).
+//!
+//! A node dials the members, its *seeds* (the configured peers) and its *temporary peers* (other nodes that have sent it their
+//! address, such as one that asks to join).
 
 use std::collections::BTreeSet;
 
@@ -11,14 +14,14 @@ use crate::formation::FormationState;
 use crate::node::{Peer, PeerStatus, Rejection};
 
 impl Context {
-    /// Returns the entry of a node in the directory.
+    /// Returns what the member directory stores about a node.
     pub(in crate::node) fn listing_of(&self, node: NodeId) -> Option<&Listing> {
         self.cluster_state.directory().find(node)
     }
 
-    /// Returns the entry that this node should have in the directory.
+    /// Returns the listing that this node should have in the directory.
     pub(in crate::node) fn own_listing(&self) -> Listing {
-        // Only a node that joins identifies its disk with a token. All others have the default.
+        // Only a node that joins identifies its disk with a token. The initial members use the default token.
         let token = match self.formation.standing() {
             FormationState::Joining { token, .. } | FormationState::Joined { token, .. } => *token,
             FormationState::Fresh
@@ -28,8 +31,10 @@ impl Context {
             | FormationState::Removed => Token::default(),
         };
         // After a member is listed, operators decide whether it votes, and its configuration has no effect.
-        let current_listing = self.listing_of(self.config.id);
-        let votes = current_listing.map_or(self.config.votes, |listing| listing.votes);
+        let votes = match self.listing_of(self.config.id) {
+            Some(current_listing) => current_listing.votes,
+            None => self.config.votes,
+        };
         Listing { address: self.config.address.clone(), token, votes }
     }
 
@@ -62,7 +67,9 @@ impl Context {
         Some(description.address)
     }
 
-    /// Selects an address if nodes with this ID are connected at several. The driver might select a node of another cluster.
+    /// Replaces a node ID by an address if several links lead to nodes with that ID.
+    ///
+    /// Left to itself, the driver might choose the link to a node of another cluster.
     #[inline]
     pub(super) fn resolve_ambiguous_peer(&self, to: Peer) -> Peer {
         match to {
@@ -75,7 +82,8 @@ impl Context {
 
     fn preferred_address(&self, node: NodeId) -> Option<PeerName> {
         let directory_address = self.listing_of(node).map(|listing| &listing.address);
-        // The lowest key wins, and `false` sorts first: prefer this cluster, then the address in the directory, then an address that is not a seed.
+        // The lowest key wins, and `false` sorts first: prefer this cluster, then the address in the directory, then an address
+        // that is not a seed.
         let sort_key = |address: &&PeerName| {
             let is_other_cluster = self.links.leads_to_other_cluster(address);
             let is_not_in_directory = Some(*address) != directory_address;
@@ -92,7 +100,8 @@ impl Context {
         if was_recovered {
             let needed_addresses = self.needed_addresses();
             peers.retain(|peer| {
-                needed_addresses.contains(&peer.name) || self.links.node_at(&peer.name).is_some()
+                let is_connected = self.links.node_at(&peer.name).is_some();
+                needed_addresses.contains(&peer.name) || is_connected
             });
         }
         peers
@@ -112,7 +121,9 @@ impl Context {
         self.links.update(addresses, &mut self.outputs);
     }
 
-    /// Returns the addresses of members, seeds and temporary peers. After a forced recovery, the node also dials former members, which are not included.
+    /// Returns the addresses of members, seeds and temporary peers.
+    ///
+    /// The former members that a node dials after a forced recovery are not included.
     pub(in crate::node) fn needed_addresses(&self) -> BTreeSet<PeerName> {
         let mut addresses: BTreeSet<PeerName> = self.links.temporary_addresses().cloned().collect();
         addresses.extend(self.other_members().flat_map(|node| self.addresses_of_member(node)));
@@ -120,7 +131,8 @@ impl Context {
             addresses.extend(self.config.peers.iter().cloned());
         }
         // A node dials itself only to verify that its advertised address leads to it.
-        if self.formation.proves_address() {
+        let is_verifying_own_address = self.formation.proves_address();
+        if is_verifying_own_address {
             addresses.insert(self.config.address.clone());
         } else {
             addresses.remove(&self.config.address);
@@ -135,12 +147,13 @@ impl Context {
             .generation_info()
             .is_some_and(|generation| generation.origin == Origin::Restore);
         let Some(recovery) = self.cluster_state.forced_recovery() else { return false };
+        // A cluster that replaces the original one would remember its members.
         let is_independent = recovery.former_members.is_empty();
         is_restored && is_independent && recovery.survivor == self.config.id
     }
 
     pub(in crate::node) fn other_members(&self) -> impl Iterator<Item = NodeId> {
-        let members = self.membership().into_iter().flat_map(|members| members.members());
+        let members = self.membership().into_iter().flat_map(|membership| membership.members());
         members.filter(|node| *node != self.config.id)
     }
 
@@ -150,7 +163,7 @@ impl Context {
         directory_address.into_iter().chain(self.gossiped_address(node))
     }
 
-    /// Checks that this node has fellow members, and is connected to each of them at an address of that member.
+    /// Returns whether this node is one of several members, and is connected to each other one at an address of that member.
     fn is_connected_to_all_members(&self) -> bool {
         let is_connected =
             |node| self.addresses_of_member(node).any(|address| self.links.is_connected_at(&address, node));
@@ -207,13 +220,13 @@ impl Context {
     fn misdirected_temporary_address(&self, peer: NodeId) -> Option<PeerName> {
         let address = self.links.temporary_address(peer)?;
         let answering_node = self.links.node_at(address)?;
-        // A configured address may be an alias of the host on which another node has replaced the peer.
+        // A seed address may be an alias of the host on which another node has replaced the peer.
         if self.was_removed(peer) && self.config.peers.contains(address) {
             return None;
         }
-        let owns_address = self.links.temporary_address(answering_node) == Some(address)
+        let is_address_of_answering_node = self.links.temporary_address(answering_node) == Some(address)
             || self.is_listed_at(answering_node, address);
-        if owns_address && !self.was_removed(answering_node) {
+        if is_address_of_answering_node && !self.was_removed(answering_node) {
             return None;
         }
         let is_connected_elsewhere = self.links.addresses_in_any_cluster(peer).next().is_some();

@@ -1,4 +1,4 @@
-//! The work of a background job, with everything that it needs away from the node.
+//! The work of a background job. It owns all of its inputs, so that it can run on another thread.
 
 use core::fmt;
 use std::sync::{Arc, Mutex};
@@ -7,43 +7,43 @@ use crate::base::primitives::lock;
 use crate::cluster_state::ledger::encode_metadata;
 use crate::node::protocol::job::{JobId, JobResult};
 use crate::partition::controller::{Repairs, Search};
-use crate::partition::metadata::Shared;
+use crate::partition::metadata;
 
 #[derive(Clone, Debug)]
 pub(in crate::node) enum Work {
-    /// Search for the repairs of partitions.
+    /// Plan the reassignments that repair partitions, from the inputs in the [`Search`].
     Plan(JobId, Box<Search>),
-    /// Encode the metadata for clients.
-    Metadata(JobId, Box<Shared>),
-    /// Call the state machine, which this work has borrowed.
+    /// Encode this copy of the metadata for clients.
+    Metadata(JobId, Box<metadata::Shared>),
+    /// Call the state machine, which the node has lent to this work.
     StateMachine(Arc<OneShotWork>),
-    /// Work on a frozen copy of the state, or on its database.
+    /// Read a frozen copy of the state, or its database.
     OnCopy(Arc<OneShotWork>),
 }
 
-/// Work that owns what it needs, and so can run only once.
+/// A closure that the clones of a [`Work`] share. Only the first clone that runs calls it.
 pub(in crate::node) struct OneShotWork {
-    run: Mutex<Option<WorkFn>>,
-    /// The result if it cannot run.
+    /// `None` once it has been called.
+    work_fn: Mutex<Option<WorkFn>>,
     result_if_not_run: JobResult,
 }
 
-/// The function that does the work. It may end early if the callback that it is given returns `false`.
+/// The closure that does the work. Its argument is `should_continue`: the closure may end early if that returns `false`.
 type WorkFn = Box<dyn FnOnce(&mut dyn FnMut() -> bool) -> JobResult + Send>;
 
 impl Work {
     pub(in crate::node) fn with_state_machine(
         result_if_not_run: JobResult,
-        run: impl FnOnce(&mut dyn FnMut() -> bool) -> JobResult + Send + 'static,
+        work_fn: impl FnOnce(&mut dyn FnMut() -> bool) -> JobResult + Send + 'static,
     ) -> Work {
-        Work::StateMachine(OneShotWork::new(result_if_not_run, Box::new(run)))
+        Work::StateMachine(OneShotWork::new(result_if_not_run, Box::new(work_fn)))
     }
 
     pub(in crate::node) fn on_copy(
         result_if_not_run: JobResult,
-        run: impl FnOnce() -> JobResult + Send + 'static,
+        work_fn: impl FnOnce() -> JobResult + Send + 'static,
     ) -> Work {
-        Work::OnCopy(OneShotWork::new(result_if_not_run, Box::new(|_| run())))
+        Work::OnCopy(OneShotWork::new(result_if_not_run, Box::new(|_should_continue| work_fn())))
     }
 
     pub(in crate::node) fn run(self, should_continue: &mut dyn FnMut() -> bool) -> JobResult {
@@ -53,16 +53,17 @@ impl Work {
                 JobResult::MetadataEncoded { job, metadata: Some(encode_metadata(*metadata)) }
             }
             Work::StateMachine(work) | Work::OnCopy(work) => {
-                let run = lock(&work.run).take();
-                match run {
-                    Some(run) => run(should_continue),
+                // A separate statement, so that the lock is not held during the work.
+                let work_fn = lock(&work.work_fn).take();
+                match work_fn {
+                    Some(work_fn) => work_fn(should_continue),
                     None => work.result_if_not_run.clone(),
                 }
             }
         }
     }
 
-    /// Returns the result if the work cannot run.
+    /// Returns the result to report if the work is never run, or panics.
     pub(in crate::node) fn result_if_not_run(&self) -> JobResult {
         match self {
             Work::Plan(job, _) => JobResult::RepairsFound { job: *job, repairs: Repairs::default() },
@@ -73,8 +74,8 @@ impl Work {
 }
 
 impl OneShotWork {
-    fn new(result_if_not_run: JobResult, run: WorkFn) -> Arc<OneShotWork> {
-        Arc::new(OneShotWork { run: Mutex::new(Some(run)), result_if_not_run })
+    fn new(result_if_not_run: JobResult, work_fn: WorkFn) -> Arc<OneShotWork> {
+        Arc::new(OneShotWork { work_fn: Mutex::new(Some(work_fn)), result_if_not_run })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Audits: compares states that are too large to be hashed at each [mark](super::comparison), and measures them.
+//! Audits: compares states that are too large to be hashed at each [mark](super::comparison), and measures their size.
 //!
 //! ```text
 //!   leader: audit ─► log ─► all nodes: freeze the state ─► job: encode, verify, hash
@@ -26,23 +26,35 @@ use crate::node::context::work::Work;
 use crate::node::executor::calls;
 use crate::node::parts::Part;
 use crate::node::protocol::job::{JobResult, StateDigest};
-use crate::node::snapshots::read_back;
-use crate::raft;
+use crate::node::snapshots::read_back::{self, VerifiableCopy};
 
 /// Shortest time between two audits.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
-/// Bytes of state for each second between two audits. They then take about 1 % of a processor.
+/// Each this many bytes of state add one second to the time between audits, so that audits take about 1 % of a processor.
 const STATE_BYTES_PER_INTERVAL_SECOND: u64 = 512 * 1024;
 /// Number of unapplied entries above which a node skips an audit.
 const UNAPPLIED_ENTRIES_MAX: u64 = 4096;
 
-/// The hash that a leader has put into the log.
+/// The hash of a leader's state at an audit, as the leader has published it in the log.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(in crate::node) struct Claim {
     pub(in crate::node) leader: NodeId,
-    /// The oldest and the latest version that its binary supports.
+    /// The oldest and the latest version of the state machine that the leader's binary supports.
     pub(in crate::node) versions: (u16, u16),
     pub(in crate::node) hash: u64,
+}
+
+/// The hash of this node's state at an audit.
+#[derive(Debug, PartialEq)]
+pub(in crate::node) struct AuditHash {
+    pub(in crate::node) audit_index: LogIndex,
+    pub(in crate::node) hash: u64,
+}
+
+/// An audit at which a leader has published another hash than this node's.
+pub(in crate::node) struct Mismatch {
+    pub(in crate::node) audit_index: LogIndex,
+    pub(in crate::node) claim: Claim,
 }
 
 /// The last audit in which this node has taken part.
@@ -70,17 +82,17 @@ pub(in crate::node) struct Audits {
     encoded_bytes: u64,
     /// Bytes of the commands since the state was last encoded.
     command_bytes: u64,
-    /// Size of the state's rows on disk.
+    /// Size of the database rows of a state on disk. It is 0 for a state in memory.
     row_bytes: u64,
 }
 
-/// Returns the size at which a state counts as near the limit for snapshots: three quarters of the limit.
+/// Returns the size at which a state counts as near the size limit for snapshots: three quarters of the limit.
 fn warning_threshold_bytes(cx: &Context) -> u64 {
     cx.config.limits.snapshot_state_bytes_max / 4 * 3
 }
 
 impl Audits {
-    /// Records whether the state was hashed at a mark.
+    /// Records whether the state was small enough to be hashed at a mark.
     pub(in crate::node) fn on_mark(&mut self, is_hashed: bool) {
         self.is_audit_needed = !is_hashed;
     }
@@ -89,7 +101,7 @@ impl Audits {
         self.command_bytes = self.command_bytes.saturating_add(to_u64(command_length));
     }
 
-    /// Records the length of an encoded state, and warns if followers will soon refuse it.
+    /// Records the length of an encoded state, and warns if its snapshots are close to the size that followers refuse.
     pub(in crate::node) fn record_encoded_length(&mut self, cx: &mut Context, encoded_length: usize) {
         let bytes = to_u64(encoded_length);
         self.encoded_bytes = bytes;
@@ -99,7 +111,7 @@ impl Audits {
         }
     }
 
-    /// Records the estimated size of a database that was opened or fetched. The interval until the first audit begins now.
+    /// Records the estimated size of a database that was opened or fetched. The wait for the first audit begins now.
     pub(in crate::node) fn record_row_bytes(&mut self, cx: &Context, bytes: u64) {
         self.row_bytes = bytes;
         self.last_started_at.get_or_insert(cx.now);
@@ -118,9 +130,10 @@ impl Audits {
     pub(in crate::node) fn on_audit_applied(&mut self, cx: &Context) -> bool {
         self.last_started_at = Some(cx.now);
         self.is_audit_needed = false;
-        let unapplied_count =
-            cx.indexes().map_or(0, |indexes| indexes.commit.value().saturating_sub(cx.applied.value()));
-        unapplied_count <= UNAPPLIED_ENTRIES_MAX && self.last_audit.is_none_or(|audit| !audit.is_running)
+        let commit_index = cx.indexes().map_or(cx.applied, |indexes| indexes.commit);
+        let unapplied_count = commit_index.value().saturating_sub(cx.applied.value());
+        let is_still_hashing = self.last_audit.is_some_and(|audit| audit.is_running);
+        unapplied_count <= UNAPPLIED_ENTRIES_MAX && !is_still_hashing
     }
 
     /// Begins the job that hashes a copy of the state at the last applied entry.
@@ -140,8 +153,8 @@ impl Audits {
         let version = cx.cluster_state.version();
         let feature_level = cx.metadata().feature_level();
         let digest_state = move |row_digest: RowDigest| {
-            let (frozen, verifier) = frozen_copy?;
-            let state = read_back::encode(|| frozen.write())?;
+            let VerifiableCopy { state: frozen_state, verifier } = frozen_copy?;
+            let state = read_back::encode(|| frozen_state.write())?;
             let verified = read_back::verify(verifier, version, &state)?;
             Ok::<_, RestoreError>(StateDigest {
                 hash: state_hash::compute(&state, row_digest.hash, verified, feature_level),
@@ -157,7 +170,7 @@ impl Audits {
             };
             match row_digest {
                 Ok(Some(row_digest)) => JobResult::Audited(digest_state(row_digest).ok()),
-                // The reader of the rows was dropped.
+                // The database has closed the reader before all rows were hashed.
                 Ok(None) => JobResult::Audited(None),
                 Err(error) => {
                     JobResult::DatabaseUnreadable { reader: DatabaseReader::Audit, reason: error.message }
@@ -167,7 +180,9 @@ impl Audits {
         cx.jobs.background.push_back(work);
     }
 
-    /// Records the hash and the length of the state, if it could be read back. Returns the index of the audit.
+    /// Records the result of the job, which is `None` if the state could not be hashed.
+    ///
+    /// Returns the index of the audit, or `None` if no job was running.
     pub(in crate::node) fn end_hashing(
         &mut self,
         cx: &mut Context,
@@ -197,22 +212,23 @@ impl Audits {
         }
     }
 
-    /// Returns the index of the last audit and this node's hash there, unless the log has a leader's hash for that audit.
-    pub(in crate::node) fn unpublished_hash(&self) -> Option<(LogIndex, u64)> {
+    /// Returns this node's hash at the last audit, unless the log has a leader's hash for that audit.
+    pub(in crate::node) fn unpublished_hash(&self) -> Option<AuditHash> {
         let audit = self.last_audit?;
+        let hash = audit.own_hash?;
         if audit.leader_claim.is_some() || audit.is_outdated {
             return None;
         }
-        Some((audit.index, audit.own_hash?))
+        Some(AuditHash { audit_index: audit.index, hash })
     }
 
-    /// Returns the last audit, if a leader has found another hash than this node.
-    pub(in crate::node) fn mismatch(&self, cx: &Context) -> Option<(LogIndex, Claim)> {
+    /// Compares this node's hash at the last audit with the leader's, if both are known.
+    pub(in crate::node) fn mismatch(&self, cx: &Context) -> Option<Mismatch> {
         let audit = self.last_audit?;
         let own_hash = audit.own_hash?;
         let claim = audit.leader_claim?;
         state_hash::encoded_states_differ(own_hash, claim.hash, cx.metadata().feature_level())
-            .then_some((audit.index, claim))
+            .then_some(Mismatch { audit_index: audit.index, claim })
     }
 }
 
@@ -222,27 +238,25 @@ impl Part for Audits {
         if !self.is_audit_needed || !cx.is_leader() || cx.metadata().feature_level() < AUDITS {
             return None;
         }
+        let Some(last_started_at) = self.last_started_at else { return Some(cx.now) };
         let headroom_bytes = warning_threshold_bytes(cx).saturating_sub(self.encoded_bytes);
-        // A minimum keeps a state just below the threshold from being audited all the time.
+        // Requiring a sixteenth of the limit keeps a state just below the threshold from being audited all the time.
         let growth_bytes_min = cx.config.limits.snapshot_state_bytes_max / 16;
-        let may_be_near_limit =
+        let may_have_crossed_threshold =
             !self.is_near_limit(cx) && self.command_bytes >= headroom_bytes.max(growth_bytes_min);
-        let interval = if may_be_near_limit {
-            Duration::ZERO
+        let interval = if may_have_crossed_threshold {
+            INTERVAL_MIN
         } else {
-            Duration::from_secs(self.state_bytes() / STATE_BYTES_PER_INTERVAL_SECOND)
+            Duration::from_secs(self.state_bytes() / STATE_BYTES_PER_INTERVAL_SECOND).max(INTERVAL_MIN)
         };
-        Some(
-            self.last_started_at
-                .map_or(cx.now, |last_started_at| last_started_at + interval.max(INTERVAL_MIN)),
-        )
+        Some(last_started_at + interval)
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.deadline(cx).is_some_and(|due_at| due_at <= cx.now) {
             self.last_started_at = Some(cx.now);
             self.is_audit_needed = false;
-            cx.handle_raft(raft::Input::Note(ControlEntry::Audit.seal(cx.cluster_time())));
+            cx.propose_control_entry(ControlEntry::Audit);
         }
     }
 
@@ -271,7 +285,7 @@ mod tests {
             is_outdated: false,
         };
         let mut audits = Audits { last_audit: Some(audit), ..Audits::default() };
-        assert_eq!(audits.unpublished_hash(), Some((BIRTH.index, 7)));
+        assert_eq!(audits.unpublished_hash(), Some(AuditHash { audit_index: BIRTH.index, hash: 7 }));
         audits.handle_restored(&mut start(formed(), Instant::ORIGIN).core.cx);
         assert_eq!(audits.unpublished_hash(), None);
     }

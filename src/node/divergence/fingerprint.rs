@@ -1,4 +1,6 @@
-//! The hashes of a node as a test sees them. A test has all nodes at hand, so it need not wait for a verdict.
+//! Exposes the hashes of the [divergence check](super::comparison) to tests.
+//!
+//! A test can compare all nodes directly, so it need not wait until they have exchanged their hashes.
 
 use super::comparison::{Comparison, FirstAnswers};
 use super::state_hash;
@@ -8,31 +10,45 @@ use crate::base::id::LogIndex;
 /// The hashes of the answers in a range of the log, and of the state at its end.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Fingerprint {
+    /// Start of the range: the index of the previous mark. Before a node's first mark, it is that of the first command.
     pub(crate) after: LogIndex,
+    /// Last index of the range, inclusive.
     pub(crate) until: LogIndex,
     hashes: Hashes,
+    /// The cluster's feature level, which determines the layout of the state hash.
     feature_level: u16,
 }
 
 impl Fingerprint {
-    /// Returns the fingerprints at the recent marks, and those of the answers before the first mark and since the last mark.
+    /// Returns the fingerprints at the recent marks, which are the log entries at which nodes hash their results.
+    ///
+    /// Two more have no state hash: they cover the answers before the first mark, and those since the last mark.
     pub(in crate::node) fn recent(
         comparison: &Comparison,
         applied: LogIndex,
         feature_level: u16,
     ) -> Vec<Fingerprint> {
-        let fingerprint = |after, until, hashes| Fingerprint { after, until, hashes, feature_level };
-        let before_first_mark = comparison.first_answers.map(|FirstAnswers { first_index, until, hash }| {
-            fingerprint(first_index, until, Hashes { answers: Some(hash), state: None })
+        let mut fingerprints = Vec::new();
+        if let Some(FirstAnswers { first_index, last_index, hash }) = comparison.first_answers {
+            let hashes = Hashes { answers: Some(hash), state: None };
+            fingerprints.push(Fingerprint { after: first_index, until: last_index, hashes, feature_level });
+        }
+        for mark in &comparison.marks {
+            fingerprints.push(Fingerprint {
+                after: mark.previous,
+                until: mark.index,
+                hashes: mark.hashes,
+                feature_level,
+            });
+        }
+        let hashes = Hashes { answers: comparison.answers, state: None };
+        fingerprints.push(Fingerprint {
+            after: comparison.last_mark_index,
+            until: applied,
+            hashes,
+            feature_level,
         });
-        let at_marks =
-            comparison.marks.iter().map(|mark| fingerprint(mark.previous, mark.index, mark.hashes));
-        let since_last_mark = fingerprint(
-            comparison.last_mark_index,
-            applied,
-            Hashes { answers: comparison.answers, state: None },
-        );
-        before_first_mark.into_iter().chain(at_marks).chain([since_last_mark]).collect()
+        fingerprints
     }
 
     pub(crate) fn has_answers(&self) -> bool {
@@ -43,18 +59,22 @@ impl Fingerprint {
         self.hashes.state.is_some()
     }
 
-    /// Checks whether another node has had other answers in the same range.
+    /// Returns whether the answers in the same range are known to differ.
     pub(crate) fn has_other_answers(&self, other: &Fingerprint) -> bool {
         let Some(own_hash) = self.hashes.answers else { return false };
         let Some(other_hash) = other.hashes.answers else { return false };
         own_hash != other_hash
     }
 
-    /// Checks whether its state has differed in more than the order of its bytes.
+    /// Returns whether the states are known to differ in more than the order of their bytes.
     pub(crate) fn has_other_state(&self, other: &Fingerprint) -> bool {
         let feature_level = self.feature_level.min(other.feature_level);
         let Some(own_hash) = self.hashes.state else { return false };
         let Some(other_hash) = other.hashes.state else { return false };
-        state_hash::has_same_content(own_hash, other_hash, feature_level) == Some(false)
+        // Hashes that cannot be compared show no difference.
+        let Some(is_same) = state_hash::has_same_content(own_hash, other_hash, feature_level) else {
+            return false;
+        };
+        !is_same
     }
 }

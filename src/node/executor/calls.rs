@@ -4,32 +4,33 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use crate::application::state_machine::CallError;
 use crate::application::state_machine::{
-    Context, Decoder, Frozen, QueryContext, RestoreError, StateMachine, catch_panic,
+    CallError, Context, Decoder, Frozen, QueryContext, RestoreError, StateMachine, catch_panic,
 };
 use crate::base::effort;
 use crate::base::id::LogIndex;
 use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::node::divergence::state_hash;
-use crate::node::snapshots::read_back;
+use crate::node::snapshots::read_back::{self, VerifiableCopy};
 
 /// Bytes of state that are encoded in one unit of simulated effort.
 const ENCODED_BYTES_PER_UNIT: usize = 1024;
 
-/// Changes the state. The error is the message of a failure, after which the state is undefined.
+/// Applies a command, a timer or another effect of a log entry, and returns the answer. After an error, the state is undefined.
 pub(in crate::node) fn apply_effect(
     machine: &mut dyn StateMachine,
     context: &Context,
     effect: Effect<'_>,
 ) -> Result<Bytes, CallError> {
     let perform = || match machine.replay() {
+        // The replay of a flight recording returns the recorded answer.
         Some(replay) => Ok(replay.change()),
         None => effect.perform(context, machine),
     };
-    let answer = catch_panic(perform)?.map_err(|error| CallError::new(error.into_message()))?;
-    // A command returns the error of a database itself. Other effects cannot, so the database is asked.
+    let result = catch_panic(perform)?;
+    let answer = result.map_err(|error| CallError::new(error.into_message()))?;
+    // For a state on disk, a command returns a database error itself. Other effects cannot, so the database is asked.
     if !matches!(effect, Effect::Command(_))
         && let Some(stored) = machine.stored()
     {
@@ -40,13 +41,13 @@ pub(in crate::node) fn apply_effect(
 
 /// What has changed in a state machine while it applied some entries.
 pub(in crate::node) struct ChangeSummary {
-    /// Its next deadline, or the message of a panic.
+    /// The cluster time at which its next timer is due, if it has one. The error is the message of a panic.
     pub(in crate::node) next_deadline: Result<Option<Duration>, CallError>,
-    /// The keys that have changed, if they were wanted and are known.
+    /// `None` if the keys were not requested, or are unknown.
     pub(in crate::node) changed_keys: Option<Vec<Bytes>>,
 }
 
-/// Asks for the next deadline, and for the keys that have changed after an index if there is one.
+/// Asks for the next deadline and, if `watched_after` is given, for the keys that have changed after that index.
 pub(in crate::node) fn change_summary(
     machine: &dyn StateMachine,
     watched_after: Option<LogIndex>,
@@ -62,21 +63,19 @@ pub(in crate::node) fn change_summary(
 /// What a node can do with a query besides answering it at once.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::node) struct QueryCapabilities {
-    /// Hold it until a key changes.
+    /// Whether the node can hold the query until a key changes (a long poll).
     pub(in crate::node) may_wait: bool,
-    /// Run it in a background job.
+    /// Whether the node can run the query in a background job.
     pub(in crate::node) runs_jobs: bool,
 }
 
 /// The result of a query.
 pub(in crate::node) enum QueryOutcome {
-    /// Its answer.
     Answer(Bytes),
-    /// It waits for a key with this prefix.
+    /// The query waits until a key with this prefix changes.
     WaitsForKey(Bytes),
-    /// This work computes its answer.
+    /// A background job computes the answer from this frozen copy of the state.
     Deferred(Frozen),
-    /// It panicked, with this message.
     Panicked(CallError),
 }
 
@@ -87,8 +86,9 @@ pub(in crate::node) fn query(
     capabilities: QueryCapabilities,
 ) -> QueryOutcome {
     let run_query = || {
+        let has_waited_before = context.seen.is_some();
         if capabilities.may_wait
-            && context.seen.is_none()
+            && !has_waited_before
             && let Some(prefix) = machine.waits_for(query)
         {
             return QueryOutcome::WaitsForKey(prefix);
@@ -103,29 +103,30 @@ pub(in crate::node) fn query(
     catch_panic(run_query).unwrap_or_else(QueryOutcome::Panicked)
 }
 
-/// Asks whether a command makes the state larger. One that makes the state machine panic counts as such.
+/// Asks whether a command makes the state larger. If the state machine panics, the answer is `true`.
 pub(in crate::node) fn grows(machine: &dyn StateMachine, command: &[u8]) -> bool {
     catch_panic(|| machine.grows(command)).unwrap_or(true)
 }
 
-/// The conditions under which a state is encoded and hashed at a mark.
+/// The conditions under which a state is encoded and hashed at a [mark](crate::node::divergence::comparison).
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct HashOptions {
+    /// Active version of the state machine.
     pub(in crate::node) version: u16,
     pub(in crate::node) feature_level: u16,
     /// Size up to which the state is hashed, in bytes.
     pub(in crate::node) bytes_max: usize,
-    /// Whether it is encoded if the state machine says that it is small.
+    /// Whether to encode the state if the state machine says that it is at most `bytes_max`.
     pub(in crate::node) encode_if_small: bool,
-    /// Whether it is encoded if the state machine does not know its size.
+    /// Whether to encode the state if the state machine does not know its size.
     pub(in crate::node) encode_if_size_unknown: bool,
 }
 
-/// What was found at a mark.
+/// The result of [`hash_state`].
 pub(in crate::node) struct HashOutcome {
     /// Length of the state, if it was encoded.
     pub(in crate::node) length: Option<usize>,
-    /// Hash of the state if it is small, or the reason why it cannot be read back.
+    /// `Ok(None)` if the state was skipped, or has no comparable hash. `Err` if it could not be encoded and decoded again.
     pub(in crate::node) hash: Result<Option<u64>, RestoreError>,
 }
 
@@ -159,26 +160,32 @@ pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: Hash
     HashOutcome { length, hash }
 }
 
-/// A copy of a state, with the function that checks its encoding. The error is the message of a panic.
-pub(in crate::node) type FrozenCopy = Result<(Frozen, Option<Decoder>), RestoreError>;
+/// The result of [`freeze`]. The error is the message of a panic.
+pub(in crate::node) type FrozenCopy = Result<VerifiableCopy, RestoreError>;
 
 pub(in crate::node) fn freeze(machine: &dyn StateMachine) -> FrozenCopy {
-    read_back::encode(|| machine.freeze()).map(|frozen| (frozen, verifier(machine)))
+    // `freeze` may encode the state at once, so its panic is reported as one of the encoding.
+    let state = read_back::encode(|| machine.freeze())?;
+    Ok(VerifiableCopy { state, verifier: verifier(machine) })
 }
 
+/// Returns the function that checks an encoded state. After a panic, there is none.
 fn verifier(machine: &dyn StateMachine) -> Option<Decoder> {
-    catch_panic(|| machine.verifier()).unwrap_or_default()
+    catch_panic(|| machine.verifier()).unwrap_or(None)
 }
 
 /// The reason why a state was not restored.
 pub(in crate::node) enum RestoreFailure {
     /// The state is unchanged.
     Error(RestoreError),
-    /// The state machine panicked with this message, so its state is undefined.
+    /// The state machine panicked, or its database failed, so the state is undefined.
     Panic(CallError),
 }
 
-/// Replaces the state. The initial snapshot of a cluster is unverified, and need not be readable if it equals the state.
+/// Replaces the state by an encoded one.
+///
+/// `is_initial` says that `state` is from the first snapshot of a cluster, which no node has tried to decode. An error is then
+/// ignored if the state machine already has exactly that state.
 pub(in crate::node) fn restore(
     machine: &mut dyn StateMachine,
     version: u16,

@@ -1,7 +1,8 @@
 //! The node's access to its state machine.
 //!
-//! Each method returns the next result of the last task if there is one, and otherwise calls the state machine. In both
-//! cases it passes the value to the flight recorder, in the form in which [`StandIn`](crate::flight::StandIn) expects it.
+//! The [executor](super) *lends* the state machine to a background job, which precomputes the results of one *task*. Each
+//! method here returns the next precomputed result if there is one, and otherwise calls the state machine. In both cases it
+//! passes the value to the flight recorder, so that a [`StandIn`](crate::flight::StandIn) can return it in a replay.
 
 use core::cell::{Cell, OnceCell};
 
@@ -13,10 +14,9 @@ use super::calls::{
 use super::slot::Slot;
 use super::task::{self, ExecutorTask, Results};
 use crate::application::access::{Authorizer, Denial, Permissions};
-use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::RowHasher;
 use crate::application::state_machine::{
-    Context, Decoded, Hashes, QueryContext, Replay, StateMachine, catch_panic,
+    CallError, Context, Decoded, Hashes, QueryContext, StateMachine, catch_panic,
 };
 use crate::base::id::LogIndex;
 use crate::cluster_state::ledger::{ClusterState, Effect};
@@ -31,21 +31,21 @@ pub(in crate::node) enum ClientPayload<'a> {
     Query(&'a [u8]),
 }
 
-/// A state machine in its slot `T`, and the results of its last task.
+/// A state machine, and the results of its last task. `T` is a [`Slot`], which holds the state machine.
 pub(in crate::node) struct Host<T: ?Sized> {
     /// The state machine's authorizer, which stays here while the state machine is lent.
     authorizer: OnceCell<Authorizer>,
-    /// The initial state, from before the state machine was first lent. The error is the message of a panic.
+    /// The encoded initial state, from before the state machine was first lent. The error is the message of a panic.
     initial_state: Option<Result<Bytes, CallError>>,
-    /// Whether the pending task has been handed out.
+    /// Whether a job has the current task, and its results have not been taken back yet.
     is_task_handed_out: bool,
     /// The results of the last task that the node has not used yet.
     results: Results,
-    /// `Some` if the state machine must stay on this thread, whether or not it has a task.
+    /// `Some` if the state machine must stay on this thread.
     local_executor: Option<LocalExecutor>,
-    /// Whether the state has changed since its progress was last asked for.
+    /// Whether the state has changed since the last call of `change_summary`.
     has_unreported_change: bool,
-    /// Whether a snapshot has replaced the state since the last call of `summary`, so that any key may have changed.
+    /// Whether a snapshot has replaced the state since the last call of `change_summary`, so that any key may have changed.
     is_state_replaced: bool,
     /// Passes the results of the state machine to the flight recorder.
     pub(in crate::node) capture: ResultCapture,
@@ -54,10 +54,10 @@ pub(in crate::node) struct Host<T: ?Sized> {
     pub(in crate::node) slot: T,
 }
 
-/// The task of a state machine that cannot move to another thread.
+/// Runs the tasks of a state machine that cannot move to another thread.
 #[derive(Default)]
 struct LocalExecutor {
-    /// The task from when its job is handed out until that runs.
+    /// The task that waits for [`Host::run_local`].
     task: Option<ExecutorTask>,
     results: Results,
 }
@@ -89,7 +89,7 @@ impl Host<dyn Slot + '_> {
         self.slot.machine_mut()
     }
 
-    /// Returns the work that drops the state machine, and `state_copies` of its state. Nothing may call it afterwards.
+    /// Returns the work that drops the state machine and `state_copies` on another thread. The host is unusable afterwards.
     pub(in crate::node) fn dispose(&mut self, state_copies: impl Send + 'static) -> Option<Work> {
         let results = core::mem::take(&mut self.results);
         let authorizer = self.authorizer.take();
@@ -129,7 +129,9 @@ impl Host<dyn Slot + '_> {
         self.initial_state = None;
     }
 
-    /// Keeps the state machine on this thread. A job is then only a placeholder, and [`run_local`](Host::run_local) carries out its task.
+    /// Keeps the state machine on this thread.
+    ///
+    /// A job is then only a placeholder, and [`run_local`](Host::run_local) carries out its task.
     pub(in crate::node) fn keep_local(&mut self) {
         self.local_executor = Some(LocalExecutor::default());
     }
@@ -138,13 +140,14 @@ impl Host<dyn Slot + '_> {
         (self.slot.allows_lending() || self.local_executor.is_some()) && !self.is_task_handed_out
     }
 
-    /// Returns the work that carries out a task. Unless the state machine is local, it moves there.
+    /// Returns the work that carries out a task. The state machine moves into that work, unless it must stay on this thread.
     pub(in crate::node) fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
         let work = if let Some(local_executor) = &mut self.local_executor {
             local_executor.task = Some(task);
-            // If the placeholder runs on another thread, there are no results, so the node makes the first call itself.
+            // A driver may run the placeholder instead of calling `run_local`. The node then finds no precomputed results, and
+            // makes one call itself.
             let job_result = JobResult::Executed { count: 1 };
-            Work::with_state_machine(job_result.clone(), |_| job_result)
+            Work::with_state_machine(job_result.clone(), |_should_continue| job_result)
         } else {
             self.slot.lend(task)?
         };
@@ -161,12 +164,14 @@ impl Host<dyn Slot + '_> {
 
     /// Takes the results of a task that has ended, and the state machine.
     pub(in crate::node) fn take_back(&mut self) {
-        if core::mem::take(&mut self.is_task_handed_out) {
-            self.results = match &mut self.local_executor {
-                Some(local_executor) => core::mem::take(local_executor).results,
-                None => self.slot.take_back(),
-            };
+        if !self.is_task_handed_out {
+            return;
         }
+        self.is_task_handed_out = false;
+        self.results = match &mut self.local_executor {
+            Some(local_executor) => core::mem::take(local_executor).results,
+            None => self.slot.take_back(),
+        };
     }
 
     pub(in crate::node) fn drop_unused_results(&mut self) {
@@ -194,21 +199,22 @@ impl Host<dyn Slot + '_> {
         result
     }
 
-    /// Returns what has changed, if anything has since the last call. The keys are those that changed after `watched_after`.
+    /// Returns the next deadline, and the keys that have changed after the index `watched_after` if that is given.
+    ///
+    /// Returns `None` if the state is unchanged since the last call.
     pub(in crate::node) fn change_summary(
         &mut self,
         watched_after: Option<LogIndex>,
     ) -> Option<ChangeSummary> {
-        if !core::mem::take(&mut self.has_unreported_change) {
+        if !self.has_unreported_change {
             return None;
         }
-        let is_state_replaced = core::mem::take(&mut self.is_state_replaced);
-        let watched_after = if is_state_replaced { None } else { watched_after };
-        let summary = self
-            .results
-            .change_summary
-            .take()
-            .unwrap_or_else(|| calls::change_summary(self.machine(), watched_after));
+        // After a restore, any key may have changed, so the keys are not requested.
+        let watched_after = if self.is_state_replaced { None } else { watched_after };
+        self.has_unreported_change = false;
+        self.is_state_replaced = false;
+        let precomputed = self.results.change_summary.take();
+        let summary = precomputed.unwrap_or_else(|| calls::change_summary(self.machine(), watched_after));
         match &summary.next_deadline {
             Ok(deadline) => self.capture.record_deadline(*deadline),
             Err(error) => self.capture.record_failure(&error.message),
@@ -216,9 +222,12 @@ impl Host<dyn Slot + '_> {
         Some(summary)
     }
 
-    /// Returns the waiting queries that a change releases: those that `find_released` returns, except in a replay.
+    /// Returns the numbers of the waiting queries that a change wakes up. A replay takes them from the recording.
     pub(in crate::node) fn released_queries(&self, find_released: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
-        let query_numbers = self.slot.replay().map_or_else(find_released, Replay::released);
+        let query_numbers = match self.slot.replay() {
+            Some(replay) => replay.released(),
+            None => find_released(),
+        };
         self.capture.record_released_queries(&query_numbers);
         query_numbers
     }
@@ -243,35 +252,41 @@ impl Host<dyn Slot + '_> {
 
     /// Returns whether a command makes the state larger.
     pub(in crate::node) fn grows(&mut self, command: &[u8]) -> bool {
-        let grows = self.results.grows.pop_front().unwrap_or_else(|| calls::grows(self.machine(), command));
+        let precomputed = self.results.grows.pop_front();
+        let grows = precomputed.unwrap_or_else(|| calls::grows(self.machine(), command));
         self.capture.record_grows(grows);
         grows
     }
 
     /// Hashes the state at a mark of the [comparison](crate::node::divergence::comparison).
     ///
-    /// A recording also gets `answers_hash`, and a replay overwrites it with the recorded value, because redacted answers
-    /// have another hash.
+    /// `answers_hash`, the hash of the answers since the last mark, is recorded too. A replay overwrites it with the recorded
+    /// value, because the answers in a recording may be redacted, and then have another hash.
     pub(in crate::node) fn hash_state(
         &mut self,
         hash_options: HashOptions,
         answers_hash: &mut Option<u64>,
     ) -> HashOutcome {
-        let hash_outcome = match (self.results.hash_outcome.take(), self.machine().recorded_hashes()) {
-            (Some(hash_outcome), _) => hash_outcome,
-            // A replay has no state. It returns the recorded result, whatever it is asked to restore.
-            (None, Some(hashes)) => {
-                *answers_hash = hashes.answers;
-                HashOutcome { length: None, hash: self.machine_mut().restore(&[]).map(|()| hashes.state) }
-            }
-            (None, None) => calls::hash_state(self.machine(), hash_options),
+        let precomputed = self.results.hash_outcome.take();
+        let replayed_hashes = self.machine().recorded_hashes();
+        let hash_outcome = if let Some(hash_outcome) = precomputed {
+            hash_outcome
+        } else if let Some(hashes) = replayed_hashes {
+            *answers_hash = hashes.answers;
+            // In a replay, `restore` ignores its argument, and returns whether the recorded state could be decoded.
+            let decode_result = self.machine_mut().restore(&[]);
+            HashOutcome { length: None, hash: decode_result.map(|()| hashes.state) }
+        } else {
+            calls::hash_state(self.machine(), hash_options)
         };
-        // The error of an unreadable state is recorded beside the hashes.
-        let state_hash = hash_outcome.hash.clone().unwrap_or(None);
-        self.capture.record_hashes(
-            Hashes { answers: *answers_hash, state: state_hash },
-            hash_outcome.hash.as_ref().err(),
-        );
+        match &hash_outcome.hash {
+            Ok(state_hash) => {
+                self.capture.record_hashes(Hashes { answers: *answers_hash, state: *state_hash }, None)
+            }
+            Err(error) => {
+                self.capture.record_hashes(Hashes { answers: *answers_hash, state: None }, Some(error))
+            }
+        }
         hash_outcome
     }
 
@@ -288,7 +303,9 @@ impl Host<dyn Slot + '_> {
     pub(in crate::node) fn initial_state(&self) -> Bytes {
         self.is_in_call.set(true);
         let state = match &self.initial_state {
-            Some(prepared_state) => prepared_state.clone().unwrap_or_else(|panic| panic!("{panic}")),
+            Some(Ok(prepared_state)) => prepared_state.clone(),
+            // The panic that `prepare_initial_state` has caught is repeated here, where the state is needed.
+            Some(Err(panic)) => panic!("{panic}"),
             None => self.machine().snapshot(),
         };
         self.is_in_call.set(false);
@@ -296,7 +313,7 @@ impl Host<dyn Slot + '_> {
         state
     }
 
-    /// Restores the state machine from a snapshot, and returns the cluster state in it.
+    /// Restores the state machine from a snapshot, and returns the cluster state in it. For `is_initial`, see [`calls::restore`].
     pub(in crate::node) fn restore(
         &mut self,
         snapshot: &[u8],
@@ -309,7 +326,7 @@ impl Host<dyn Slot + '_> {
         restore_result
     }
 
-    /// Swaps the state with one that a job has decoded. Returns whether the state machine has taken it.
+    /// Swaps the state with one that a job has decoded. Returns `false` if the state machine does not support that.
     pub(in crate::node) fn swap_state(&mut self, decoded: &mut Decoded) -> Result<bool, RestoreFailure> {
         let result = catch_panic(|| self.machine_mut().exchange(decoded)).map_err(RestoreFailure::Panic);
         match &result {

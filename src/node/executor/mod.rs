@@ -16,8 +16,8 @@
 //!
 //! The job only *precomputes* what the state machine returns. When it has finished, the node runs the same code as
 //! without an executor, and takes each return value from the results instead of a call. If there are no results, as in the
-//! replay of a flight, the node makes the calls. So there is one applied index, and snapshots, reads and recordings need
-//! to know nothing of threads.
+//! replay of a flight recording, the node makes the calls. So there is one applied index, and snapshots, reads and
+//! recordings need to know nothing of threads.
 //!
 //! Whether a command is executed depends on the session table, and the table depends on the answers. The job therefore
 //! applies the entries to a copy of the table, which shares its memory with the original.
@@ -58,7 +58,7 @@ use crate::node::protocol::request::Submitted;
 const READ_ONLY_CALLS_MAX: usize = 1024;
 /// Maximum number of queries that run on frozen copies at the same time, each on its own thread.
 const FROZEN_QUERIES_MAX: usize = 32;
-/// Interval at which a call that has not returned is reported.
+/// Interval between the [`Event::StateMachineBusy`] events for a task that has not ended.
 const BUSY_EVENT_INTERVAL: Duration = Duration::from_secs(10);
 /// Rate at which a follower repeats to its leader that it is behind.
 const BEHIND_NOTIFICATIONS_PER_ELECTION_TIMEOUT: u32 = 4;
@@ -69,7 +69,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum ReadOnlyCall {
     Query(Query),
-    /// Whether the command of this proposal grows the state.
+    /// Asks whether the command of this proposal makes the state larger.
     Grows(Submitted),
 }
 
@@ -81,7 +81,7 @@ pub(super) struct QueuedCall {
     pub(super) call: ReadOnlyCall,
 }
 
-/// A query that runs on a frozen copy.
+/// A query that runs in a job of its own, on a *frozen* (immutable) copy of the state.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct FrozenQuery {
     pub(super) id: RequestId,
@@ -103,9 +103,9 @@ pub(super) enum TaskKind {
     Apply,
     /// Answer these read-only calls.
     ReadOnly(Vec<QueuedCall>),
-    /// Hash the state at the mark that was just applied, if it is small.
+    /// Hash a small state for the [divergence check](super::divergence) whose entry was just applied.
     HashState,
-    /// Freeze the state at the audit that was just applied.
+    /// Freeze a large state for the divergence check whose entry was just applied.
     Audit,
     /// Freeze the state for a snapshot.
     Freeze,
@@ -122,6 +122,12 @@ struct RunningTask {
     next_report_at: Instant,
 }
 
+/// A task that has ended.
+pub(super) struct EndedTask {
+    pub(super) kind: TaskKind,
+    pub(super) elapsed: Duration,
+}
+
 /// The work that the state machine is doing, and the work that waits for it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Executor {
@@ -131,12 +137,13 @@ pub(super) struct Executor {
     read_only_calls: VecDeque<QueuedCall>,
     /// Bytes of the queries in `read_only_calls`.
     query_bytes: usize,
-    /// Counts the queries in `read_only_calls` that have waited for a change before.
+    /// Counts the long polls in `read_only_calls` that run again because a key has changed.
     pub(super) repeated: RepeatedQueries,
-    /// Time that read-only calls have taken from commands, and that commands get before the next read-only call.
+    /// Duration of the last read-only task, less that of the tasks since. Commands have priority until it is zero.
     read_time_debt: Duration,
-    /// Queries that run on frozen copies, by the number of their job.
+    /// Queries that run on frozen copies, by the ID of their job.
     frozen_queries: SortedMap<JobId, FrozenQuery>,
+    /// The last job ID that was allocated for a query on a frozen copy.
     last_frozen_job: u64,
     /// A committed entry that is not applied yet. The time for which it has waited is the lag.
     pending_index: Option<PendingIndex>,
@@ -147,7 +154,7 @@ pub(super) struct Executor {
 }
 
 impl Executor {
-    /// Returns the task in progress.
+    /// Returns the kind of the task in progress.
     pub(super) fn running_kind(&self) -> Option<&TaskKind> {
         self.running.as_ref().map(|running| &running.kind)
     }
@@ -156,8 +163,8 @@ impl Executor {
         self.running = Some(RunningTask { kind, started_at: now, next_report_at: now + BUSY_EVENT_INTERVAL });
     }
 
-    /// Ends the task in progress. Returns it, with the time that it took.
-    pub(super) fn end_task(&mut self, now: Instant) -> Option<(TaskKind, Duration)> {
+    /// Ends the task in progress, if there is one.
+    pub(super) fn end_task(&mut self, now: Instant) -> Option<EndedTask> {
         let RunningTask { kind, started_at, .. } = self.running.take()?;
         let elapsed = now.saturating_since(started_at);
         self.read_time_debt = if matches!(kind, TaskKind::ReadOnly(_)) {
@@ -165,7 +172,7 @@ impl Executor {
         } else {
             self.read_time_debt.saturating_sub(elapsed)
         };
-        Some((kind, elapsed))
+        Some(EndedTask { kind, elapsed })
     }
 
     /// Returns whether the node may apply entries that do not call the state machine: no task changes the state, or needs it at
@@ -174,8 +181,9 @@ impl Executor {
         self.next.is_none() && matches!(self.running_kind(), None | Some(TaskKind::ReadOnly(_)))
     }
 
-    /// Chooses between commands and read-only calls, so that each get half of the time if both wait. A task
-    /// has at most `call_count_max` read-only calls.
+    /// Chooses between commands and read-only calls, so that each get half of the time if both wait.
+    ///
+    /// A read-only task takes up to `call_count_max` calls from the queue.
     pub(super) fn choose_task(
         &mut self,
         has_unapplied_entries: bool,
@@ -186,9 +194,12 @@ impl Executor {
         if has_unapplied_entries && !is_turn_of_reads {
             return Some(TaskKind::Apply);
         }
-        let queued_calls: Vec<QueuedCall> =
-            core::iter::from_fn(|| self.pop_call()).take(call_count_max.min(READ_ONLY_CALLS_MAX)).collect();
-        (!queued_calls.is_empty()).then_some(TaskKind::ReadOnly(queued_calls))
+        let call_count = self.read_only_calls.len().min(call_count_max).min(READ_ONLY_CALLS_MAX);
+        if call_count == 0 {
+            return None;
+        }
+        let queued_calls = core::iter::from_fn(|| self.pop_call()).take(call_count).collect();
+        Some(TaskKind::ReadOnly(queued_calls))
     }
 
     pub(super) fn queue_call(&mut self, now: Instant, id: RequestId, call: ReadOnlyCall) {
@@ -196,7 +207,7 @@ impl Executor {
         self.read_only_calls.push_back(QueuedCall { queued_at: now, id, call });
     }
 
-    /// Takes back the read-only calls that a task has not reached.
+    /// Puts the read-only calls that a task has not reached back at the front of the queue.
     pub(super) fn requeue_unanswered(&mut self, queued_calls: impl DoubleEndedIterator<Item = QueuedCall>) {
         for queued_call in queued_calls.rev() {
             self.on_queued(&queued_call.call);
@@ -220,9 +231,10 @@ impl Executor {
         Some(queued_call)
     }
 
-    /// Takes a read-only call that has not begun, because it has waited too long or because the node has halted.
+    /// Removes the oldest queued call if it has waited too long or the node has halted, so that the node can reject it.
     pub(super) fn take_abandoned(&mut self, now: Instant, is_halted: bool) -> Option<RequestId> {
-        let has_timed_out = self.read_only_calls.front()?.queued_at + WAIT_MAX <= now;
+        let oldest_call = self.read_only_calls.front()?;
+        let has_timed_out = oldest_call.queued_at + WAIT_MAX <= now;
         if !is_halted && !has_timed_out {
             return None;
         }
@@ -239,7 +251,6 @@ impl Executor {
         FROZEN_QUERIES_MAX.saturating_sub(self.frozen_queries.len())
     }
 
-    /// Returns the number for the job of the next frozen copy.
     pub(super) fn allocate_frozen_job_id(&mut self) -> JobId {
         self.last_frozen_job += 1;
         JobId::new(self.last_frozen_job)
@@ -259,7 +270,7 @@ impl Executor {
         self.frozen_queries.remove(&job)
     }
 
-    /// Measures how long committed entries wait. Returns whether some do.
+    /// Updates the entry by which the lag is measured. Returns whether any committed entry waits for the state machine.
     pub(super) fn track_unapplied_entries(&mut self, cx: &Context) -> bool {
         if self.pending_index.is_some_and(|pending| pending.index <= cx.applied) {
             self.pending_index = None;
@@ -275,7 +286,8 @@ impl Executor {
 
     /// Returns for how long a committed entry has been waiting for the state machine.
     pub(super) fn lag(&self, cx: &Context) -> Duration {
-        self.unapplied_since(cx).map_or(Duration::ZERO, |since| cx.now.saturating_since(since))
+        let Some(unapplied_since) = self.unapplied_since(cx) else { return Duration::ZERO };
+        cx.now.saturating_since(unapplied_since)
     }
 
     fn unapplied_since(&self, cx: &Context) -> Option<Instant> {
@@ -290,7 +302,7 @@ impl Executor {
         self.lag(cx) >= cx.election_timeout_max() || self.running.as_ref().is_some_and(is_slow)
     }
 
-    /// Returns the part of the lag that another leader need not have.
+    /// Returns the part of the lag that a leadership transfer could remove.
     ///
     /// Clients would send slow queries to the next leader, too, and every node freezes its state. So such tasks count only
     /// after [`STUCK_AFTER`].
@@ -304,11 +316,12 @@ impl Executor {
 
     /// Returns the time at which this follower tells its leader that it is behind.
     fn behind_notification_due_at(&self, cx: &Context) -> Option<Instant> {
-        let since = self.unapplied_since(cx)?;
+        let unapplied_since = self.unapplied_since(cx)?;
         if cx.leader().is_none() || cx.is_leader() {
             return None;
         }
-        Some(self.next_notification_at.max(since + cx.election_timeout_max()))
+        let behind_from = unapplied_since + cx.election_timeout_max();
+        Some(behind_from.max(self.next_notification_at))
     }
 }
 
@@ -319,8 +332,10 @@ impl Part for Executor {
         [abandon_at, next_report_at, self.behind_notification_due_at(cx)].into_iter().flatten().min()
     }
 
-    /// Reports a slow state machine to the operator and to the leader. The node abandons read-only calls after each timeout,
-    /// because some of them belong to proposals.
+    /// Reports a slow state machine to the operator and to the leader.
+    ///
+    /// The node rejects overdue read-only calls itself after each timeout, because another part must answer those that belong
+    /// to proposals.
     fn handle_timeout(&mut self, cx: &mut Context) {
         if let Some(running) = &mut self.running
             && running.next_report_at <= cx.now
@@ -339,9 +354,9 @@ impl Part for Executor {
         }
     }
 
-    /// Rejects the queries on frozen copies, and queues the read-only calls in progress again, to be abandoned.
+    /// Rejects the queries on frozen copies. The read-only calls in progress return to the queue, where the node rejects them.
     fn handle_halt(&mut self, cx: &mut Context) {
-        if let Some((TaskKind::ReadOnly(queued_calls), _)) = self.end_task(cx.now) {
+        if let Some(EndedTask { kind: TaskKind::ReadOnly(queued_calls), .. }) = self.end_task(cx.now) {
             self.requeue_unanswered(queued_calls.into_iter());
         }
         for FrozenQuery { id, .. } in core::mem::take(&mut self.frozen_queries).into_values() {

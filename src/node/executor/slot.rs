@@ -11,25 +11,25 @@ use crate::base::primitives::{lock, unpoisoned};
 use crate::node::context::work::Work;
 use crate::node::protocol::job::JobResult;
 
-/// A [`TypedSlot`] without its type.
+/// A [`TypedSlot`] with the type of the state machine erased.
 pub(in crate::node) trait Slot {
     /// Returns the state machine. If it is lent, this waits for the end of the job.
     fn machine(&self) -> &dyn StateMachine;
 
     fn machine_mut(&mut self) -> &mut dyn StateMachine;
 
-    /// Returns the recorded results during a replay, without waiting.
+    /// Returns the recorded results if the state machine replays a flight recording. It does not wait for a lent one.
     fn replay(&self) -> Option<&dyn Replay>;
 
     fn allows_lending(&self) -> bool;
 
-    /// Moves the state machine into the work that carries out a task.
+    /// Moves the state machine into the work that carries out a task. `None` if lending is not allowed, or it is lent already.
     fn lend(&mut self, task: ExecutorTask) -> Option<Work>;
 
     /// Takes the state machine back from that work, and returns the results.
     fn take_back(&mut self) -> Results;
 
-    /// Returns the work that drops the state machine after `other_garbage`, if that is allowed.
+    /// Returns the work that drops `other_garbage` and then the state machine. `None` if disposal is not allowed.
     fn dispose(&mut self, other_garbage: Box<dyn Send>) -> Option<Work>;
 }
 
@@ -38,9 +38,9 @@ pub(in crate::node) struct TypedSlot<S> {
     /// Empty while the state machine is lent.
     machine: OnceCell<S>,
     return_slot: Arc<ReturnSlot<S>>,
-    /// `None` until lending is allowed.
+    /// The function [`lend`], once lending is allowed. As a pointer, it can be called without the bound `S: Send`.
     lend_fn: Option<LendFn<S>>,
-    /// `None` unless a job may drop the state machine.
+    /// The function [`dispose`], once a job may drop the state machine.
     dispose_fn: Option<DisposeFn<S>>,
 }
 
@@ -56,6 +56,7 @@ impl<S> TypedSlot<S> {
 
     /// Takes the state machine back if it is lent, which waits for the end of the job.
     fn wait_for_machine(&self) {
+        // The getter refills the cell.
         self.typed_machine();
     }
 }
@@ -89,8 +90,9 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
     }
 
     fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
-        let lend = self.lend_fn?;
-        Some(lend(self.machine.take()?, Arc::clone(&self.return_slot), task))
+        let lend_fn = self.lend_fn?;
+        let machine = self.machine.take()?;
+        Some(lend_fn(machine, Arc::clone(&self.return_slot), task))
     }
 
     fn take_back(&mut self) -> Results {
@@ -99,8 +101,8 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
     }
 
     fn dispose(&mut self, other_garbage: Box<dyn Send>) -> Option<Work> {
-        let dispose = self.dispose_fn.take()?;
-        Some(dispose(self.machine.take(), core::mem::take(&mut self.return_slot), other_garbage))
+        let dispose_fn = self.dispose_fn.take()?;
+        Some(dispose_fn(self.machine.take(), core::mem::take(&mut self.return_slot), other_garbage))
     }
 }
 
@@ -141,8 +143,9 @@ impl<S> ReturnSlot<S> {
     }
 }
 
-/// A state machine outside its node. It returns to its slot when this is dropped.
+/// A guard that owns a lent state machine, and moves it to the [`ReturnSlot`] when it is dropped.
 struct Loan<S> {
+    /// `Some` until the guard is dropped.
     machine: Option<S>,
     results: Results,
     return_slot: Arc<ReturnSlot<S>>,
@@ -156,7 +159,7 @@ impl<S> Drop for Loan<S> {
     }
 }
 
-/// The type of [`lend`]. A node keeps it as a pointer, so that only the method that stores it needs `S: Send`.
+/// The type of [`lend`].
 type LendFn<S> = fn(S, Arc<ReturnSlot<S>>, ExecutorTask) -> Work;
 
 /// Returns the work that carries out a task with a state machine.
@@ -166,13 +169,13 @@ fn lend<S: StateMachine + Send + 'static>(
     task: ExecutorTask,
 ) -> Work {
     let loan = Loan { machine: Some(machine), results: Results::default(), return_slot };
-    // If the job does not run, there are no results, so the node makes the first call itself.
+    // If the job does not run, the node finds no precomputed results. With a count of 1, it makes one call itself.
     let result_if_not_run = JobResult::Executed { count: 1 };
     Work::with_state_machine(result_if_not_run, move |should_continue| {
         // This moves the whole loan into the closure, which would otherwise capture only two of its fields.
         let mut loan = loan;
-        let completed_count =
-            loan.machine.as_mut().map_or(0, |machine| task.run(machine, &mut loan.results, should_continue));
+        let Some(machine) = &mut loan.machine else { return JobResult::Executed { count: 0 } };
+        let completed_count = task.run(machine, &mut loan.results, should_continue);
         JobResult::Executed { count: completed_count }
     })
 }
@@ -180,16 +183,18 @@ fn lend<S: StateMachine + Send + 'static>(
 /// The type of [`dispose`].
 type DisposeFn<S> = fn(Option<S>, Arc<ReturnSlot<S>>, Box<dyn Send>) -> Work;
 
-/// Returns the work that drops a state machine after `other_garbage`. If it is lent, it is dropped by this work or by the job
-/// that has it, whichever ends later.
+/// Returns the work that drops `other_garbage` and then the state machine.
+///
+/// `machine` is `None` if the state machine is lent. It is then dropped with the return slot, by this work or by the job that
+/// has borrowed it, whichever ends later.
 fn dispose<S: Send + 'static>(
     machine: Option<S>,
     return_slot: Arc<ReturnSlot<S>>,
     other_garbage: Box<dyn Send>,
 ) -> Work {
-    let job_result = JobResult::Executed { count: 0 };
-    Work::with_state_machine(job_result.clone(), move |_| {
+    let no_calls_made = JobResult::Executed { count: 0 };
+    Work::with_state_machine(no_calls_made.clone(), move |_should_continue| {
         drop((other_garbage, return_slot, machine));
-        job_result
+        no_calls_made
     })
 }

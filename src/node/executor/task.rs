@@ -1,4 +1,4 @@
-//! A task with everything that it needs, so that it can be carried out away from the node.
+//! A task of the [executor](super). It owns all of its inputs, so that it can run on another thread.
 
 use std::collections::VecDeque;
 
@@ -8,14 +8,14 @@ use super::ReadOnlyCall;
 use super::calls::{
     self, ChangeSummary, HashOptions, HashOutcome, QueryCapabilities, QueryOutcome, RestoreFailure,
 };
-use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::RowHasher;
-use crate::application::state_machine::{QueryContext, StateMachine};
+use crate::application::state_machine::{CallError, QueryContext, StateMachine};
 use crate::base::id::LogIndex;
 use crate::cluster_state::ledger::{ClusterState, DryRun};
 use crate::raft::Entry;
 
-/// Number of calls after which a task applies no further entry. The node applies all of its entries in one step.
+/// Number of effects (calls that change the state) after which a task applies no further entry. This bounds the step in
+/// which the node processes the results of the task.
 const EFFECTS_PER_TASK_MAX: usize = 2048;
 
 /// Calls of the state machine, with their arguments.
@@ -24,20 +24,26 @@ const EFFECTS_PER_TASK_MAX: usize = 2048;
     reason = "there is one task at a time, and the largest is the most frequent"
 )]
 pub(in crate::node) enum ExecutorTask {
-    /// Applies entries. `watched_after` is the index before them, if the keys that they change are wanted.
-    Apply { dry_run: DryRun, entries: Vec<Entry>, watched_after: Option<LogIndex> },
-    /// Answers read-only calls, until the answers have `bytes_max` bytes.
+    /// Applies committed entries.
+    Apply {
+        /// A copy of the sessions and other cluster state that decide which effects each entry has.
+        dry_run: DryRun,
+        entries: Vec<Entry>,
+        /// The index before `entries`, if a waiting query needs to know which keys they change.
+        watched_after: Option<LogIndex>,
+    },
+    /// Answers read-only calls, until the answers together reach `answer_bytes_max`.
     ReadOnly {
         read_only_calls: Vec<ReadOnlyCall>,
         context: QueryContext,
         capabilities: QueryCapabilities,
-        bytes_max: usize,
+        answer_bytes_max: usize,
     },
     /// Hashes a small state.
     HashState(HashOptions),
     /// Copies the state.
     Freeze,
-    /// Copies the state, including its rows on disk.
+    /// Copies the state, and prepares to hash its database rows, for the divergence check of a large state.
     Audit,
     /// Restores this snapshot.
     Restore(Bytes),
@@ -49,6 +55,7 @@ pub(in crate::node) struct Results {
     pub(super) effect_results: VecDeque<Result<Bytes, CallError>>,
     pub(super) change_summary: Option<ChangeSummary>,
     pub(super) query_outcomes: VecDeque<QueryOutcome>,
+    /// For each [`ReadOnlyCall::Grows`], whether the command makes the state larger.
     pub(super) grows: VecDeque<bool>,
     pub(super) hash_outcome: Option<HashOutcome>,
     pub(super) frozen_copy: Option<calls::FrozenCopy>,
@@ -70,37 +77,48 @@ impl ExecutorTask {
             ExecutorTask::Apply { dry_run, entries, watched_after } => {
                 let entry_count =
                     apply_entries(machine, dry_run, &entries, &mut results.effect_results, should_continue);
-                if results.effect_results.back().is_some_and(Result::is_ok) {
+                // No effect follows a failed one, so the last result stands for all.
+                let has_changed_without_failure = results.effect_results.back().is_some_and(Result::is_ok);
+                if has_changed_without_failure {
                     results.change_summary = Some(calls::change_summary(machine, watched_after));
                 }
-                return entry_count;
+                entry_count
             }
-            ExecutorTask::ReadOnly { read_only_calls, context, capabilities, bytes_max } => {
+            ExecutorTask::ReadOnly { read_only_calls, context, capabilities, answer_bytes_max } => {
                 let mut answer_bytes = 0;
-                return process_while(&read_only_calls, should_continue, |call| {
+                process_while(&read_only_calls, should_continue, |call| {
                     answer_bytes += call_read_only(machine, call, context, capabilities, results);
-                    answer_bytes < bytes_max
-                });
+                    answer_bytes < answer_bytes_max
+                })
             }
             ExecutorTask::HashState(hash_options) => {
-                results.hash_outcome = Some(calls::hash_state(machine, hash_options))
+                results.hash_outcome = Some(calls::hash_state(machine, hash_options));
+                1
             }
-            ExecutorTask::Freeze => results.frozen_copy = Some(calls::freeze(machine)),
+            ExecutorTask::Freeze => {
+                results.frozen_copy = Some(calls::freeze(machine));
+                1
+            }
             ExecutorTask::Audit => {
                 results.frozen_copy = Some(calls::freeze(machine));
                 results.row_hasher = machine.stored().map(|stored| stored.handle().row_hasher());
+                1
             }
             ExecutorTask::Restore(snapshot) => {
                 let is_initial = false;
-                let restore_result = results.restore_result.insert(restore(machine, &snapshot, is_initial));
-                results.change_summary = restore_result.is_ok().then(|| calls::change_summary(machine, None));
+                let restore_result = restore(machine, &snapshot, is_initial);
+                // Any key may have changed, so the keys are not requested.
+                let watched_after = None;
+                results.change_summary =
+                    restore_result.is_ok().then(|| calls::change_summary(machine, watched_after));
+                results.restore_result = Some(restore_result);
+                1
             }
         }
-        1
     }
 }
 
-/// Passes items to `process_item` until it or `should_continue` returns `false`. Returns their number.
+/// Passes items to `process_item` until it or `should_continue` returns `false`. Returns the number of items processed.
 fn process_while<T>(
     items: &[T],
     should_continue: &mut dyn FnMut() -> bool,
@@ -110,13 +128,15 @@ fn process_while<T>(
     for item in items {
         processed_count += 1;
         let wants_more = process_item(item);
-        if !wants_more || processed_count == items.len() || !should_continue() {
+        let is_last_item = processed_count == items.len();
+        if !wants_more || is_last_item || !should_continue() {
             break;
         }
     }
     processed_count
 }
 
+/// Applies entries until an effect fails, or the node must handle an entry before the next. Returns the number applied.
 fn apply_entries(
     machine: &mut dyn StateMachine,
     mut dry_run: DryRun,
@@ -132,6 +152,7 @@ fn apply_entries(
             }
             let result = calls::apply_effect(machine, context, effect);
             effect_results.push_back(result.clone());
+            // The dry run needs an answer even after a failure, which ends the task.
             result.unwrap_or_default()
         });
         let has_failed = effect_results.back().is_some_and(Result::is_err);
@@ -139,7 +160,7 @@ fn apply_entries(
     })
 }
 
-/// Answers a read-only call, and returns the length of the answer.
+/// Makes a read-only call and stores its result. Returns the length of the answer in bytes, or 0 if it yields none.
 fn call_read_only(
     machine: &dyn StateMachine,
     call: &ReadOnlyCall,
@@ -149,7 +170,9 @@ fn call_read_only(
 ) -> usize {
     match call {
         ReadOnlyCall::Query(query) => {
-            let outcome = calls::query(machine, &query.within(context), &query.bytes, capabilities);
+            // This adds the caller, and how far a long poll has seen the changes.
+            let query_context = query.within(context);
+            let outcome = calls::query(machine, &query_context, &query.bytes, capabilities);
             let length = if let QueryOutcome::Answer(answer) = &outcome { answer.len() } else { 0 };
             results.query_outcomes.push_back(outcome);
             length
@@ -162,12 +185,13 @@ fn call_read_only(
     }
 }
 
-/// Restores the state machine from a snapshot, and returns the cluster state in it.
+/// Restores the state machine from a snapshot, and returns the cluster state in it. For `is_initial`, see [`calls::restore`].
 pub(super) fn restore(
     machine: &mut dyn StateMachine,
     snapshot: &[u8],
     is_initial: bool,
 ) -> Result<ClusterState, RestoreFailure> {
-    let (cluster_state, state) = ClusterState::restore(snapshot).map_err(RestoreFailure::Error)?;
-    calls::restore(machine, cluster_state.version(), state, is_initial).map(|()| cluster_state)
+    let (cluster_state, machine_state) = ClusterState::restore(snapshot).map_err(RestoreFailure::Error)?;
+    calls::restore(machine, cluster_state.version(), machine_state, is_initial)?;
+    Ok(cluster_state)
 }

@@ -8,10 +8,11 @@
 //!  Send{after n} ─► held, behind the batch that n is in ────────► released
 //! ```
 //!
-//! A `Ready` that need not be synced (only the commit index moved) is written with the next batch that must be
-//! written. It promises nothing, so it counts as durable as soon as all before it are.
+//! `n` numbers Raft's `Ready`s, each of which is a set of writes. A `Ready` that needs no sync, because only the commit index
+//! has moved, forces no write and goes out with the next batch. It promises nothing, so it counts as durable as soon as all
+//! earlier ones are.
 //!
-//! The very first batch holds the boot number. Until it is durable, no message leaves at all.
+//! The first batch holds the boot number, which counts the starts of the node. Until it is durable, no message leaves at all.
 //!
 //! # Example
 //!
@@ -81,11 +82,11 @@ pub(super) struct Released {
     pub(super) has_snapshot: bool,
     /// Messages that depended on the batch.
     pub(super) outbound_messages: Vec<OutboundMessage>,
-    /// Writes to partition logs that were in the batch.
+    /// The end of each partition log that the batch has changed. The logs are durable up to there.
     pub(super) marks: Marks,
 }
 
-/// Everything but messages that waits for one batch. Once the batch is durable, the fields move to [`Released`], which explains them.
+/// What the node learns when one batch is durable, apart from the messages. The fields after `id` are those of [`Released`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Dependents {
     id: WriteId,
@@ -112,7 +113,7 @@ pub(super) struct Gate {
     open_batch: WriteBatch,
     /// Everything that waits for the open batch.
     open_dependents: Dependents,
-    /// Whether the open batch must be written.
+    /// Whether the open batch has a write that must become durable. A new commit index alone does not set this.
     must_write: bool,
     /// Everything that waits for the batch that the driver is writing.
     in_flight: Option<Dependents>,
@@ -124,7 +125,7 @@ pub(super) struct Gate {
     held: VecDeque<HeldMessage>,
     /// Time at which the write in flight was passed to the driver.
     pub(super) write_started_at: Option<Instant>,
-    /// Last entry of the Raft log, including the open batch.
+    /// Index and term of the last entry of the Raft log, including the open batch.
     pub(super) log_end: Position,
     /// ID of the batch that stores why the node has halted. `None` unless the node has such a batch to write.
     final_batch: Option<WriteId>,
@@ -151,6 +152,7 @@ impl Gate {
     pub(super) fn persist(&mut self, persist: Persist) -> Option<ReadyNumber> {
         let ready_number = persist.number;
         if let Some(snapshot) = persist.snapshot {
+            // A snapshot from the leader replaces the whole log, and any pending compaction.
             self.open_batch.entries.clear();
             self.open_batch.compact = None;
             self.log_end = snapshot.at;
@@ -165,6 +167,7 @@ impl Gate {
             self.log_end = last_entry.at;
         }
         self.open_batch.entries.extend(persist.entries);
+        // A `Ready` has a hard state only if that has changed.
         self.open_batch.hard_state = persist.hard_state.or(self.open_batch.hard_state);
         self.must_write |= persist.must_sync;
         if self.must_write {
@@ -179,13 +182,14 @@ impl Gate {
         None
     }
 
-    /// Adds the formation state that a node starts with to its first batch. No message depends on it.
+    /// Adds a node's initial progress in bootstrapping or joining to its first batch. No message depends on it.
+    ///
+    /// A [`WriteBatch`] calls this formation state `standing`.
     pub(super) fn add_initial_formation_state(&mut self, formation_state: formation::FormationState) {
         self.open_batch.standing = Some(formation_state);
     }
 
-    /// Adds the state that a node continues with after a forced recovery to its first batch. No message depends on
-    /// it.
+    /// Adds the Raft state that results from a forced recovery to the first batch. No message depends on it.
     pub(super) fn add_state_after_recovery(&mut self, first_state: &crate::raft::Recovered) {
         self.open_batch.snapshot = Some(first_state.snapshot.clone());
         self.open_batch.hard_state = Some(first_state.hard_state);
@@ -216,15 +220,15 @@ impl Gate {
         self.must_write = true;
     }
 
-    /// Appends a last entry, whose command `halt_reason` stores why the node halts. The open batch is the last one of this process.
+    /// Appends a last log entry that stores why the node halts. The open batch is the last one of this process.
     pub(super) fn append_halt_entry(&mut self, halt_reason: Bytes) {
-        let at = Position { index: self.log_end.index.next(), ..self.log_end };
-        self.open_batch.entries.push(Entry::of_command(at, halt_reason));
+        let position = Position { index: self.log_end.index.next(), ..self.log_end };
+        self.open_batch.entries.push(Entry::of_command(position, halt_reason));
         self.final_batch = Some(self.open_batch.id);
         self.must_write = true;
     }
 
-    /// Checks whether the final batch is still on its way to the disk.
+    /// Returns whether there is a final batch that is not durable yet.
     pub(super) fn awaits_final_batch(&self) -> bool {
         let Some(final_batch) = self.final_batch else { return false };
         self.last_durable_batch.is_none_or(|durable_batch| durable_batch < final_batch)
@@ -241,7 +245,7 @@ impl Gate {
         self.must_write = true;
     }
 
-    /// Checks whether the open batch must be written and no other is in flight.
+    /// Returns whether the open batch must be written and no other is in flight.
     pub(super) fn is_write_due(&self) -> bool {
         self.must_write && self.in_flight.is_none()
     }
@@ -254,16 +258,20 @@ impl Gate {
         outbound: OutboundMessage,
         depends_on: Option<ReadyNumber>,
     ) -> Option<OutboundMessage> {
-        let batch = match depends_on {
-            Some(ready_number) if ready_number > self.last_durable_ready => self.batch_of(ready_number),
-            Some(_) | None if self.last_durable_batch.is_none() => FIRST_BATCH,
-            Some(_) | None => return Some(outbound),
+        let batch = if let Some(ready_number) = depends_on
+            && ready_number > self.last_durable_ready
+        {
+            self.batch_of(ready_number)
+        } else if self.is_boot_durable() {
+            return Some(outbound);
+        } else {
+            FIRST_BATCH
         };
         self.held.push_back(HeldMessage { batch, outbound });
         None
     }
 
-    /// Returns a message that may leave at once, or holds it until the last hard state is durable.
+    /// Returns a message that may leave at once, or holds it until the latest hard state, with its commit index, is durable.
     ///
     /// This forces a write. Without it, a new commit index would wait until the batch must be written for another reason.
     pub(super) fn pass_or_hold_for_commit(&mut self, outbound: OutboundMessage) -> Option<OutboundMessage> {
@@ -273,6 +281,7 @@ impl Gate {
         } else if let Some(in_flight) = &self.in_flight {
             in_flight.id
         } else {
+            // The hard state is durable, so the message depends on no write.
             return self.pass_or_hold(outbound, None);
         };
         self.held.push_back(HeldMessage { batch, outbound });
@@ -281,7 +290,8 @@ impl Gate {
 
     /// Completes the open batch just before it is taken.
     ///
-    /// Adds the commit offsets of partition logs, and the marks that the replicas get back when the batch is durable.
+    /// Adds the commit offsets of partition logs. `marks` has the current end of each changed log, and is returned in
+    /// [`Released`] when the batch is durable.
     pub(super) fn add_commit_offsets(&mut self, commit_offsets: Vec<Change>, marks: Marks) {
         self.open_batch.logs.extend(commit_offsets);
         self.open_dependents.marks = marks;
@@ -319,12 +329,13 @@ impl Gate {
         Released { ready, has_formation_state, has_snapshot, outbound_messages, marks }
     }
 
-    /// Checks whether the boot number is durable, so that messages may leave.
+    /// Returns whether the boot number is durable, so that messages may leave.
     pub(super) fn is_boot_durable(&self) -> bool {
         self.last_durable_batch.is_some()
     }
 
     /// Returns the number of messages that are held back.
+    #[cfg(test)]
     pub(super) fn held_count(&self) -> usize {
         self.held.len()
     }

@@ -7,9 +7,9 @@
 //! A node sends only over connections that it has dialed, so a connection says nothing about the way back. The node
 //! therefore sends a [probe](super::readiness) to each connected peer that has been silent. All releases answer it.
 //!
-//! With the default timeouts, a peer is unreachable, unanswered or behind after 10 s, gossip is blocked after 15
-//! protocol periods, and a node is reported as unready after a minute. A disk is slow after three writes of more than
-//! 250 ms, and hung after 4 s.
+//! With the default timeouts, a peer that is unreachable, does not answer or lags is reported after 10 s, blocked gossip after
+//! 15 protocol periods, and an unready node after a minute. A disk is slow after three writes of more than 250 ms, and hung
+//! after 4 s.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -30,7 +30,7 @@ use crate::swim::State;
 
 /// Reviews without a message after which a peer is probed.
 const PROBE_AFTER_REVIEWS: u32 = 3;
-/// Reviews after which a fault of a connection, or a lagging follower, is a problem.
+/// Reviews after which a faulty connection, a lagging follower or a suspended member is a problem.
 const PROBLEM_AFTER_REVIEWS: u32 = 10;
 /// Reviews in which a disconnected peer must be heard before the fault counts as one-way. A peer that stops or restarts is
 /// heard without a connection, too, but only briefly.
@@ -39,30 +39,33 @@ const ONE_WAY_AFTER_REVIEWS: u32 = 5;
 const UNREADY_PROBLEM_AFTER_REVIEWS: u32 = 60;
 /// Reviews without a write after which the earlier writes no longer show that the disk is slow.
 const FORGET_WRITES_AFTER_REVIEWS: u32 = 10;
-/// Protocol periods after which gossip must have reached a connected node.
+/// SWIM protocol periods without gossip from a connected peer after which its gossip counts as blocked.
 const GOSSIP_BLOCKED_AFTER_PERIODS: u32 = 15;
+
+/// Number of consecutive slow writes after which the disk counts as slow.
+const SLOW_DISK_WRITES: usize = 3;
 
 /// What a node has observed about its disk and its peers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Diagnosis {
     next_review_at: Instant,
     /// Durations of the last writes, the latest first.
-    write_durations: [Duration; 3],
+    write_durations: [Duration; SLOW_DISK_WRITES],
     /// Time at which the last write has completed.
     last_write_at: Instant,
     peers: SortedMap<NodeId, Symptoms>,
     /// Reviews since the node was last ready.
     unready_reviews: u32,
-    /// Reviews for which each member has been suspended.
+    /// For each suspended member, the reviews since the one that first found it suspended.
     suspended_reviews: SortedMap<NodeId, u32>,
     /// The problems that the last review has found.
     problems: Vec<Problem>,
 }
 
-/// Symptoms of one peer. The numbers are counts of consecutive reviews.
+/// Symptoms of one peer. The counters are streaks: a review without the symptom resets them.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Symptoms {
-    /// Whether a message has arrived since the last review.
+    /// Whether the peer has sent this node a message since the last review.
     has_sent_message: bool,
     /// Reviews without a message from the peer.
     silent_reviews: u32,
@@ -102,7 +105,8 @@ impl Diagnosis {
 
     /// Returns the duration of the last write, or of the one in progress if that has taken longer.
     pub(in crate::node) fn last_write_time(&self, cx: &Context) -> Duration {
-        self.write_durations[0].max(cx.in_flight_write_time().unwrap_or_default())
+        let [latest_time, ..] = self.write_durations;
+        latest_time.max(cx.in_flight_write_time().unwrap_or_default())
     }
 
     /// Returns the duration of the fastest recent write, or of the one in progress if that has taken longer.
@@ -125,7 +129,9 @@ impl Diagnosis {
         }
     }
 
-    /// Records that a peer gossips at `address`, and does not consider this node alive.
+    /// Handles a peer's invitation to gossip with it at `address`.
+    ///
+    /// A peer invites only nodes that it does not consider alive, so gossip between the two is not getting through.
     pub(in crate::node) fn on_gossip_invitation(&mut self, cx: &Context, from: NodeId, address: SocketAddr) {
         if cx.links.connected_address_of(from).is_some() || cx.is_member(from) {
             self.peers.entry(from).or_default().record_gossip_silence(address, cx.now);
@@ -145,7 +151,7 @@ impl Diagnosis {
     ) {
         self.next_review_at = cx.now.next_period(cx.election_timeout_max());
         if self.last_write_at + cx.election_timeout_max() * FORGET_WRITES_AFTER_REVIEWS <= cx.now {
-            // Older writes no longer count. With zeros in their place, the disk is slow again only after three more slow writes.
+            // Older writes no longer count. With zeros in their place, the disk is slow again only after further slow writes.
             self.write_durations[1..].fill(Duration::ZERO);
         }
         self.observe_peers(cx);
@@ -168,9 +174,13 @@ impl Diagnosis {
                 problems.push(Problem::NotReady(reason));
             }
         }
-        let keys_of = |problems: &[Problem]| -> BTreeSet<_> { problems.iter().map(problem_key).collect() };
-        let previous_keys = keys_of(&self.problems);
-        let current_keys = keys_of(&problems);
+        self.replace_problems(cx, problems);
+    }
+
+    /// Stores the current problems, and emits an event for each problem that has ended or begun.
+    fn replace_problems(&mut self, cx: &mut Context, problems: Vec<Problem>) {
+        let previous_keys: BTreeSet<ProblemKey> = self.problems.iter().map(problem_key).collect();
+        let current_keys: BTreeSet<ProblemKey> = problems.iter().map(problem_key).collect();
         for ended_problem in
             self.problems.drain(..).filter(|problem| !current_keys.contains(&problem_key(problem)))
         {
@@ -187,7 +197,10 @@ impl Diagnosis {
         let previous_reviews = core::mem::take(&mut self.suspended_reviews);
         let Some(membership) = cx.membership() else { return };
         for node in membership.suspended().keys() {
-            let reviews = previous_reviews.get(node).map_or(0, |reviews| reviews.saturating_add(1));
+            let reviews = match previous_reviews.get(node) {
+                Some(reviews) => reviews.saturating_add(1),
+                None => 0,
+            };
             self.suspended_reviews.insert(*node, reviews);
         }
     }
@@ -212,14 +225,17 @@ impl Diagnosis {
         for node in peers {
             let symptoms = self.peers.entry(node).or_default();
             symptoms.observe(connected_nodes.contains(&node), cx.can_send());
-            match cx.swim.as_deref().and_then(|swim| swim.member(node)) {
-                // The silence of a peer that stays disconnected is no fault of gossip.
-                _ if symptoms.disconnected_reviews > 1 => symptoms.gossip_silence = None,
-                Some(member) if member.state.is_live() => symptoms.gossip_silence = None,
-                Some(member) if member.state == State::Dead => {
-                    symptoms.record_gossip_silence(member.record.address, cx.now)
+            let stays_disconnected = symptoms.disconnected_reviews > 1;
+            let swim_member = cx.swim.as_deref().and_then(|swim| swim.member(node));
+            if stays_disconnected {
+                // The silence of such a peer is no fault of gossip.
+                symptoms.gossip_silence = None;
+            } else if let Some(member) = swim_member {
+                if member.state.is_live() {
+                    symptoms.gossip_silence = None;
+                } else if member.state == State::Dead {
+                    symptoms.record_gossip_silence(member.record.address, cx.now);
                 }
-                Some(_) | None => {}
             }
             if symptoms.connected_reviews > 0 && symptoms.silent_reviews >= PROBE_AFTER_REVIEWS {
                 send_probe(cx, node);
@@ -230,12 +246,14 @@ impl Diagnosis {
         }
     }
 
+    /// Counts the reviews for which each responsive follower has lacked the same committed index.
     fn observe_followers(&mut self, cx: &Context) {
         let Some(raft) = &cx.raft else { return };
         for Progress { node, matched, .. } in raft.progress() {
             let Some(symptoms) = self.peers.get_mut(&node) else { continue };
             let is_responsive =
                 symptoms.connected_reviews > 0 && symptoms.silent_reviews <= PROBE_AFTER_REVIEWS;
+            // A follower that has reached the index it lacked is measured against the current commit index.
             let MissingIndex { index, reviews } = match symptoms.missing_index {
                 Some(missing_index) if matched < missing_index.index => missing_index,
                 Some(_) | None => MissingIndex { index: raft.indexes().commit, reviews: 0 },
@@ -247,22 +265,28 @@ impl Diagnosis {
     }
 }
 
-/// Returns what identifies a problem while its figures change.
-fn problem_key(problem: &Problem) -> (&'static str, Option<NodeId>) {
-    (problem.kind(), problem.peer())
+/// What identifies a problem from one review to the next, while its measured values change.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct ProblemKey {
+    kind: &'static str,
+    peer: Option<NodeId>,
+}
+
+fn problem_key(problem: &Problem) -> ProblemKey {
+    ProblemKey { kind: problem.kind(), peer: problem.peer() }
 }
 
 impl Symptoms {
     fn observe(&mut self, is_connected: bool, can_send: bool) {
         let extend_streak =
             |reviews: u32, is_present: bool| if is_present { reviews.saturating_add(1) } else { 0 };
-        self.silent_reviews = extend_streak(self.silent_reviews, !self.has_sent_message);
-        self.has_sent_message = false;
+        let was_heard = core::mem::take(&mut self.has_sent_message);
+        self.silent_reviews = extend_streak(self.silent_reviews, !was_heard);
         self.connected_reviews = extend_streak(self.connected_reviews, is_connected && can_send);
         self.disconnected_reviews = extend_streak(self.disconnected_reviews, !is_connected);
         if is_connected || self.silent_reviews >= PROBLEM_AFTER_REVIEWS {
             self.one_way_reviews = 0;
-        } else if self.silent_reviews == 0 {
+        } else if was_heard {
             self.one_way_reviews = self.one_way_reviews.saturating_add(1);
         }
     }
@@ -280,6 +304,7 @@ impl Symptoms {
 
     fn connection_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
         if self.connected_reviews >= PROBLEM_AFTER_REVIEWS && self.silent_reviews >= PROBLEM_AFTER_REVIEWS {
+            // The peer probably cannot dial this node, so the problem names this node's own address.
             return Some(Problem::Unanswered { node, address: cx.config.address.clone() });
         }
         let is_one_way = self.one_way_reviews >= ONE_WAY_AFTER_REVIEWS;
@@ -307,12 +332,13 @@ impl Symptoms {
     }
 
     fn lag_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
-        if self.missing_index?.reviews < PROBLEM_AFTER_REVIEWS {
+        let missing_index = self.missing_index?;
+        if missing_index.reviews < PROBLEM_AFTER_REVIEWS {
             return None;
         }
         let raft = cx.raft.as_ref()?;
-        let matched = raft.progress().into_iter().find(|progress| progress.node == node)?.matched;
-        let missing_entries = raft.indexes().commit.value().saturating_sub(matched.value());
+        let progress = raft.progress().into_iter().find(|progress| progress.node == node)?;
+        let missing_entries = raft.indexes().commit.value().saturating_sub(progress.matched.value());
         Some(Problem::FollowerBehind { node, entries: missing_entries })
     }
 }

@@ -39,7 +39,6 @@ use crate::partition::replicas::io::{
     Answer, Output as ReplicaOutput, PartitionRequest, PartitionRequestError,
 };
 use crate::partition::replicas::message::{Action, ReplicaMessage};
-use crate::raft;
 
 /// Maximum number of changed partitions that are passed to the replicas in one turn.
 const CHANGES_PER_TURN: usize = 500;
@@ -350,7 +349,7 @@ impl Part for ReplicaHost {
             self.next_id_proposal_at = cx.now + cx.election_timeout_max();
             // The ID has only 48 bits, so that every JSON parser reads it exactly.
             let cluster_id = random_cluster_id(cx.seed);
-            cx.handle_raft(raft::Input::Note(ControlEntry::Identify(cluster_id).seal(cx.cluster_time())));
+            cx.propose_control_entry(ControlEntry::Identify(cluster_id));
         }
     }
 

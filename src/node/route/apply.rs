@@ -9,7 +9,7 @@ use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
 use crate::cluster_state::ledger::Effect;
 use crate::cluster_state::session::{Applied, Call, ClusterTime, ControlEntry, Ordered};
-use crate::node::divergence::audits::Claim;
+use crate::node::divergence::audits::{AuditHash, Claim, Mismatch};
 use crate::node::divergence::comparison::publish_hashes;
 use crate::node::executor::{TaskKind, calls};
 use crate::node::parts::node_core::Core;
@@ -195,7 +195,7 @@ impl Core<'_> {
     pub(in crate::node) fn read_first_deadline(&mut self) -> Result<(), StateMachineFailure> {
         // No query waits yet, so the changed keys are not needed.
         let watched_after = None;
-        // The host reports progress only after a change, such as a restore. Otherwise ask the state machine itself.
+        // The host has a summary only after a change, such as a restore. Otherwise ask the state machine itself.
         let summary = self.host.change_summary(watched_after);
         let summary = summary.unwrap_or_else(|| calls::change_summary(self.host.machine(), watched_after));
         let deadline = summary.next_deadline.map_err(|error| self.describe_failure(error))?;
@@ -297,9 +297,9 @@ impl Core<'_> {
     ///
     /// A new leader thus completes the audit of its predecessor. The next audit may be far off, and an idle cluster has none.
     pub(super) fn publish_audit(&mut self) {
-        if let Some((index, hash)) = self.state.audits.unpublished_hash() {
+        if let Some(AuditHash { audit_index, hash }) = self.state.audits.unpublished_hash() {
             let hashes = Hashes { answers: None, state: Some(hash) };
-            publish_hashes(&mut self.cx, &self.state.binary_versions, index, hashes);
+            publish_hashes(&mut self.cx, &self.state.binary_versions, audit_index, hashes);
         }
     }
 
@@ -324,15 +324,15 @@ impl Core<'_> {
     /// Audits -> comparison: reports a large state that differs from the leader's.
     fn report_audit(&mut self) {
         let Core { cx, state, .. } = self;
-        if let Some((index, Claim { leader, versions, .. })) = state.audits.mismatch(cx) {
+        if let Some(Mismatch { audit_index, claim }) = state.audits.mismatch(cx) {
             let last_matching_index = None;
             state.comparison.report_difference(
                 cx,
                 &state.binary_versions,
-                leader,
-                versions,
+                claim.leader,
+                claim.versions,
                 last_matching_index,
-                index,
+                audit_index,
             );
         }
     }

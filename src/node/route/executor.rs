@@ -10,7 +10,7 @@ use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, is_timer};
 use crate::node::context::work::Work;
 use crate::node::executor::task::ExecutorTask;
-use crate::node::executor::{QueuedCall, ReadOnlyCall, TaskKind};
+use crate::node::executor::{EndedTask, QueuedCall, ReadOnlyCall, TaskKind};
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
@@ -177,7 +177,7 @@ impl Core<'_> {
                 read_only_calls: calls.iter().map(|queued_call| queued_call.call.clone()).collect(),
                 context: self.query_context(),
                 capabilities: self.query_capabilities(),
-                bytes_max: self.cx.config.limits.answer_bytes_per_turn,
+                answer_bytes_max: self.cx.config.limits.answer_bytes_per_turn,
             },
             TaskKind::HashState => ExecutorTask::HashState(self.state.comparison.hash_options(&self.cx)),
             TaskKind::Audit => ExecutorTask::Audit,
@@ -198,7 +198,7 @@ impl Core<'_> {
 
     /// Continues after the executor has carried out this many entries or read-only calls of its task.
     pub(super) fn handle_executed(&mut self, completed_count: usize) {
-        let Some((kind, elapsed)) = self.state.executor.end_task(self.cx.now) else { return };
+        let Some(EndedTask { kind, elapsed }) = self.state.executor.end_task(self.cx.now) else { return };
         self.host.take_back();
         self.complete_task(kind, completed_count, elapsed);
         self.host.drop_unused_results();

@@ -1,4 +1,4 @@
-//! Detects state machines that have diverged.
+//! Detects state machines that have diverged. A *mark* is a log entry at which all nodes hash their results.
 //!
 //! ```text
 //!   leader: mark ─► log ─► all nodes: hash of their answers since the last mark, and of a short state
@@ -15,10 +15,13 @@
 //! # Which states are compared
 //!
 //! Commands wait while the state is encoded, so only a small state is hashed at each mark, and a large one at
-//! [audits](super::audits). The size of the commands does not predict
-//! the size of the state, so each node asks its [state machine](crate::StateMachine::is_larger_than). If the state machine
-//! does not know, the node uses the size that it last measured, at a mark or in a snapshot. It measures a slightly
-//! oversized state again after a few marks, and a much larger one only at the next snapshot.
+//! [audits](super::audits). The size of the commands does not predict the size of the state, so each node asks its
+//! [state machine](crate::StateMachine::is_larger_than). If the state machine does not know, the node uses the size that it
+//! last measured, at a mark or in a snapshot.
+//!
+//! An oversized state may shrink, so the node encodes it again when its *budget* has grown to the last measured size. The
+//! budget grows with each mark, in steps of the largest compared size. A state beyond the maximum budget is measured only
+//! at the next snapshot.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -39,21 +42,22 @@ use crate::node::executor::calls::HashOptions;
 use crate::node::parts::Part;
 use crate::node::upgrades::versions::BinaryVersions;
 use crate::node::{Difference, Event};
-use crate::raft::{self, SoftState};
+use crate::raft::SoftState;
 
 /// Time between a command and the next mark.
 const MARK_DELAY: Duration = Duration::from_secs(1);
 /// Size up to which the state is compared, in bytes. A longer one would delay commands.
 const COMPARED_STATE_BYTES_MAX: usize = 256 * 1024;
-/// Multiple of [`COMPARED_STATE_BYTES_MAX`] up to which a larger state is encoded at a later mark, to find out whether it has shrunk.
+/// Maximum budget for encoding an oversized state, in steps of [`COMPARED_STATE_BYTES_MAX`].
 const BUDGET_STEPS_MAX: usize = 16;
-/// An oversized state is encoded at most at the rate of [`COMPARED_STATE_BYTES_MAX`] bytes in this many marks.
+/// Number of marks in which that budget grows by one step.
 const MARKS_PER_BUDGET_STEP: usize = 4;
-/// Number of marks that wait for the leader's hashes.
+/// Number of recent marks whose hashes are kept for a comparison with the leader's.
 const MARKS_MAX: usize = 8;
 /// Initial value of the running hash of answers.
 const HASH_OF_NO_ANSWERS: u64 = 0;
 
+/// Returns [`COMPARED_STATE_BYTES_MAX`], unless the simulator has lowered it.
 fn compared_state_bytes_max() -> usize {
     Knob::ComparedBytes.or(COMPARED_STATE_BYTES_MAX)
 }
@@ -87,22 +91,22 @@ pub(in crate::node) struct Comparison {
 /// The hashes of this node at one mark.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(in crate::node) struct MarkHashes {
-    /// Index of the mark before it.
+    /// Index of the previous mark.
     pub(super) previous: LogIndex,
     pub(super) index: LogIndex,
     pub(in crate::node) hashes: Hashes,
 }
 
-/// The hash of the answers to the commands from one index to another.
+/// The hash of the answers to the commands at `first_index..=last_index`.
 #[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only `testing` reads the indexes"))]
 pub(super) struct FirstAnswers {
     pub(super) first_index: LogIndex,
-    #[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only `testing` reads it"))]
-    pub(super) until: LogIndex,
+    pub(super) last_index: LogIndex,
     pub(super) hash: u64,
 }
 
-/// What the state machine says about the size of its state, unless it says that it is large.
+/// The size that the state machine reports for its state. There is no `Large`, because such a state is never encoded at a mark.
 #[derive(Clone, Copy, PartialEq)]
 enum ReportedSize {
     Small,
@@ -110,26 +114,24 @@ enum ReportedSize {
 }
 
 impl Comparison {
-    /// Adds the answer to the command at `index`.
+    /// Adds the answer of the command at `index` to the running hash.
     pub(in crate::node) fn add_answer(&mut self, index: LogIndex, answer: &[u8]) {
         self.is_mark_due = true;
+        let extend_hash = |previous_hash: u64| xxh3_64_with_seed(answer, previous_hash ^ index.value());
         if let Some(hash) = &mut self.answers {
-            *hash = xxh3_64_with_seed(answer, *hash ^ index.value());
+            *hash = extend_hash(*hash);
         } else {
-            let FirstAnswers { first_index, hash, .. } = self.first_answers.unwrap_or(FirstAnswers {
+            let first_answers = self.first_answers.get_or_insert(FirstAnswers {
                 first_index: index,
-                until: index,
+                last_index: index,
                 hash: HASH_OF_NO_ANSWERS,
             });
-            self.first_answers = Some(FirstAnswers {
-                first_index,
-                until: index,
-                hash: xxh3_64_with_seed(answer, hash ^ index.value()),
-            });
+            first_answers.last_index = index;
+            first_answers.hash = extend_hash(first_answers.hash);
         }
     }
 
-    /// Schedules the next mark after a command, as the leader. A new leader does not know if its predecessor has appended it.
+    /// Schedules a mark if this node leads, and there may have been a command since the last mark.
     pub(in crate::node) fn schedule_mark(&mut self, cx: &Context) {
         let is_needed = self.is_mark_due && self.next_mark_at.is_none();
         if is_needed && cx.is_leader() && cx.metadata().feature_level() >= DIVERGENCE_CHECKS {
@@ -168,16 +170,23 @@ impl Comparison {
 
     /// Decides whether the state is likely to be small enough to be encoded at the next mark.
     fn may_encode(&self, cx: &Context, reported_size: ReportedSize) -> bool {
-        let later_snapshot = cx.snapshot.as_ref().filter(|snapshot| snapshot.at.index > self.measured_index);
-        let last_known_bytes = match later_snapshot {
-            Some(_) if reported_size == ReportedSize::Small => return true,
+        let snapshot_since_measurement =
+            cx.snapshot.as_ref().filter(|snapshot| snapshot.at.index > self.measured_index);
+        // Without such a snapshot, a measurement at a mark overrules a state machine that underestimates its size.
+        if snapshot_since_measurement.is_some() && reported_size == ReportedSize::Small {
+            return true;
+        }
+        let last_known_bytes = match snapshot_since_measurement {
+            // A malformed snapshot counts as empty, so that the state is measured again.
             Some(snapshot) => ClusterState::machine_state_in(&snapshot.state).map_or(0, <[u8]>::len),
             None => self.measured_bytes,
         };
-        let bytes_max = compared_state_bytes_max();
-        // Each mark without an encoding adds to the budget for the next one.
-        let budget_bytes = (bytes_max / MARKS_PER_BUDGET_STEP).saturating_mul(self.unmeasured_marks + 1);
-        last_known_bytes <= budget_bytes.clamp(bytes_max, bytes_max * BUDGET_STEPS_MAX)
+        let step_bytes = compared_state_bytes_max();
+        // The next mark counts, too.
+        let marks_since_measurement = self.unmeasured_marks + 1;
+        let accrued_bytes = (step_bytes / MARKS_PER_BUDGET_STEP).saturating_mul(marks_since_measurement);
+        let budget_bytes = accrued_bytes.clamp(step_bytes, step_bytes * BUDGET_STEPS_MAX);
+        last_known_bytes <= budget_bytes
     }
 
     /// Records the hashes at a mark. The leader puts its own into the log.
@@ -224,21 +233,28 @@ impl Comparison {
             (None, _) | (_, None) => false,
         };
         if answers_differ || states_differ {
-            // Only the answers show in which range the divergence has begun.
-            let range_start = answers_differ.then_some(own_mark.previous);
-            self.report_difference(cx, binary_versions, leader, leader_versions, range_start, mark_index);
+            // The states may have differed for long. Only the answers show that the divergence began after the previous mark.
+            let last_matching_index = answers_differ.then_some(own_mark.previous);
+            self.report_difference(
+                cx,
+                binary_versions,
+                leader,
+                leader_versions,
+                last_matching_index,
+                mark_index,
+            );
         }
     }
 
-    /// Reports that this node differs from a leader in a range of the log, unless it has reported a difference before.
+    /// Reports that this node differs from a leader at `differing_index`, unless it has reported a difference before.
     pub(in crate::node) fn report_difference(
         &mut self,
         cx: &mut Context,
         binary_versions: &BinaryVersions,
         leader: NodeId,
         leader_versions: (u16, u16),
-        range_start: Option<LogIndex>,
-        range_end: LogIndex,
+        last_matching_index: Option<LogIndex>,
+        differing_index: LogIndex,
     ) {
         if self.difference.is_some() {
             return;
@@ -249,8 +265,8 @@ impl Comparison {
             leader,
             leader_supports: leader_versions,
             version: cx.cluster_state.version(),
-            after: range_start,
-            until: range_end,
+            after: last_matching_index,
+            until: differing_index,
         };
         self.difference = Some(difference.clone());
         cx.emit_event(Event::Diverged(difference));
@@ -266,8 +282,12 @@ pub(in crate::node) fn publish_hashes(
 ) {
     if cx.is_leader() {
         let versions = binary_versions.own.versions().into_inner();
-        let control_entry = ControlEntry::Compare { node: cx.config.id, versions, mark: mark_index, hashes };
-        cx.handle_raft(raft::Input::Note(control_entry.seal(cx.cluster_time())));
+        cx.propose_control_entry(ControlEntry::Compare {
+            node: cx.config.id,
+            versions,
+            mark: mark_index,
+            hashes,
+        });
     }
 }
 
@@ -281,13 +301,12 @@ impl Part for Comparison {
             return;
         }
         self.next_mark_at = None;
-        let control_entry = ControlEntry::Mark {
-            with_state: self.marks.back().is_some_and(|mark| mark.hashes.state.is_some()),
-        };
-        cx.handle_raft(raft::Input::Note(control_entry.seal(cx.cluster_time())));
+        // Earlier releases hash their state only if the leader has hashed its own at the previous mark.
+        let was_state_hashed = self.marks.back().is_some_and(|mark| mark.hashes.state.is_some());
+        cx.propose_control_entry(ControlEntry::Mark { with_state: was_state_hashed });
     }
 
-    /// Continues the comparisons of a former leader, or leaves them to the next one.
+    /// A former leader cancels its mark. A new leader schedules one, because its predecessor may not have appended it.
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         self.next_mark_at = None;
         self.schedule_mark(cx);

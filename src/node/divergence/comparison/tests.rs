@@ -9,6 +9,7 @@ use super::*;
 use crate::application::state_machine::{Frozen, RestoreError, StateMachine};
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Message, Request};
+use crate::raft;
 
 /// Joins all commands, with something between them. What comes between them may differ in the answers, or only in the state.
 #[derive(Default)]

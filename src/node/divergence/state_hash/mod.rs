@@ -22,14 +22,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::application::state_machine::{Encoding, Verified, hash_of_histogram};
 use crate::base::features::{CONTENT_HASH, HASH_ENCODING};
 
-/// Number of bits that depend on the state from feature level [`HASH_ENCODING`] on.
+/// Position of the two bits that name the encoding, from feature level [`HASH_ENCODING`] on.
 const ENCODING_TAG_SHIFT: u32 = 62;
-/// The bits below the encoding.
+/// All bits below the encoding tag.
 const HASH_MASK: u64 = (1 << ENCODING_TAG_SHIFT) - 1;
-/// The bits that ignore order, from feature level [`CONTENT_HASH`] on.
-const CONTENT_MASK: u64 = (1 << ENCODING_TAG_SHIFT) - (1 << 32);
+/// Bits 32 to 61, which hold the hash of the content from feature level [`CONTENT_HASH`] on.
+const CONTENT_MASK: u64 = HASH_MASK & (u64::MAX << 32);
 
-/// Returns the value to compare for an encoded state and the hash of its rows on disk, if there is one.
+/// Combines an encoded state and the hash of its database rows into the value that nodes compare.
+///
+/// `verified` is what decoding the state again has revealed. Returns `None` if this node takes no part in the comparison.
 pub(in crate::node) fn compute(
     encoded_state: &[u8],
     rows_hash: u64,
@@ -38,11 +40,14 @@ pub(in crate::node) fn compute(
 ) -> Option<u64> {
     let mut hash = xxh3_64(encoded_state) ^ rows_hash;
     if feature_level < HASH_ENCODING {
-        return (!verified.is_converted).then_some(hash);
+        // A converted state was restored from another encoding, so its bytes may differ from those of the other nodes.
+        return if verified.is_converted { None } else { Some(hash) };
     }
     if feature_level >= CONTENT_HASH {
-        let content_hash =
-            verified.content_hash.unwrap_or_else(|| hash_of_histogram(encoded_state)) ^ rows_hash;
+        // Only a custom encoding brings its own hash. For the others, the frequencies of the byte values ignore order.
+        let order_independent_hash =
+            verified.content_hash.unwrap_or_else(|| hash_of_histogram(encoded_state));
+        let content_hash = order_independent_hash ^ rows_hash;
         hash = (hash & !CONTENT_MASK) | (content_hash & CONTENT_MASK);
     }
     let encoding_tag: u64 = match verified.encoding {
@@ -55,24 +60,28 @@ pub(in crate::node) fn compute(
 
 /// Returns whether two results of [`compute`] prove that the encoded states differ.
 pub(in crate::node) fn encoded_states_differ(own_hash: u64, peer_hash: u64, feature_level: u16) -> bool {
-    // The content bits are ignored: for a custom encoding, they include the fields that `save` omits.
-    let bytes_differ = (own_hash ^ peer_hash) & !CONTENT_MASK != 0;
-    let is_same_encoding =
-        feature_level < HASH_ENCODING || own_hash >> ENCODING_TAG_SHIFT == peer_hash >> ENCODING_TAG_SHIFT;
-    bytes_differ && is_same_encoding
+    is_same_encoding(own_hash, peer_hash, feature_level) && !has_same_bytes(own_hash, peer_hash)
 }
 
-/// Returns whether two values of this feature level show the same state apart from order, or `None` if they cannot tell.
+/// Returns whether two results of [`compute`] show the same state apart from order, or `None` if they cannot be compared.
 pub(super) fn has_same_content(own_hash: u64, peer_hash: u64, feature_level: u16) -> Option<bool> {
-    let differing_bits = own_hash ^ peer_hash;
-    let has_same_bytes = differing_bits & !CONTENT_MASK == 0;
-    if has_same_bytes {
+    if has_same_bytes(own_hash, peer_hash) {
         return Some(true);
     }
-    if feature_level < CONTENT_HASH || !encoded_states_differ(own_hash, peer_hash, feature_level) {
+    if feature_level < CONTENT_HASH || !is_same_encoding(own_hash, peer_hash, feature_level) {
         return None;
     }
-    Some(differing_bits & CONTENT_MASK == 0)
+    Some((own_hash & CONTENT_MASK) == (peer_hash & CONTENT_MASK))
+}
+
+/// Compares all bits but the hash of the content, which for a custom encoding includes fields that a snapshot omits.
+fn has_same_bytes(own_hash: u64, peer_hash: u64) -> bool {
+    (own_hash & !CONTENT_MASK) == (peer_hash & !CONTENT_MASK)
+}
+
+/// Compares the encoding tags. Below [`HASH_ENCODING`], there are none, and all hashes are comparable.
+fn is_same_encoding(own_hash: u64, peer_hash: u64, feature_level: u16) -> bool {
+    feature_level < HASH_ENCODING || (own_hash >> ENCODING_TAG_SHIFT) == (peer_hash >> ENCODING_TAG_SHIFT)
 }
 
 #[cfg(test)]

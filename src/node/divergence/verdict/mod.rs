@@ -1,7 +1,10 @@
 //! Decides by a majority which node has diverged.
 //!
 //! The log has only the leader's hashes, and the leader may be the node that is wrong. So a node that another one contradicts
-//! *polls* the members: it sends them its recent hashes, and they reply with theirs. A sound cluster sends nothing.
+//! *polls* the members: it sends them its recent hashes, and they reply with theirs. Without a divergence, no node polls.
+//!
+//! A *round* holds the hashes of the members at one [mark](super::comparison) or [audit](super::audits). The leader's hashes
+//! in the log are its *claim*.
 //!
 //! | The node is | If | Effect |
 //! |---|---|---|
@@ -9,7 +12,8 @@
 //! | suspect | it differs from the leader, and no other voter sides with it or has a third result | unready |
 //!
 //! A rare nondeterminism can hit each node in turn, so a verdict has an effect only while a quorum is not outvoted. It ends when a
-//! quorum has this node's state again. A suspicion stops a rollout that has too few witnesses, as among nodes of an earlier release.
+//! quorum has this node's state again. A suspect node stops a rolling upgrade when too few nodes answer polls to form a
+//! quorum, as when the others run an earlier release.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -30,20 +34,20 @@ use crate::raft::Membership;
 const MARKS_MAX: usize = 8;
 /// Number of rounds that are kept: the marks and the last audit.
 const ROUNDS_MAX: usize = MARKS_MAX + 1;
-/// Time for which a node in service waits for witnesses before it counts as suspect.
+/// Time for which a node that has caught up waits for the hashes of other voters before it counts as suspect.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The recent hashes of the members, and what follows from them for this node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Verdict {
-    /// The oldest and the latest version that this node's binary supports.
+    /// The oldest and the latest version of the state machine that this node's binary supports.
     supported_versions: (u16, u16),
     /// The recent marks and the last audit, by their indexes in the log.
     rounds: SortedMap<LogIndex, Round>,
     last_audit_index: LogIndex,
     /// Index of the last round that has decided whether this node is outvoted.
     decided_index: LogIndex,
-    /// Whether a quorum has contradicted this node at `decided_index`. The method of this name says whether that takes effect.
+    /// Whether a quorum has contradicted this node at `decided_index`.
     is_outvoted: bool,
     /// The members that were outvoted according to their last poll or reply.
     outvoted_peers: BTreeSet<NodeId>,
@@ -91,24 +95,29 @@ impl Verdict {
         membership.is_quorum(&serving_members)
     }
 
-    /// Returns the index at which this node is outvoted, if `node` contradicts it there.
+    /// Returns the index at which this node is outvoted, if it is, and if `node` contradicts it there.
     pub(in crate::node) fn index_outvoted_by(&self, cx: &Context, node: NodeId) -> Option<LogIndex> {
         let round = self.rounds.get(&self.decided_index)?;
         let own_hashes = round.hashes.get(&cx.config.id)?;
         let peer_hashes = round.hashes.get(&node)?;
-        let agrees = round.compare(own_hashes, peer_hashes)?;
-        (self.is_outvoted && !agrees).then_some(self.decided_index)
+        (self.is_outvoted && round.disagree(own_hashes, peer_hashes)).then_some(self.decided_index)
     }
 
     pub(in crate::node) fn is_suspect(&self, cx: &Context) -> bool {
-        !self.is_outvoted && self.rounds.range(self.decided_index..).any(|(_, round)| round.is_suspect(cx))
+        !self.is_outvoted && self.current_rounds().any(|round| round.is_suspect(cx))
     }
 
-    /// Begins the round of the mark that was just applied.
+    /// Iterates over the round that has last decided, and the later ones.
+    fn current_rounds(&self) -> impl Iterator<Item = &Round> {
+        self.rounds.range(self.decided_index..).map(|(_, round)| round)
+    }
+
+    /// Begins the round of the entry that was just applied, and evicts the oldest mark if there are too many.
     pub(in crate::node) fn begin_round(&mut self, cx: &Context) {
         let feature_level = cx.metadata().feature_level();
         self.rounds.insert(cx.applied, Round { feature_level, hashes: SortedMap::new(), leader_claim: None });
         let mark_indexes = self.rounds.keys().copied().filter(|index| *index != self.last_audit_index);
+        // Counting from the newest, this is the first mark beyond the limit.
         let evicted_index = mark_indexes.rev().nth(MARKS_MAX);
         if let Some(evicted_index) = evicted_index {
             self.rounds.remove(&evicted_index);
@@ -121,7 +130,7 @@ impl Verdict {
         self.begin_round(cx);
     }
 
-    /// Records hashes from the log. They may be those of an earlier process, so they replace no others.
+    /// Records a leader's hashes from the log. The leader may have restarted since, so they do not replace hashes from a poll.
     pub(in crate::node) fn record_claim(
         &mut self,
         cx: &Context,
@@ -178,9 +187,10 @@ impl Verdict {
         }
         let Some(membership) = cx.membership() else { return };
         let Some(own_hashes) = round.hashes.get(&cx.config.id) else { return };
-        // Equal answers do not show that an earlier divergence of the state is gone, so a later round must compare the states.
+        // Equal answers do not show that an earlier divergence of the state is gone. So a round after `decided_index` clears
+        // this node only if it compares the states.
         let confirms_own_state = |peer_hashes: &Hashes| {
-            if round.compare(own_hashes, peer_hashes) != Some(true) {
+            if !round.agree(own_hashes, peer_hashes) {
                 return false;
             }
             let are_states_comparable = round.compare_states(own_hashes, peer_hashes).is_some();
@@ -196,27 +206,37 @@ impl Verdict {
     }
 
     fn send_poll(&self, cx: &mut Context, to: NodeId, kind: PollKind) {
-        let own_hashes_in = |(index, round): (&LogIndex, &Round)| {
-            round.hashes.get(&cx.config.id).map(|hashes| (*index, *hashes))
-        };
-        let hashes = self.rounds.iter().filter_map(own_hashes_in).collect();
-        let is_reply = kind == PollKind::Reply;
-        if to != cx.config.id && cx.can_send() && !cx.links.has_lost_connection_to(to) {
-            cx.send_to(
-                to,
-                PeerMessage::HashPoll(HashPoll {
-                    versions: self.supported_versions,
-                    hashes,
-                    is_outvoted: self.is_outvoted,
-                    is_reply,
-                }),
-            );
+        if to == cx.config.id || !cx.can_send() || cx.links.has_lost_connection_to(to) {
+            return;
         }
+        let mut hashes = Vec::new();
+        for (index, round) in &self.rounds {
+            if let Some(own_hashes) = round.hashes.get(&cx.config.id) {
+                hashes.push((*index, *own_hashes));
+            }
+        }
+        let poll = HashPoll {
+            versions: self.supported_versions,
+            hashes,
+            is_outvoted: self.is_outvoted,
+            is_reply: kind == PollKind::Reply,
+        };
+        cx.send_to(to, PeerMessage::HashPoll(poll));
     }
 }
 
 impl Round {
-    /// Returns whether two nodes agree in everything that can be compared, or `None` if nothing can.
+    /// Returns whether the hashes of two nodes are comparable and equal.
+    fn agree(&self, first: &Hashes, second: &Hashes) -> bool {
+        self.compare(first, second) == Some(true)
+    }
+
+    /// Returns whether the hashes of two nodes are comparable and differ.
+    fn disagree(&self, first: &Hashes, second: &Hashes) -> bool {
+        self.compare(first, second) == Some(false)
+    }
+
+    /// Returns whether all comparable hashes of two nodes are equal, or `None` if none is comparable.
     fn compare(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
         let same_answers = match (first.answers, second.answers) {
             (Some(first_hash), Some(second_hash)) => Some(first_hash == second_hash),
@@ -240,10 +260,10 @@ impl Round {
 
     /// Returns whether a quorum agrees on hashes that contradict those of this node.
     fn has_quorum_against(&self, own_hashes: &Hashes, membership: &Membership) -> bool {
-        let contradicts = |peer_hashes: &Hashes| self.compare(own_hashes, peer_hashes) == Some(false);
+        let contradicts = |peer_hashes: &Hashes| self.disagree(own_hashes, peer_hashes);
         self.hashes.values().filter(|rival_hashes| contradicts(rival_hashes)).any(|rival_hashes| {
             let supporters = self.nodes_matching(|peer_hashes| {
-                contradicts(peer_hashes) && self.compare(rival_hashes, peer_hashes) == Some(true)
+                contradicts(peer_hashes) && self.agree(rival_hashes, peer_hashes)
             });
             membership.is_quorum(&supporters)
         })
@@ -255,8 +275,7 @@ impl Round {
         if self.claim_disputed_only_by_this_node(cx).is_some() {
             return true;
         }
-        let opponents =
-            self.nodes_matching(|peer_hashes| self.compare(own_hashes, peer_hashes) == Some(false));
+        let opponents = self.nodes_matching(|peer_hashes| self.disagree(own_hashes, peer_hashes));
         opponents.iter().any(|node| cx.is_member(*node))
     }
 
@@ -264,26 +283,28 @@ impl Round {
     fn claim_disputed_only_by_this_node(&self, cx: &Context) -> Option<LeaderClaim> {
         let claim = self.leader_claim?;
         let membership = cx.membership()?;
-        let mut opponents =
-            self.nodes_matching(|peer_hashes| self.compare(&claim.hashes, peer_hashes) == Some(false));
-        let contradicts_this_node = opponents.remove(&cx.config.id);
-        if !contradicts_this_node || opponents.iter().any(|node| membership.is_voter(*node)) {
+        let dissenters = self.nodes_matching(|hashes| self.disagree(&claim.hashes, hashes));
+        let own_id = cx.config.id;
+        let has_other_dissenting_voter =
+            dissenters.iter().any(|node| *node != own_id && membership.is_voter(*node));
+        if !dissenters.contains(&own_id) || has_other_dissenting_voter {
             return None;
         }
-        // The only voter can differ from its own earlier process.
-        let is_only_voter = membership.is_quorum(&[cx.config.id].into());
-        (!is_only_voter).then_some(claim)
+        // If this node is the only voter, the claim is its own from before a restart, and no other node could serve.
+        let is_only_voter = membership.is_quorum(&BTreeSet::from([own_id]));
+        if is_only_voter { None } else { Some(claim) }
     }
 
     fn is_suspect(&self, cx: &Context) -> bool {
         let Some(claim) = self.claim_disputed_only_by_this_node(cx) else { return false };
-        // A voter that is down might side with this node, and stops a rollout by itself.
-        let is_voter_down = cx.membership().is_some_and(|membership| {
-            membership.voters().iter().any(|node| cx.links.has_lost_connection_to(*node))
-        });
+        // A node that was not serving yet has no grace period.
         if !claim.was_in_service {
             return true;
         }
+        // A voter that is down might side with this node, and its absence stops a rolling upgrade anyway.
+        let is_voter_down = cx.membership().is_some_and(|membership| {
+            membership.voters().iter().any(|node| cx.links.has_lost_connection_to(*node))
+        });
         claim.applied_at + GRACE_PERIOD <= cx.now && !is_voter_down
     }
 }
@@ -299,8 +320,7 @@ impl Part for Verdict {
             return;
         }
         self.next_poll_at = None;
-        if self.is_outvoted || self.rounds.range(self.decided_index..).any(|(_, round)| round.is_disputed(cx))
-        {
+        if self.is_outvoted || self.current_rounds().any(|round| round.is_disputed(cx)) {
             self.next_poll_at = Some(cx.now + cx.election_timeout_max());
             let members: Vec<NodeId> =
                 cx.membership().map(|membership| membership.members().collect()).unwrap_or_default();
@@ -310,7 +330,7 @@ impl Part for Verdict {
         }
     }
 
-    /// A snapshot replaces a state in memory. A database keeps its rows, unless it gets a copy.
+    /// Forgets the verdict about a state in memory, which the snapshot has replaced. A database keeps its rows, and so its verdict.
     fn handle_restored(&mut self, cx: &mut Context) {
         if !cx.has_database {
             *self = Verdict { supported_versions: self.supported_versions, ..Verdict::default() };

@@ -17,7 +17,8 @@
 //! A result outlasts an election, so the failure of the leader does not make the other nodes unready. A node that has caught
 //! up has the current membership and metadata, and reads the other conditions from them.
 //!
-//! Leaders of all releases answer a probe. One of this release needs no read round for that, because no read depends on it.
+//! Leaders of all releases answer a probe. A leader of this release does so without confirming its leadership with a quorum
+//! (ReadIndex), because no read depends on the answer.
 //!
 //! # The conditions
 //!
@@ -33,7 +34,8 @@
 //! While a quorum exists, one failed node normally leaves the others ready. The exception is a node that is waiting for
 //! a former member's replicas to move: it stays unready while another node that hosts those partitions is down.
 //!
-//! If the copies that a node waits for make no progress for 20 intervals, its reason says that they have stalled.
+//! A *copy* is the replication of a partition to a replica that is catching up. If the copies that a node waits for make no
+//! progress for 20 probe intervals, the reason for its unreadiness says that they have stalled.
 
 use core::time::Duration;
 
@@ -46,12 +48,11 @@ use crate::node::NotReady;
 use crate::node::context::Context;
 use crate::node::membership::changes::enrolling::has_replicas_to_hand_over;
 use crate::node::parts::Part;
-use crate::node::protocol::message::PeerMessage;
-use crate::node::protocol::message::Probe;
+use crate::node::protocol::message::{PeerMessage, Probe};
 use crate::partition::metadata::{FenceReason, NodeState, Partition};
 use crate::raft::{Membership, SoftState};
 
-/// Shortest interval between successful probes. It is the longest election timeout if that is longer.
+/// Lower bound of the interval between successful probes, which is otherwise the maximum election timeout.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Number of intervals within which a node must apply what was committed when it sent a probe.
 const LAG_INTERVALS_MAX: u32 = 2;
@@ -60,13 +61,13 @@ const CAUGHT_UP_FOR_INTERVALS: u32 = 6;
 /// Number of intervals without progress after which the copies that a node waits for count as stalled.
 const STALLED_AFTER_INTERVALS: u32 = 20;
 
-/// The probes of this node, and the progress of the *copies* that it waits for: partition replicas that are catching up.
+/// The probes of this node, and the progress of the copies that it waits for.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Readiness {
     /// Time of the next probe.
     next_probe_at: Instant,
     target: Option<CatchUpTarget>,
-    /// Time of the last probe whose index this node applied in time.
+    /// Send time of the latest probe whose commit index this node has applied within [`lag_max`].
     caught_up_probe_at: Option<Instant>,
     /// Time at which the progress of the copies is next compared with `awaited_copies`.
     next_progress_check_at: Instant,
@@ -96,7 +97,7 @@ struct CopyProgress {
     remaining_replicas: usize,
 }
 
-/// Sends a probe. Only the answer of the leader has an index.
+/// Sends a probe. Every node answers it, but only the leader includes its commit index.
 pub(in crate::node) fn send_probe(cx: &mut Context, to: NodeId) {
     let probe = Probe { node: cx.config.id, boot: cx.boot, sent_micros: as_micros(cx.now) };
     cx.send_to(to, PeerMessage::Probe(probe));
@@ -117,19 +118,23 @@ impl Readiness {
         probe: Probe,
         commit: Option<LogIndex>,
     ) {
-        if probe.node == cx.config.id && probe.boot == cx.boot && cx.leader() == Some(from) {
-            let probed_at = Instant::ORIGIN + Duration::from_micros(probe.sent_micros.min(as_micros(cx.now)));
+        let is_own_probe = probe.node == cx.config.id && probe.boot == cx.boot;
+        if is_own_probe && cx.leader() == Some(from) {
+            // The peer echoes the send time. A time in the future is not believed.
+            let sent_micros = probe.sent_micros.min(as_micros(cx.now));
+            let probed_at = Instant::ORIGIN + Duration::from_micros(sent_micros);
             self.set_target(cx, commit, probed_at);
         }
     }
 
     /// Begins to wait for the leader's commit index, which is `None` if the leader has not committed in its term yet.
     fn set_target(&mut self, cx: &Context, index: Option<LogIndex>, probed_at: Instant) {
-        // A busy leader is always ahead again, so the earlier target stays while it can be reached in time.
+        // The commit index of a busy leader keeps moving, so the earlier target stays while it can be reached in time.
         let has_pending_target =
             self.target.is_some_and(|earlier_target| cx.now < earlier_target.probed_at + lag_max(cx));
         if !has_pending_target && let Some(index) = index {
             self.target = Some(CatchUpTarget { index, probed_at });
+            // No further probe is needed until the target is reached or missed.
             self.next_probe_at = (probed_at + lag_max(cx)).max(self.next_probe_at);
             self.on_applied(cx);
         }
@@ -141,8 +146,10 @@ impl Readiness {
         else {
             return;
         };
-        if cx.now <= probed_at + lag_max(cx) {
-            self.caught_up_probe_at = self.caught_up_probe_at.max(Some(probed_at));
+        let is_in_time = cx.now <= probed_at + lag_max(cx);
+        let is_latest = self.caught_up_probe_at.is_none_or(|previous_probe_at| previous_probe_at < probed_at);
+        if is_in_time && is_latest {
+            self.caught_up_probe_at = Some(probed_at);
         }
         self.next_probe_at = probed_at.next_period(probe_interval(cx)).max(cx.now);
     }
@@ -153,16 +160,21 @@ impl Readiness {
             return;
         }
         self.next_progress_check_at = cx.now + probe_interval(cx);
-        let progress = self
-            .awaited_replica_count(cx)
-            .map(|remaining_replicas| CopyProgress { copied_bytes, remaining_replicas });
-        if progress != self.awaited_copies.map(|awaited_copies| awaited_copies.progress) {
-            self.awaited_copies =
-                progress.map(|progress| AwaitedCopies { progress, unchanged_since: cx.now });
+        let Some(remaining_replicas) = self.awaited_replica_count(cx) else {
+            self.awaited_copies = None;
+            return;
+        };
+        let progress = CopyProgress { copied_bytes, remaining_replicas };
+        let is_unchanged =
+            self.awaited_copies.is_some_and(|awaited_copies| awaited_copies.progress == progress);
+        if !is_unchanged {
+            self.awaited_copies = Some(AwaitedCopies { progress, unchanged_since: cx.now });
         }
     }
 
-    /// Returns the number of replicas whose copies this active node waits for. The controller watches those that are being moved.
+    /// Returns the number of replicas that this node waits for, or `None` if it need not watch their progress.
+    ///
+    /// It need not while it is inactive, or while it waits for a reassignment that is copying, which the controller watches.
     fn awaited_replica_count(&self, cx: &Context) -> Option<usize> {
         let metadata = cx.metadata();
         if !metadata.is_active(cx.config.id) {
@@ -184,7 +196,7 @@ impl Readiness {
         }
     }
 
-    /// Checks that a node which has not halted is ready.
+    /// Checks that a node which has not halted is ready. `is_store_full` says whether its disk has no space left for the log.
     pub(in crate::node) fn check_ready(&self, cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
         let has_stalled = self.awaited_copies.is_some_and(|awaited_copies| {
             awaited_copies.unchanged_since + probe_interval(cx) * STALLED_AFTER_INTERVALS <= cx.now
@@ -202,6 +214,7 @@ impl Readiness {
         let membership = cx.membership().ok_or(NotReady::NoCluster)?;
         self.check_caught_up(cx)?;
         let own_id = cx.config.id;
+        // The members with a lost disk that this node replaces.
         let predecessors = || cx.cluster_state.enrollment().predecessors(own_id);
         let has_vote = |former_member: &NodeId| {
             membership.is_voter(*former_member) || membership.suspended().contains_key(former_member)
@@ -233,10 +246,10 @@ impl Readiness {
         !cx.is_leader() && cx.leader().is_some() && self.check_caught_up(cx).is_err()
     }
 
-    /// Returns until when this node can claim that its state is current. `None` if it no longer can.
+    /// Returns the time until which this node may assume that its state is current, or `None` if that time has passed.
     ///
-    /// The claim lasts for twice [`lag_max`] after the last successful probe. The successful probes of a healthy follower are
-    /// no further apart, and that time also outlasts an election. A leader needs no probe, but may be deposed soon.
+    /// That is twice [`lag_max`] after the last successful probe: a healthy follower completes the next probe by then, even
+    /// across an election. A leader needs no probe, but may be deposed, so it gets the same time from now.
     pub(in crate::node) fn state_current_until(&self, cx: &Context) -> Option<Instant> {
         let proved_at = if cx.is_leader() { cx.now } else { self.caught_up_probe_at? };
         let valid_until = proved_at + lag_max(cx) * 2;
@@ -254,7 +267,10 @@ impl Readiness {
             return Err(NotReady::NoLeader);
         }
         match self.target {
-            Some(target) => Err(NotReady::Behind(target.index.value().saturating_sub(cx.applied.value()))),
+            Some(target) => {
+                let missing_entries = target.index.value().saturating_sub(cx.applied.value());
+                Err(NotReady::Behind(missing_entries))
+            }
             None => Err(NotReady::Unconfirmed),
         }
     }
@@ -289,36 +305,35 @@ impl Part for Readiness {
 fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
     let own_id = cx.config.id;
     let metadata = cx.metadata();
-    // Until this process has registered, the ISRs describe the previous one.
+    // Until this process has registered with the controller, the ISRs describe the node's previous process.
     let is_registered = metadata.node(own_id).is_some_and(|registration| registration.boot == cx.boot);
     if !is_registered && metadata.partitions_of(own_id).next().is_some() {
         return Err(NotReady::Unregistered);
     }
     let is_fenced = metadata.node(own_id).is_some_and(|registration| registration.state == NodeState::Fenced);
     match metadata.lagging_count(own_id) {
-        // Its partitions have no leader, and may be waiting for this very node.
+        // A fenced node that lags nowhere has only leaderless partitions, which may be waiting for this very node.
         0 if is_fenced && metadata.partitions_of(own_id).next().is_some() => {
             Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::AwaitsUnfencing))
         }
         0 => Ok(()),
         lagging_count => {
-            let lagging_count = to_u64(lagging_count);
-            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(lagging_count)))
+            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(to_u64(lagging_count))))
         }
     }
 }
 
-/// Iterates over the removed members that the metadata still has, if this node has the highest ID of those that take replicas.
+/// Iterates over the removed members that are still registered, if this node is the one that waits for their replicas to move.
 ///
 /// Nothing records which node replaces a member that an operator has removed. One unready node is enough to show that
-/// replicas are missing, and the others remain available to a load balancer.
+/// replicas are missing, so only the one with the highest ID waits. The others remain available to a load balancer.
 fn removed_members_to_replace(cx: &Context) -> impl Iterator<Item = NodeId> {
-    let removed_members = match cx.membership() {
-        Some(membership) if has_highest_eligible_id(cx, membership) => Some(membership.removed()),
-        Some(_) | None => None,
-    };
+    let membership = cx.membership();
+    let is_responsible = membership.is_some_and(|membership| has_highest_eligible_id(cx, membership));
+    let is_removed =
+        move |node: &NodeId| membership.is_some_and(|membership| membership.removed().contains(node));
     let registered_nodes = cx.metadata().nodes().map(|(node, _)| node);
-    registered_nodes.filter(move |node| removed_members.is_some_and(|removed| removed.contains(node)))
+    registered_nodes.filter(move |node| is_responsible && is_removed(node))
 }
 
 /// Returns whether this node takes replicas, and no member with a higher ID does.
@@ -328,8 +343,8 @@ fn has_highest_eligible_id(cx: &Context, membership: &Membership) -> bool {
     let mut eligible_nodes = metadata
         .nodes()
         .filter(|(node, registration)| membership.contains(*node) && !registration.is_draining);
-    eligible_nodes.all(|(node, _)| node <= own_id)
-        && metadata.node(own_id).is_none_or(|registration| !registration.is_draining)
+    let has_highest_id = eligible_nodes.all(|(node, _)| node <= own_id);
+    has_highest_id && metadata.node(own_id).is_none_or(|registration| !registration.is_draining)
 }
 
 /// Returns the reason why the replicas of this node cannot catch up without an operator, if there is one.
@@ -360,6 +375,7 @@ fn lag_max(cx: &Context) -> Duration {
     probe_interval(cx) * LAG_INTERVALS_MAX
 }
 
+/// Returns the microseconds since [`Instant::ORIGIN`].
 fn as_micros(time: Instant) -> u64 {
     time.as_nanos() / 1000
 }

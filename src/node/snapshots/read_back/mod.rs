@@ -9,6 +9,13 @@ use bytes::Bytes;
 use crate::application::state_machine::{Decoder, Frozen, RestoreError, Verified, catch_panic};
 use crate::cluster_state::ledger::ClusterState;
 
+/// An immutable copy of a state, which another thread can encode.
+pub(in crate::node) struct VerifiableCopy {
+    pub(in crate::node) state: Frozen,
+    /// Checks that the encoded state can be decoded again.
+    pub(in crate::node) verifier: Option<Decoder>,
+}
+
 /// Encodes a state. Returns the reason if that panics, as serde does for some attributes.
 pub(in crate::node) fn encode<T>(encode: impl FnOnce() -> T) -> Result<T, RestoreError> {
     catch_panic(encode).map_err(|panic| RestoreError(format!("encoding the state panicked: {panic}")))
@@ -28,12 +35,12 @@ pub(in crate::node) fn verify(
 /// Returns the work that encodes a snapshot of a copy of the state, and reads it back.
 pub(in crate::node) fn verified_snapshot(
     cluster_state: &ClusterState,
-    frozen_copy: Result<(Frozen, Option<Decoder>), RestoreError>,
+    frozen_copy: Result<VerifiableCopy, RestoreError>,
 ) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<> {
     let snapshot = cluster_state.deferred_snapshot();
     let version = cluster_state.version();
     move || {
-        let (state, verifier) = frozen_copy?;
+        let VerifiableCopy { state, verifier } = frozen_copy?;
         let snapshot = encode(|| snapshot(state))?;
         verify(verifier, version, ClusterState::machine_state_in(&snapshot)?)?;
         Ok(snapshot)

@@ -362,7 +362,7 @@ impl BinaryVersions {
             core::iter::successors(Some(first_rules), next_ready_rules).take(VERSIONS_AT_ONCE).collect();
         for version in versions {
             let previous_last_index = cx.last_index();
-            cx.handle_raft(raft::Input::Note(ControlEntry::InForce(version.clone()).seal(cx.cluster_time())));
+            cx.propose_control_entry(ControlEntry::InForce(version.clone()));
             // Raft drops the entry while too much is uncommitted.
             if cx.last_index() == previous_last_index {
                 return;
