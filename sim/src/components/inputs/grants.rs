@@ -1,4 +1,4 @@
-//! Ranges and grants. A restricted client gets every single key that is granted, and no range with any other key.
+//! Ranges and grants. A restricted client may access each granted key, and no range that includes any other key.
 
 use rivven_cluster::access::{Access, DenialKind, Grant, Permissions, Resource};
 use rivven_cluster::kv::{Operation, Query, Range, SYSTEM_PREFIX, Transaction};
@@ -18,21 +18,38 @@ const LONG_KEY_REPETITIONS: usize = 500;
 /// Upper bound of the text of a denial. It is too short to quote all of a long key.
 const DENIAL_BYTES_MAX: usize = 400;
 
-/// Keys, each with the kind and the name of the lock or the group that it belongs to, if any.
-const KEYS: [(&str, Option<(Resource, &str)>); 13] = [
+/// The lock or the consumer group to which a system key belongs, with its name.
+#[derive(Clone, Copy)]
+enum Owner {
+    Lock(&'static str),
+    Group(&'static str),
+}
+
+/// The constructor of a [`Range`].
+#[derive(Clone, Copy)]
+enum RangeKind {
+    SingleKey,
+    Prefix,
+    Between,
+    All,
+}
+
+/// The keys that are drawn, each with its owner, if it has one.
+const KEYS: [(&str, Option<Owner>); 13] = [
     ("a", None),
-    // A denial that quotes this key must not pass for a revocation.
+    // A denial that quotes this key must not be mistaken for a revocation.
     ("a is revoked; ", None),
     ("ab", None),
     ("b", None),
     ("rivven/", None),
-    ("rivven/group/a/x", Some((Resource::Group, "a"))),
-    ("rivven/group/", Some((Resource::Group, ""))),
-    ("rivven/position/ab/x", Some((Resource::Group, "ab"))),
+    ("rivven/group/a/x", Some(Owner::Group("a"))),
+    ("rivven/group/", Some(Owner::Group(""))),
+    // A position is the committed offset of a group.
+    ("rivven/position/ab/x", Some(Owner::Group("ab"))),
     // The number in the key of a lock is the length of its name. It is wrong in the second key.
-    ("rivven/lock/1/a/", Some((Resource::Lock, "a"))),
+    ("rivven/lock/1/a/", Some(Owner::Lock("a"))),
     ("rivven/lock/1/ab/", None),
-    ("rivven/lock/2/ab/", Some((Resource::Lock, "ab"))),
+    ("rivven/lock/2/ab/", Some(Owner::Lock("ab"))),
     // `other` is no known kind of system key.
     ("rivven/other/1/a/", None),
     ("z", None),
@@ -57,17 +74,18 @@ fn check_single_key(rng: &mut Stream, grants: &[Grant], access: Access) {
 
 /// Checks that the authorizer allows access to a range only if the model allows it to each key in the range.
 fn check_range(rng: &mut Stream, grants: &[Grant], access: Access, marks: &mut MarkCounts) {
-    let (start, range) = random_checked_range(rng);
+    let (lower_bound, range) = draw_and_check_range(rng);
     if authorizer_allows(grants, access, range.clone()) {
         marks.add(Mark::Granted, 1);
         for (key, owner) in KEYS {
             // Only a range that starts among the system keys sees them.
-            let is_visible = is_system(start) || !is_system(key);
-            let is_accessed = range.contains(key.as_bytes()) && is_visible;
-            assert!(
-                !is_accessed || model_allows(grants, access, key, owner),
-                "{grants:?} allow {access} of {key} in {range:?}"
-            );
+            let is_visible = is_system(lower_bound) || !is_system(key);
+            if is_visible && range.contains(key.as_bytes()) {
+                assert!(
+                    model_allows(grants, access, key, owner),
+                    "{grants:?} allow {access} of {key} in {range:?}"
+                );
+            }
         }
     }
 }
@@ -77,8 +95,9 @@ pub(super) fn random_grant(rng: &mut Stream) -> Grant {
     let resource = *pick(rng, &[Resource::Key, Resource::Key, Resource::Lock, Resource::Group]);
     match rng.below(3) {
         0 => Grant::exact(access, resource, random_key(rng)),
+        // `Grant::new` grants all names with a prefix.
         1 => Grant::new(access, resource, random_key(rng)),
-        // Short prefixes cover many names. `r` is also a prefix of the system keys, but must not grant them as keys.
+        // Short prefixes cover many names. `r` is also a prefix of the system keys, but must not grant them.
         _ => Grant::new(access, resource, *pick(rng, &["", "a", "r"])),
     }
 }
@@ -89,29 +108,33 @@ fn random_key(rng: &mut Stream) -> &'static str {
 }
 
 /// Draws a range and checks which keys it contains. Returns its lower bound, and the range.
-fn random_checked_range(rng: &mut Stream) -> (&'static str, Range) {
-    let mut start = random_key(rng);
+fn draw_and_check_range(rng: &mut Stream) -> (&'static str, Range) {
+    let start = random_key(rng);
     let end = random_key(rng);
-    let (range, model_contains): (Range, &dyn Fn(&str) -> bool) = match rng.below(4) {
-        0 => (Range::key(start), &move |key| key == start),
-        1 => (Range::prefix(start), &move |key| key.starts_with(start)),
-        2 => (Range::between(start, end), &move |key| start <= key && key < end),
-        _ => {
-            start = LOWEST_KEY;
-            (Range::all(), &|_| true)
-        }
+    let kind = *pick(rng, &[RangeKind::SingleKey, RangeKind::Prefix, RangeKind::Between, RangeKind::All]);
+    let (lower_bound, range) = match kind {
+        RangeKind::SingleKey => (start, Range::key(start)),
+        RangeKind::Prefix => (start, Range::prefix(start)),
+        RangeKind::Between => (start, Range::between(start, end)),
+        RangeKind::All => (LOWEST_KEY, Range::all()),
     };
     // Some ranges resume at a later key, as for the next page of a scan.
     let resume_key = if rng.chance(1, 3) { random_key(rng) } else { LOWEST_KEY };
     let range = range.starting_at(resume_key.into());
     for (key, _) in KEYS {
+        let is_in_full_range = match kind {
+            RangeKind::SingleKey => key == start,
+            RangeKind::Prefix => key.starts_with(start),
+            RangeKind::Between => start <= key && key < end,
+            RangeKind::All => true,
+        };
         assert_eq!(
             range.contains(key.as_bytes()),
-            model_contains(key) && key >= resume_key,
+            is_in_full_range && key >= resume_key,
             "{key} in {range:?}"
         );
     }
-    (start.max(resume_key), range)
+    (lower_bound.max(resume_key), range)
 }
 
 /// Returns whether the store's authorizer lets a client read or delete a range. Also checks the error of a denial.
@@ -132,16 +155,22 @@ fn authorizer_allows(grants: &[Grant], access: Access, range: Range) -> bool {
     false
 }
 
-fn model_allows(grants: &[Grant], access: Access, key: &str, owner: Option<(Resource, &str)>) -> bool {
-    // A grant to write includes reading.
+fn model_allows(grants: &[Grant], access: Access, key: &str, owner: Option<Owner>) -> bool {
+    // `Access::Write` is greater than `Access::Read`, and includes it.
     grants.iter().any(|grant| grant.access >= access && covers_key(grant, key, owner))
 }
 
 /// Returns whether a grant covers a key, either directly or through the lock or the group that owns the key.
-fn covers_key(grant: &Grant, key: &str, owner: Option<(Resource, &str)>) -> bool {
+fn covers_key(grant: &Grant, key: &str, owner: Option<Owner>) -> bool {
     // Only a grant whose own prefix is a system key covers system keys directly.
-    let is_direct = covers_name(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
-    is_direct || owner.is_some_and(|(resource, name)| covers_name(grant, resource, name))
+    let covers_directly =
+        covers_name(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
+    let covers_owner = match owner {
+        Some(Owner::Lock(name)) => covers_name(grant, Resource::Lock, name),
+        Some(Owner::Group(name)) => covers_name(grant, Resource::Group, name),
+        None => false,
+    };
+    covers_directly || covers_owner
 }
 
 fn covers_name(grant: &Grant, resource: Resource, name: &str) -> bool {

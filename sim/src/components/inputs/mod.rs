@@ -1,7 +1,7 @@
 //! Gives generated and mutated input to the parsers and checks of the library.
 //!
 //! Each verdict is compared with an independent statement of its rule: valid input is accepted and survives a round
-//! trip, and invalid input is refused. A cluster of one node receives the changes of the policy, and records the flights.
+//! trip, and invalid input is refused. The checks of the access policy and of flight recordings use a single node.
 
 mod authorities;
 mod clients;
@@ -22,20 +22,24 @@ use self::marks::Mark;
 use super::{MarkCounts, Outcome};
 use crate::kit::runtime::panics::caught;
 
-type Check = fn(&mut Stream, &mut MarkCounts);
+struct Check {
+    /// Also the name of the check's random stream.
+    name: &'static str,
+    cases_per_seed: u64,
+    run_case: fn(&mut Stream, &mut MarkCounts),
+}
 
-/// The checks, each with its name and the number of its cases in a seed.
-const CHECKS: [(&str, u64, Check); 10] = [
-    ("names", 40, names::check),
-    ("secrets", 8, secrets::check),
-    ("grants", 40, grants::check),
-    ("settings", 8, settings::check),
-    ("primitives", 1, primitives::check),
-    ("policy", 1, policy::check),
-    ("credentials", 1, credentials::check),
-    ("authorities", 1, authorities::check),
-    ("clients", 1, clients::check),
-    ("flights", 1, flights::check),
+const CHECKS: [Check; 10] = [
+    Check { name: "names", cases_per_seed: 40, run_case: names::check },
+    Check { name: "secrets", cases_per_seed: 8, run_case: secrets::check },
+    Check { name: "grants", cases_per_seed: 40, run_case: grants::check },
+    Check { name: "settings", cases_per_seed: 8, run_case: settings::check },
+    Check { name: "primitives", cases_per_seed: 1, run_case: primitives::check },
+    Check { name: "policy", cases_per_seed: 1, run_case: policy::check },
+    Check { name: "credentials", cases_per_seed: 1, run_case: credentials::check },
+    Check { name: "authorities", cases_per_seed: 1, run_case: authorities::check },
+    Check { name: "clients", cases_per_seed: 1, run_case: clients::check },
+    Check { name: "flights", cases_per_seed: 1, run_case: flights::check },
 ];
 
 /// Runs one seed. With `verbose`, it prints the events of the run.
@@ -43,15 +47,15 @@ const CHECKS: [(&str, u64, Check); 10] = [
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut marks = MarkCounts::default().including(Mark::ALL);
     let result = caught(|| {
-        for (name, cases, check) in CHECKS {
+        for Check { name, cases_per_seed, run_case } in CHECKS {
             if verbose {
                 println!("checking {name}");
             }
             let mut rng = Seed::new(seed).stream(name, 0);
-            for _ in 0..cases {
-                check(&mut rng, &mut marks);
+            for _ in 0..cases_per_seed {
+                run_case(&mut rng, &mut marks);
             }
         }
     });
-    Outcome { trace: 0, marks, violation: result.err() }
+    Outcome { marks, violation: result.err(), ..Outcome::default() }
 }

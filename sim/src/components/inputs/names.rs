@@ -1,7 +1,7 @@
 //! Cluster names, addresses, principals and IDs of certificates.
 
 use core::fmt::{Debug, Display};
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv6Addr};
 use core::num::{NonZeroU16, NonZeroU64};
 use core::str::FromStr;
 
@@ -16,25 +16,37 @@ use super::marks::Mark;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
+const DNS_LABEL_BYTES_MAX: usize = 63;
+const HOST_BYTES_MAX: usize = 255;
+const CERTIFICATE_ID_DIGITS: usize = 32;
+/// First octet of each IPv4 loopback address.
+const LOOPBACK_OCTET: u8 = 127;
+/// The characters that a mutation may insert.
+const INSERTED_CHARACTERS: &str = "--.:[]+0aZ_ \né";
+
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let text = random_name(rng);
-    let name = check_parse::<ClusterName>(&text, is_dns_label(&text));
-    marks.add(Mark::NameAccepted, u64::from(name.is_some()));
+    let cluster_name = check_parse::<ClusterName>(&text, is_dns_label(&text));
+    marks.add_if(Mark::NameAccepted, cluster_name.is_some());
     check_parse::<Principal>(&text, is_principal(&text));
-    check_parse::<CertificateId>(&text, text.len() == 32 && consists_of(&text, "0123456789abcdefABCDEF"));
+    check_parse::<CertificateId>(&text, is_certificate_id(&text));
     if let Some(address) = check_parse::<PeerName>(&text, is_address(&text)) {
         let is_local = match address.host().parse() {
-            Ok(IpAddr::V4(ip)) => ip.octets()[0] == 127,
-            Ok(IpAddr::V6(ip)) => ip.to_bits() == 1,
+            Ok(IpAddr::V4(ip)) => ip.octets()[0] == LOOPBACK_OCTET,
+            Ok(IpAddr::V6(ip)) => ip == Ipv6Addr::LOCALHOST,
             Err(_) => address.host() == "localhost",
         };
         assert_eq!(address.is_local(), is_local, "whether {text:?} is local");
     }
 }
 
+/// Draws a text that is, or nearly is, a valid name of some kind.
 fn random_name(rng: &mut Stream) -> String {
+    let boundary_lengths =
+        [0, 1, DNS_LABEL_BYTES_MAX, DNS_LABEL_BYTES_MAX + 1, HOST_BYTES_MAX, HOST_BYTES_MAX + 1];
     let stem = match rng.below(4) {
-        0 => "a".repeat(*pick(rng, &[0, 1, 63, 64, 255, 256])),
+        0 => "a".repeat(*pick(rng, &boundary_lengths)),
+        // The ID of a certificate, half in lowercase and half in uppercase.
         1 => format!("{:016x}{:016X}", rng.draw(), rng.draw()),
         _ => (*pick(rng, &["node-1", "client", "localhost", "127.0.0.1", "10.0.0.1", "[::1]", "::1"]))
             .to_owned(),
@@ -42,13 +54,19 @@ fn random_name(rng: &mut Stream) -> String {
     let suffix = pick(rng, &["", "", ":0", ":1", ":65535", ":65536", ".client", ".operator", ".node-1"]);
     let mut characters: Vec<char> = stem.chars().chain(suffix.chars()).collect();
     for _ in 0..rng.below(3) {
-        let start = below(rng, characters.len() + 1);
-        let end = characters.len().min(start + below(rng, 2));
-        // A draw beyond the last character inserts nothing.
-        let replacement = "--.:[]+0aZ_ \né".chars().nth(below(rng, 16));
-        characters.splice(start..end, replacement);
+        mutate(rng, &mut characters);
     }
     characters.into_iter().collect()
+}
+
+/// Removes at most one character, and inserts at most one in its place.
+fn mutate(rng: &mut Stream, characters: &mut Vec<char>) {
+    let position = below(rng, characters.len() + 1);
+    let removed_count = below(rng, 2);
+    let removed_end = (position + removed_count).min(characters.len());
+    // Two of the 16 draws are beyond the last character, and insert nothing.
+    let inserted: Option<char> = INSERTED_CHARACTERS.chars().nth(below(rng, 16));
+    characters.splice(position..removed_end, inserted);
 }
 
 /// Checks that parsing succeeds exactly if the text is valid, and that the value survives all round trips.
@@ -73,9 +91,14 @@ pub(super) fn check_encodings<T: Debug + DeserializeOwned + PartialEq + Serializ
 }
 
 fn is_dns_label(text: &str) -> bool {
-    (1..=63).contains(&text.len())
-        && text.trim_matches('-') == text
+    (1..=DNS_LABEL_BYTES_MAX).contains(&text.len())
+        && !text.starts_with('-')
+        && !text.ends_with('-')
         && consists_of(text, "abcdefghijklmnopqrstuvwxyz0123456789-")
+}
+
+fn is_certificate_id(text: &str) -> bool {
+    text.len() == CERTIFICATE_ID_DIGITS && consists_of(text, "0123456789abcdefABCDEF")
 }
 
 fn is_principal(text: &str) -> bool {
@@ -88,9 +111,11 @@ fn is_principal(text: &str) -> bool {
 
 fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
-    let is_unambiguous = matches!(host.as_bytes(), [b'[', .., b']']) || !host.contains(':');
-    let is_one_word = host.split_whitespace().eq([host]);
-    let is_valid_host = is_unambiguous && is_one_word && host.len() < 256;
+    // A host with colons, such as an IPv6 address, needs brackets.
+    let is_bracketed = host.starts_with('[') && host.ends_with(']');
+    let is_unambiguous = is_bracketed || !host.contains(':');
+    let is_one_word = !host.is_empty() && !host.contains(char::is_whitespace);
+    let is_valid_host = is_unambiguous && is_one_word && host.len() <= HOST_BYTES_MAX;
     is_valid_host && port.parse::<NonZeroU16>().is_ok()
 }
 

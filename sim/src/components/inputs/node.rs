@@ -23,7 +23,9 @@ pub(super) struct SingleNode {
 }
 
 pub(super) fn single_node_config() -> Config {
-    let mut config = Config::new(node_id(1), "node1:1".parse().expect("an address"), BTreeSet::new());
+    let peers = BTreeSet::new();
+    let mut config = Config::new(node_id(1), "node1:1".parse().expect("an address"), peers);
+    // Without peers, the node need not wait before it bootstraps the cluster.
     config.limits.founding_delay = Duration::ZERO;
     config
 }
@@ -69,6 +71,7 @@ impl SingleNode {
         self.node.handle(self.now, input);
     }
 
+    /// Carries out the node's outputs and feeds back their completions, until the node is idle. Returns its replies.
     fn drain_outputs(&mut self) -> Vec<Reply> {
         let mut completions = VecDeque::new();
         let mut replies = Vec::new();
@@ -80,7 +83,9 @@ impl SingleNode {
                 match output {
                     Output::Write(batch) => completions.push_back(Input::Written(batch.id)),
                     Output::BuildSnapshot => {
-                        completions.extend(self.node.poll_job().map(rivven_cluster::node::Job::run))
+                        if let Some(job) = self.node.poll_job() {
+                            completions.push_back(job.run());
+                        }
                     }
                     Output::SaveSnapshot(_) => completions.push_back(Input::SnapshotSaved),
                     Output::Reply { reply, .. } => replies.push(reply),
@@ -95,8 +100,8 @@ impl SingleNode {
             if let Some(recorder) = &mut self.flight_recorder {
                 recorder.settled(&self.node);
             }
-            let Some(input) = completions.pop_front() else { return replies };
-            self.handle(input);
+            let Some(completion) = completions.pop_front() else { return replies };
+            self.handle(completion);
         }
     }
 }

@@ -15,35 +15,30 @@ use crate::components::MarkCounts;
 use crate::components::envelope::{self, CHANGE_POLICY};
 use crate::kit::runtime::choice::pick;
 
+// The model's own copies of the policy's limits.
 const RESTRICTED_CLIENTS_MAX: usize = 1024;
 const REVOCATIONS_MAX: usize = 16_384;
-/// Maximum number of grants of one client.
 const GRANTS_PER_CLIENT_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 128;
 
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
-    let client = |number| format!("{number}.client").parse().expect("a principal");
-    // A few seeds begin with a table that is full.
-    let mut changes = match rng.below(200) {
-        0 => (0..REVOCATIONS_MAX).map(|number| Change::Revoke(Revocation::Name(client(number)))).collect(),
-        1..=4 => {
-            (0..RESTRICTED_CLIENTS_MAX).map(|number| Change::Restrict(client(number), Vec::new())).collect()
-        }
-        _ => Vec::new(),
-    };
+    let mut changes = initial_changes(rng);
     changes.extend((0..30).map(|_| random_change(rng)));
     let mut single_node = SingleNode::start(Seed::new(rng.draw()));
     let mut model = Model::default();
     for change in changes {
-        match (model.apply(&change), single_node.send_request(envelope::request(CHANGE_POLICY, &change))) {
+        let expected = model.apply(&change);
+        let reply = single_node.send_request(envelope::request(CHANGE_POLICY, &change));
+        match (expected, reply) {
             (Ok(()), Reply::Done { .. }) => {}
+            // A refusal is an answer in an envelope, whose last field is the error.
             (Err(error), Reply::Answer { answer, .. }) if answer.ends_with(&codec::encode(&error)) => {
                 let mark = if matches!(change, Change::Revoke(_)) {
                     Mark::RevocationsFull
                 } else {
                     Mark::ClientsFull
                 };
-                marks.add(mark, u64::from(error == PolicyError::Full));
+                marks.add_if(mark, error == PolicyError::Full);
             }
             (expected, reply) => panic!("expected {expected:?}, but got {reply:?} for `{change}`"),
         }
@@ -54,14 +49,31 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     assert!(clients.eq(model.clients), "the grants differ from the model");
 }
 
+/// In a few seeds, returns the changes that fill the table of revocations or that of restricted clients.
+fn initial_changes(rng: &mut Stream) -> Vec<Change> {
+    let client = |number| format!("{number}.client").parse().expect("a principal");
+    let revoke = |number| Change::Revoke(Revocation::Name(client(number)));
+    let restrict = |number| Change::Restrict(client(number), Vec::new());
+    match rng.below(200) {
+        0 => (0..REVOCATIONS_MAX).map(revoke).collect(),
+        1..=4 => (0..RESTRICTED_CLIENTS_MAX).map(restrict).collect(),
+        _ => Vec::new(),
+    }
+}
+
 fn random_change(rng: &mut Stream) -> Change {
     let names = ["1.client", "1.client", "a.client", "client", "operator", "a.operator", "node-1", "node-2"];
     let principal = pick(rng, &names).parse().expect("a principal");
     let topic_grant = |prefix_bytes| Grant::new(Access::Read, Resource::Topic, "t".repeat(prefix_bytes));
-    // The first two arms are at a limit or just beyond it: the number of grants, and the length of a prefix.
     let grants = match rng.below(12) {
-        0 => (0..*pick(rng, &[GRANTS_PER_CLIENT_MAX, GRANTS_PER_CLIENT_MAX + 1])).map(topic_grant).collect(),
+        // The most grants that are allowed, or one more. Their prefixes differ in length, so none are equal.
+        0 => {
+            let grant_count = *pick(rng, &[GRANTS_PER_CLIENT_MAX, GRANTS_PER_CLIENT_MAX + 1]);
+            (0..grant_count).map(topic_grant).collect()
+        }
+        // The longest prefix that is allowed, or one byte more.
         1 => vec![topic_grant(*pick(rng, &[PREFIX_BYTES_MAX, PREFIX_BYTES_MAX + 1]))],
+        // Always the same grant, so that a withdrawal often finds it.
         2..=5 => vec![topic_grant(1)],
         _ => vec![random_grant(rng)],
     };
@@ -89,19 +101,19 @@ impl Model {
             Change::Grant(client, grants) => {
                 let added = grants.iter().cloned().collect();
                 self.validate(client, &added)?;
-                self.set_grants(client, self.grants_of(client)? | &added)
+                self.set_grants(client, self.grants_of(client)?.union(&added).cloned().collect())
             }
             Change::Withdraw(client, grants) => {
                 let withdrawn = grants.iter().cloned().collect();
                 self.validate(client, &withdrawn)?;
-                self.set_grants(client, self.grants_of(client)? - &withdrawn)
+                self.set_grants(client, self.grants_of(client)?.difference(&withdrawn).cloned().collect())
             }
             Change::Unrestrict(client) if client.role() != Caller::Client => Err(PolicyError::NotAClient),
             Change::Unrestrict(client) => {
                 self.clients.remove(client);
                 Ok(())
             }
-            Change::Revoke(Revocation::Name(name)) => self.revoke(name),
+            Change::Revoke(Revocation::Name(principal)) => self.revoke(principal),
             Change::Reinstate(revocation) => {
                 self.revocations.remove(revocation);
                 Ok(())
@@ -112,7 +124,8 @@ impl Model {
 
     /// Returns the grants of a client. A client without grants of its own has those of the unnamed client.
     fn grants_of(&self, client: &Principal) -> Result<&BTreeSet<Grant>, PolicyError> {
-        let default_grants = self.clients.get(&Caller::Client.into());
+        let unnamed_client = Principal::from(Caller::Client);
+        let default_grants = self.clients.get(&unnamed_client);
         self.clients.get(client).or(default_grants).ok_or(PolicyError::Unrestricted)
     }
 
@@ -122,12 +135,12 @@ impl Model {
         Ok(())
     }
 
-    fn revoke(&mut self, name: &Principal) -> Result<(), PolicyError> {
-        let revocation = Revocation::Name(*name);
+    fn revoke(&mut self, principal: &Principal) -> Result<(), PolicyError> {
+        let revocation = Revocation::Name(*principal);
         let is_full = self.revocations.len() == REVOCATIONS_MAX && !self.revocations.contains(&revocation);
-        match name.role() {
+        match principal.role() {
             // The unnamed operator sends the changes, and node 1 is the only member.
-            Caller::Operator if name.name().is_none() => Err(PolicyError::OwnAccess),
+            Caller::Operator if principal.name().is_none() => Err(PolicyError::OwnAccess),
             Caller::Node(node) if node.value() == 1 => Err(PolicyError::Member(node)),
             _ if is_full => Err(PolicyError::Full),
             Caller::Client | Caller::Operator | Caller::Node(_) => {
@@ -137,7 +150,7 @@ impl Model {
         }
     }
 
-    /// Checks that the principal is a client, and that these grants and its entry are within the limits.
+    /// Checks that the principal is a client, that its grants are within the limits, and that the table has room for it.
     fn validate(&self, client: &Principal, grants: &BTreeSet<Grant>) -> Result<(), PolicyError> {
         if client.role() != Caller::Client {
             Err(PolicyError::NotAClient)

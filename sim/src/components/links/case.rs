@@ -8,13 +8,19 @@ use rivven_cluster::rng::Seed;
 
 /// Number of cases without random draws: all combinations of a transfer, a partition count, a round trip and a bandwidth.
 pub const FIXED_CASE_COUNT: u64 = 36;
+/// Minimum size of a transfer.
+const PAYLOAD_BYTES_MIN: u64 = 6_000_000;
 /// Bytes of a producer's full batch.
 pub(super) const BATCH_BYTES: u64 = 256 * 1024;
 
+/// The traffic whose throughput is measured.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Transfer {
+    /// The far client writes to the near nodes.
     Produce,
+    /// The far client reads from the near nodes.
     Consume,
+    /// The far node replicates from the near nodes after a restart.
     CatchUp,
 }
 
@@ -27,7 +33,7 @@ pub(super) enum Neighbor {
     OutOfSync,
     /// Writes to partitions on node 2, whose disk is full.
     Overloaded,
-    /// Joins a group with a backlog in this many partitions, and never asks for records.
+    /// Joins a consumer group with a backlog in this many partitions, and never asks for records.
     Stalled(u32),
 }
 
@@ -36,6 +42,7 @@ pub(super) enum Neighbor {
 pub struct Case {
     pub(super) transfer: Transfer,
     pub(super) partition_count: u32,
+    /// Bandwidth of the link in Mbit/s.
     pub(super) bandwidth_mbits: u64,
     pub(super) round_trip: Duration,
     pub(super) record_bytes: u64,
@@ -50,14 +57,20 @@ impl Case {
     /// Returns the case of a seed.
     #[must_use]
     pub fn from_seed(seed: u64) -> Case {
-        // Each digit of the fixed case's number, in a mixed radix, selects the value of one dimension.
-        let mut remaining_digits = to_usize(seed % FIXED_CASE_COUNT);
+        let fixed_case = Case::fixed(seed % FIXED_CASE_COUNT);
+        // Seeds are counted from 1, so the first `FIXED_CASE_COUNT` of them cover each fixed case once.
+        if seed <= FIXED_CASE_COUNT { fixed_case } else { fixed_case.randomized(Seed::new(seed)) }
+    }
+
+    fn fixed(case_number: u64) -> Case {
+        // Each digit of the number, in a mixed radix, selects the value of one dimension.
+        let mut remaining_digits = to_usize(case_number);
         let mut next_digit = |base| {
             let digit = remaining_digits % base;
             remaining_digits /= base;
             digit
         };
-        let fixed_case = Case {
+        Case {
             transfer: [Transfer::Produce, Transfer::Consume, Transfer::CatchUp][next_digit(3)],
             partition_count: [1, 64][next_digit(2)],
             round_trip: Duration::from_millis([200, 2][next_digit(2)]),
@@ -66,52 +79,67 @@ impl Case {
             queue_delay_max: Duration::from_millis(50),
             neighbor: None,
             has_diverged: false,
-        };
-        let mut rng = Seed::new(seed).stream("link", 0);
+        }
+    }
+
+    /// Keeps the transfer, the partition count and the bandwidth, and draws the other parameters.
+    fn randomized(self, seed: Seed) -> Case {
+        let mut rng = seed.stream("link", 0);
         let round_trip = Duration::from_millis(rng.between(2, 201));
         // Records have 1 to 64 KB, and the queue holds 10 ms to about 5 s.
         let record_bytes = 1000 << rng.below(7);
         let queue_delay_max = Duration::from_millis(10 << rng.below(10));
         let prefers_noisy_neighbor = rng.chance(1, 2);
-        let neighbor = match (fixed_case.transfer, prefers_noisy_neighbor) {
+        let neighbor = match (self.transfer, prefers_noisy_neighbor) {
             (Transfer::CatchUp, _) => None,
-            (Transfer::Produce, true) if fixed_case.partition_count == 1 => Some(Neighbor::Overloaded),
+            // Node 2 leads no partition of this transfer, so its disk may be full.
+            (Transfer::Produce, true) if self.partition_count == 1 => Some(Neighbor::Overloaded),
             (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
-            (Transfer::Consume, true) if fixed_case.bandwidth_mbits == 200 => Some(Neighbor::Stalled(400)),
-            // On the slowest link, one batch of these larger partitions takes several seconds.
-            (Transfer::Consume, true) if fixed_case.bandwidth_mbits == 2 => Some(Neighbor::Stalled(80)),
+            (Transfer::Consume, true) if self.bandwidth_mbits == 200 => Some(Neighbor::Stalled(400)),
+            // Fewer partitions share the same backlog, so a batch is larger, and takes seconds on the slowest link.
+            (Transfer::Consume, true) if self.bandwidth_mbits == 2 => Some(Neighbor::Stalled(80)),
             (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
         };
         let has_diverged =
-            fixed_case.transfer == Transfer::CatchUp && fixed_case.partition_count == 1 && rng.chance(2, 3);
-        let random_case =
-            Case { round_trip, record_bytes, queue_delay_max, neighbor, has_diverged, ..fixed_case };
-        if seed <= FIXED_CASE_COUNT { fixed_case } else { random_case }
+            self.transfer == Transfer::CatchUp && self.partition_count == 1 && rng.chance(2, 3);
+        Case { round_trip, record_bytes, queue_delay_max, neighbor, has_diverged, ..self }
+    }
+
+    /// Returns whether the records of the transfer travel from the near side of the link to the far side.
+    pub(super) fn flows_to_far_side(&self) -> bool {
+        self.transfer != Transfer::Produce
     }
 
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
     pub(super) fn records_per_partition(&self) -> u64 {
-        // The transfer lasts at least a second and 45 round trips, and has at least 6 MB.
-        let duration_millis = 1000 + 45 * saturating_u64(self.round_trip.as_millis());
-        // In a round, each partition transfers one full batch.
-        let rounds_min = if self.neighbor == Some(Neighbor::Quiet) { 3 } else { 0 };
-        let bytes =
-            (self.bytes_per_milli() * duration_millis).max(6_000_000).max(self.round_bytes() * rounds_min);
-        bytes.div_ceil(self.record_bytes * u64::from(self.partition_count))
+        let duration_min = Duration::from_secs(1) + self.round_trip * 45;
+        let bytes_in_duration = self.bytes_per_milli() * saturating_u64(duration_min.as_millis());
+        let mut payload_bytes = bytes_in_duration.max(PAYLOAD_BYTES_MIN);
+        // The quiet neighbor begins some of its calls only after the first round.
+        if self.neighbor == Some(Neighbor::Quiet) {
+            payload_bytes = payload_bytes.max(3 * self.round_bytes());
+        }
+        payload_bytes.div_ceil(self.record_bytes * u64::from(self.partition_count))
+    }
+
+    /// Returns the number of records in all partitions.
+    pub(super) fn record_count(&self) -> u64 {
+        self.records_per_partition() * u64::from(self.partition_count)
     }
 
     /// Returns the bandwidth of the link in bytes per millisecond.
     pub(super) fn bytes_per_milli(&self) -> u64 {
-        self.bandwidth_mbits * 125
+        self.bandwidth_mbits * 1000 / 8
     }
 
-    /// Returns the bytes of one full batch of each partition.
+    /// Returns the bytes of a *round*, in which each partition transfers one full batch.
     pub(super) fn round_bytes(&self) -> u64 {
         BATCH_BYTES * u64::from(self.partition_count)
     }
 
+    /// Returns the total size of the values of all records.
     pub(super) fn payload_bytes(&self) -> u64 {
-        self.records_per_partition() * self.record_bytes * u64::from(self.partition_count)
+        self.record_count() * self.record_bytes
     }
 
     /// Returns the percentage of the link that a transfer must fill. If its queue is very short, each loss leaves the link idle.
@@ -121,11 +149,12 @@ impl Case {
 
     /// Returns the time in which a restarted node is dialled again, registers, and receives its first batches.
     pub(super) fn restart_timeout(&self) -> Duration {
-        Duration::from_secs(2) + self.round_trip * 15 + self.transmission_time(512 * 1024)
+        Duration::from_secs(2) + self.round_trip * 15 + self.transmission_time(2 * BATCH_BYTES)
     }
 
     /// Returns the time that this many bytes take on the link.
     pub(super) fn transmission_time(&self, bytes: u64) -> Duration {
+        // 1 Mbit/s is one bit per microsecond.
         Duration::from_micros(bytes * 8 / self.bandwidth_mbits)
     }
 }
@@ -134,8 +163,8 @@ impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Case {
             transfer,
-            partition_count: partitions,
-            bandwidth_mbits: mbits,
+            partition_count,
+            bandwidth_mbits,
             round_trip,
             record_bytes,
             queue_delay_max,
@@ -144,7 +173,7 @@ impl fmt::Display for Case {
         } = self;
         write!(
             f,
-            "{transfer:?}, {partitions} partitions, {mbits} Mbit/s, round trip {round_trip:?}, queue {queue_delay_max:?}, records of {record_bytes} bytes"
+            "{transfer:?}, {partition_count} partitions, {bandwidth_mbits} Mbit/s, round trip {round_trip:?}, queue {queue_delay_max:?}, records of {record_bytes} bytes"
         )?;
         if *has_diverged {
             f.write_str(", after an unclean election")?;

@@ -23,7 +23,9 @@ use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::identities::{credentials, node_id};
 use crate::components::wire::Wire;
 
+/// The topic of the measured transfer.
 pub(in crate::components) const TOPIC: &str = "records";
+/// The topic of all other records.
 pub(super) const NEIGHBOR_TOPIC: &str = "neighbor";
 /// The byte of which the values of records consist. Its value does not matter.
 pub(super) const FILLER_BYTE: u8 = 7;
@@ -32,15 +34,17 @@ pub(super) const FIRST_NODE: u8 = 1;
 pub(super) const SECOND_NODE: u8 = 2;
 /// The node on the far side of the link.
 pub(super) const FAR_NODE: u8 = 3;
+const NODE_COUNT: usize = 3;
 /// The host of the client, also on the far side.
 const FAR_CLIENT_HOST: u8 = 4;
 /// The node whose disk is full in the cases with an overloaded neighbor.
 pub(super) const OVERLOADED_NODE: u8 = SECOND_NODE;
 /// Number of the certificate authority that issues all credentials.
 const ISSUER: usize = 0;
-const PORT: u16 = 9093;
+const NODE_PORT: u16 = 9093;
 /// Interval at which a condition is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(in crate::components) struct Cluster {
     pub(super) wire: Wire,
@@ -55,12 +59,13 @@ pub(in crate::components) struct Cluster {
 }
 
 pub(super) fn address(host: u8, port: u16) -> SocketAddr {
+    // The wire takes subnet 1 for its far side.
     let subnet = if host >= FAR_NODE { 1 } else { 0 };
     SocketAddr::new(Ipv4Addr::new(10, 0, subnet, host).into(), port)
 }
 
 fn peer_name(host: u8) -> PeerName {
-    address(host, PORT).to_string().parse().expect("an address is a name")
+    address(host, NODE_PORT).to_string().parse().expect("an address is a name")
 }
 
 pub(super) fn id_of_node(host: u8) -> NodeId {
@@ -87,50 +92,52 @@ impl Cluster {
         }
         cluster.nodes[&FIRST_NODE].wait_ready().await.expect("the cluster forms");
         let partition_manager = open_manager(cluster.near_client()).await;
-        partition_manager.wait_for_nodes(FAR_NODE.into()).await;
+        partition_manager.wait_for_nodes(NODE_COUNT).await;
         while partition_manager.with_metadata(|metadata| metadata.feature_level()) < FEATURE_LEVEL {
             sleep(POLL_INTERVAL).await;
         }
         cluster
     }
 
-    /// Opens a socket, and returns an environment that uses it. Without a port, the socket gets an unused one.
-    fn environment(&mut self, host: u8, port: Option<u16>) -> Environment {
+    /// Opens a socket, and returns the QUIC environment that uses it. Without a port, the socket gets an unused one.
+    fn open_environment(&mut self, host: u8, port: Option<u16>) -> Environment {
         self.socket_count += 1;
-        let address = address(host, port.unwrap_or(self.socket_count));
-        self.wire.environment(address, address)
+        let unused_port = self.socket_count;
+        let address = address(host, port.unwrap_or(unused_port));
+        let bound_address = address;
+        self.wire.environment(address, bound_address)
     }
 
     pub(super) async fn start_node(&mut self, host: u8) {
-        let mut config = Config::new(
-            id_of_node(host),
-            peer_name(host),
-            (FIRST_NODE..=FAR_NODE).filter(|peer| *peer != host).map(peer_name).collect(),
-        );
+        let peers = (FIRST_NODE..=FAR_NODE).filter(|peer| *peer != host).map(peer_name).collect();
+        let mut config = Config::new(id_of_node(host), peer_name(host), peers);
         config.partitioning = Some(Partitioning::default());
-        let environment = self.environment(host, Some(PORT));
-        let client_socket = self.environment(host, None);
+        let node_environment = self.open_environment(host, Some(NODE_PORT));
+        let client_environment = self.open_environment(host, None);
         let (storage, mut durable) = self.disks.entry(host).or_default().open();
         // The overloaded node believes that it lacks more space than any deletion could free.
-        let missing = (self.overloaded_node == Some(host)).then_some(u64::MAX);
-        durable.logs = durable.logs.with_room(Room { missing, ..Room::default() });
-        let parts = Parts { seams: environment, gossip: None, storage, durable, clock: self.wire.clone() };
+        let missing_bytes = if self.overloaded_node == Some(host) { Some(u64::MAX) } else { None };
+        let disk_space = Room { missing: missing_bytes, ..Room::default() };
+        durable.logs = durable.logs.with_room(disk_space);
+        let parts =
+            Parts { seams: node_environment, gossip: None, storage, durable, clock: self.wire.clone() };
+        let unused_directory = PathBuf::new();
         let builder = NodeBuilder::new(
             config,
-            address(host, PORT),
-            PathBuf::new(),
+            address(host, NODE_PORT),
+            unused_directory,
             credentials(Caller::Node(id_of_node(host)), ISSUER),
         );
         // The node may open only one further socket, which is that of its own client.
-        let client_socket = Mutex::new(Some(client_socket));
-        let open_socket = move |_| lock(&client_socket).take().ok_or(io::ErrorKind::AddrInUse.into());
-        let operator = credentials(Caller::Operator, ISSUER);
+        let client_environment = Mutex::new(Some(client_environment));
+        let open_socket = move |_| lock(&client_environment).take().ok_or(io::ErrorKind::AddrInUse.into());
+        let operator_credentials = credentials(Caller::Operator, ISSUER);
         let observer = ();
         let node = RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),
             open_socket,
-            operator,
+            operator_credentials,
             tokio::spawn,
             KeyValue::default(),
             observer,
@@ -149,26 +156,24 @@ impl Cluster {
 
     /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
     pub(super) async fn create_transfer_topic(&self, partition_count: u32, is_replicated: bool) {
-        let replicas = |leader| if is_replicated { vec![leader, FAR_NODE] } else { vec![leader] };
-        let hosts = (0..partition_count).map(leader_of).map(replicas).collect();
+        let replicas_led_by = |leader| if is_replicated { vec![leader, FAR_NODE] } else { vec![leader] };
+        let replica_sets = (0..partition_count).map(leader_of).map(replicas_led_by).collect();
         let min_in_sync = 1;
-        self.create_topic_on(TOPIC, hosts, min_in_sync).await;
+        self.create_topic_on(TOPIC, replica_sets, min_in_sync).await;
     }
 
-    /// Creates a topic with a partition on each of these lists of nodes.
-    pub(super) async fn create_topic_on(&self, name: &str, hosts: Vec<Vec<u8>>, min_in_sync: u16) {
-        let replicas = u16::try_from(hosts[0].len()).expect("there are three nodes");
+    /// Creates a topic with one partition for each replica set. The first node of a set leads.
+    pub(super) async fn create_topic_on(&self, name: &str, replica_sets: Vec<Vec<u8>>, min_in_sync: u16) {
+        let replication_factor = u16::try_from(replica_sets[0].len()).expect("there are three nodes");
         let spec = TopicSpec {
             name: name.to_owned(),
-            replicas,
+            replicas: replication_factor,
             min_in_sync,
             recovery: Default::default(),
             retention: Default::default(),
         };
-        let assignments = hosts
-            .into_iter()
-            .map(|replica_hosts| replica_hosts.into_iter().map(id_of_node).collect())
-            .collect();
+        let assignments =
+            replica_sets.into_iter().map(|hosts| hosts.into_iter().map(id_of_node).collect()).collect();
         let result = self.near_client().propose_metadata(Command::CreateTopic { spec, assignments }).await;
         result.expect("the cluster answers").answer.expect("the topic is valid");
     }
@@ -184,17 +189,18 @@ impl Cluster {
         };
         let operator = self.open_client(host, Caller::Operator);
         loop {
-            // The node may not be active yet.
+            // The election fails until the controller has unfenced the node.
             if let Some(command) = partition_manager.with_metadata(election_command) {
                 let result = operator.propose_metadata(command).await;
                 if result.is_ok_and(|response| response.answer.is_ok()) {
                     return;
                 }
             }
-            sleep(POLL_INTERVAL * 20).await;
+            sleep(ELECTION_RETRY_INTERVAL).await;
         }
     }
 
+    /// Returns the built-in client of node 1, whose requests do not cross the link.
     pub(super) fn near_client(&self) -> Client {
         self.nodes[&FIRST_NODE].client().clone()
     }
@@ -208,13 +214,14 @@ impl Cluster {
             addresses: vec![peer_name(FIRST_NODE), peer_name(SECOND_NODE)],
             timeout: Duration::from_secs(10),
         };
-        Client::open(&self.environment(host, None), &credentials(caller, ISSUER), config)
+        Client::open(&self.open_environment(host, None), &credentials(caller, ISSUER), config)
             .expect("it is valid")
     }
 
     /// Returns the Raft term of a near node.
     pub(super) async fn raft_term(&self) -> Option<Term> {
-        Some(self.nodes[&FIRST_NODE].status().await?.raft?.term)
+        let status = self.nodes[&FIRST_NODE].status().await?;
+        status.raft.map(|raft| raft.term)
     }
 
     /// Returns the number of records on the disk of a node.
@@ -248,7 +255,7 @@ pub(in crate::components) async fn open_manager(client: Client) -> Arc<Partition
     Arc::new(PartitionManager::open(client, PartitionSettings::default()).await.expect("the cluster answers"))
 }
 
-/// Panics when one of these tasks does, and never returns.
+/// Resumes the panic of any of these tasks. It never returns, even if all tasks end.
 pub(super) async fn propagate_panics(tasks: &mut JoinSet<()>) {
     while let Some(result) = tasks.join_next().await {
         if let Err(error) = result {

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use rivven_cluster::driver::{Completion, Disk};
@@ -23,21 +23,33 @@ pub(super) struct DiskImage(Arc<Mutex<Content>>);
 
 #[derive(Default)]
 struct Content {
+    /// The state that a node loads at its start.
     durable: Durable,
+    /// The records of the partitions.
     logs: Logs<Bytes>,
 }
 
 /// The disk of one process.
 pub(super) struct MemoryDisk {
     image: DiskImage,
-    /// Each completion with the time at which it is due.
-    in_flight: VecDeque<(Instant, Completion)>,
+    /// The operations in flight, oldest first.
+    in_flight: VecDeque<Operation>,
+}
+
+/// An operation that has taken effect, but whose completion is yet to be reported.
+struct Operation {
+    due_at: Instant,
+    completion: Completion,
 }
 
 impl DiskImage {
+    fn lock(&self) -> MutexGuard<'_, Content> {
+        lock(&self.0)
+    }
+
     pub(super) fn open(&self) -> (MemoryDisk, Durable) {
         let disk = MemoryDisk { image: self.clone(), in_flight: VecDeque::new() };
-        (disk, lock(&self.0).durable.clone())
+        (disk, self.lock().durable.clone())
     }
 
     /// Returns the number of records in all logs.
@@ -47,26 +59,32 @@ impl DiskImage {
 
     /// Returns the partitions that have records.
     pub(super) fn nonempty_partitions(&self) -> Vec<u32> {
-        self.record_counts().into_iter().filter(|(_, length)| *length > 0).map(|(id, _)| id.number).collect()
+        let nonempty = self.record_counts().into_iter().filter(|(_, count)| *count > 0);
+        nonempty.map(|(partition, _)| partition.number).collect()
     }
 
     fn record_counts(&self) -> SortedMap<PartitionId, u64> {
-        let content = lock(&self.0);
-        let record_logs = content.logs.iter().filter(|(id, _)| id.tombstones_of().is_none());
-        record_logs.map(|(id, log)| (id, log.end().value() - log.start().value())).collect()
+        let mut counts = SortedMap::new();
+        for (partition, log) in self.lock().logs.iter() {
+            let is_tombstone_log = partition.tombstones_of().is_some();
+            if !is_tombstone_log {
+                counts.insert(partition, log.end().value() - log.start().value());
+            }
+        }
+        counts
     }
 }
 
 impl MemoryDisk {
     fn schedule_completion(&mut self, completion: Completion) {
-        self.in_flight.push_back((Instant::now() + LATENCY, completion));
+        self.in_flight.push_back(Operation { due_at: Instant::now() + LATENCY, completion });
     }
 }
 
 impl Disk for MemoryDisk {
     fn submit(&mut self, batch: WriteBatch) {
         {
-            let Content { durable, logs } = &mut *lock(&self.image.0);
+            let Content { durable, logs } = &mut *self.image.lock();
             durable.apply(&batch);
             for change in &batch.logs {
                 logs.apply(change);
@@ -76,7 +94,7 @@ impl Disk for MemoryDisk {
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
-        let batches = lock(&self.image.0).logs.read(&read);
+        let batches = self.image.lock().logs.read(&read);
         self.schedule_completion(Completion::Read(id, Ok(batches)));
     }
 
@@ -85,14 +103,17 @@ impl Disk for MemoryDisk {
         self.schedule_completion(Completion::Saved(Ok(())));
     }
 
-    fn build(&mut self, job: Frozen) {
-        self.schedule_completion(Completion::Built(job.write()));
+    fn build(&mut self, frozen_state: Frozen) {
+        let snapshot = frozen_state.write();
+        self.schedule_completion(Completion::Built(snapshot));
     }
 
     async fn completed(&mut self) -> Completion {
-        let Some((due_at, _)) = self.in_flight.front() else { return core::future::pending().await };
-        sleep_until(*due_at).await;
-        let (_, completion) = self.in_flight.pop_front().expect("it was the first");
-        completion
+        // The operation stays queued during the sleep, so that a cancelled call does not lose it.
+        let Some(&Operation { due_at, .. }) = self.in_flight.front() else {
+            return core::future::pending().await;
+        };
+        sleep_until(due_at).await;
+        self.in_flight.pop_front().expect("it was the first").completion
     }
 }

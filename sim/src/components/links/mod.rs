@@ -10,15 +10,16 @@
 //! share the link with the records. The first 36 seeds are all combinations of three transfers, two partition counts, two
 //! round trips and three bandwidths, with records of 1 KB and a queue of 50 ms. Later seeds also draw the round trip, the size
 //! of the records, a queue of 10 ms to 5 s, and a *neighbor*: another user of the client's `PartitionManager`.
-//! Before some catch-ups, node 3 has led, has deleted its records, and has been replaced in an unclean election.
+//! The *payload* is the values of the transferred records. Before some catch-ups, node 3 has led, has deleted its records,
+//! and has been replaced in an unclean election.
 //!
 //! | Invariant | Limit |
 //! |---|---|
-//! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70%, or 50% if the link's queue holds 20 ms or less |
+//! | The payload fills the link. A catch-up counts from the time when each leader has sent records. | at least 70%, or 50% if the link's queue holds 20 ms or less |
 //! | A node that catches up gets all records of its leaders. | |
 //! | Each leader sends records to a node that has restarted. | within the *restart timeout*: 2 s + 15 round trips + the transmission time of 512 KiB |
 //! | After another restart, the node returns to the ISR while records are written and deleted. | within three restart timeouts |
-//! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
+//! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the payload |
 //! | A partial batch reaches its leader while the full one before it cannot commit. | within a third of its timeout |
 //! | Raft holds no election. | |
 //! | A write to the key-value store succeeds meanwhile. | within 3 s |
@@ -69,12 +70,18 @@ const SENT_PERCENT_MAX: u64 = 120;
 /// What a transfer has achieved.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Measurement {
-    /// Share of the link's bandwidth that the values have filled, in percent.
+    /// Share of the link's bandwidth that the payload has filled, in percent.
     pub utilization_percent: u64,
-    /// Bytes sent over the link in the direction of the records, in percent of the values.
+    /// Bytes sent over the link in the direction of the records, in percent of the payload.
     pub sent_percent: u64,
     /// Time of the slowest write to the key-value store.
     pub slowest_write: Duration,
+}
+
+impl Measurement {
+    fn meets_limits(&self, case: Case) -> bool {
+        self.utilization_percent >= case.utilization_percent_min() && self.sent_percent <= SENT_PERCENT_MAX
+    }
 }
 
 impl fmt::Display for Measurement {
@@ -92,16 +99,14 @@ impl fmt::Display for Measurement {
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let case = Case::from_seed(seed);
     let seed = Seed::new(seed);
+    // This limit is generous, and only ends a run that hangs.
     let time_limit = case.transmission_time(case.payload_bytes()) * 5 + Duration::from_secs(300);
     let result = caught(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
-    let (is_ok, summary) = match result {
-        Ok(Ok(measurement)) => {
-            let is_efficient = measurement.utilization_percent >= case.utilization_percent_min()
-                && measurement.sent_percent <= SENT_PERCENT_MAX;
-            (is_efficient, measurement.to_string())
-        }
-        Ok(Err(_elapsed)) => (false, "the transfer does not end".to_owned()),
-        Err(panic) => (false, panic),
+    let is_ok = matches!(&result, Ok(Ok(measurement)) if measurement.meets_limits(case));
+    let summary = match result {
+        Ok(Ok(measurement)) => measurement.to_string(),
+        Ok(Err(_elapsed)) => "the transfer does not end".to_owned(),
+        Err(panic_message) => panic_message,
     };
     if verbose {
         println!("{case}: {summary}");
@@ -113,11 +118,8 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
 /// Starts the cluster, and brings it into the state from which the transfer begins.
 async fn prepare_cluster(case: Case, seed: Seed) -> Cluster {
     let overloaded_node = (case.neighbor == Some(Neighbor::Overloaded)).then_some(OVERLOADED_NODE);
-    let mut cluster = Cluster::start(
-        Wire::new(case.bandwidth_mbits, case.round_trip, case.queue_delay_max, seed),
-        overloaded_node,
-    )
-    .await;
+    let wire = Wire::new(case.bandwidth_mbits, case.round_trip, case.queue_delay_max, seed);
+    let mut cluster = Cluster::start(wire, overloaded_node).await;
     let is_replicated = case.transfer == Transfer::CatchUp;
     cluster.create_transfer_topic(case.partition_count, is_replicated).await;
     if case.has_diverged {
@@ -128,6 +130,7 @@ async fn prepare_cluster(case: Case, seed: Seed) -> Cluster {
     if let Some(neighbor) = case.neighbor {
         neighbor.prepare(&mut cluster).await;
     }
+    // The other transfers need records that already exist.
     if case.transfer != Transfer::Produce {
         produce(open_manager(cluster.near_client()).await, case).await;
     }
@@ -144,31 +147,19 @@ async fn run(case: Case, seed: Seed) -> Measurement {
         None => JoinSet::new(),
     };
     let term_before = cluster.raft_term().await;
-    let to_far = case.transfer != Transfer::Produce;
-    let sent_before = cluster.wire.sent_bytes(to_far);
-    // The bytes of the values that cross the link while the time is measured.
+    let sent_bytes_before = cluster.wire.sent_bytes(case.flows_to_far_side());
+    // The part of the payload that crosses the link while the time is measured.
     let mut measured_payload_bytes = case.payload_bytes();
     if case.transfer == Transfer::CatchUp {
-        cluster.start_node(FAR_NODE).await;
-        let received_records =
-            timeout(case.restart_timeout(), cluster.wait_for_all_leaders(FAR_NODE, case.partition_count))
-                .await;
-        measured_payload_bytes -=
-            received_records.expect("each leader sends records soon after the restart") * case.record_bytes;
+        let early_record_count = restart_far_node(&mut cluster, case).await;
+        measured_payload_bytes -= early_record_count * case.record_bytes;
     }
     let started_at = Instant::now();
     let transfer = async {
         match case.transfer {
             Transfer::Produce => produce(partition_manager, case).await,
             Transfer::Consume => consume(partition_manager, case).await,
-            Transfer::CatchUp => {
-                cluster
-                    .wait_for_records(
-                        FAR_NODE,
-                        case.records_per_partition() * u64::from(case.partition_count),
-                    )
-                    .await
-            }
+            Transfer::CatchUp => cluster.wait_for_records(FAR_NODE, case.record_count()).await,
         }
     };
     let mut slowest_write = Duration::ZERO;
@@ -180,20 +171,27 @@ async fn run(case: Case, seed: Seed) -> Measurement {
         () = propagate_panics(&mut neighbor_tasks) => {}
     }
     let elapsed = started_at.elapsed();
-    let sent_bytes = cluster.wire.sent_bytes(to_far) - sent_before;
+    let sent_bytes = cluster.wire.sent_bytes(case.flows_to_far_side()) - sent_bytes_before;
     assert_eq!(cluster.raft_term().await, term_before, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
         check_partial_batch_is_sent(&mut cluster).await;
     }
-    let utilization_percent = saturating_u64(
-        case.transmission_time(measured_payload_bytes).as_micros() * 100 / elapsed.as_micros(),
-    );
+    let time_at_full_bandwidth = case.transmission_time(measured_payload_bytes);
     Measurement {
-        utilization_percent,
+        utilization_percent: saturating_u64(time_at_full_bandwidth.as_micros() * 100 / elapsed.as_micros()),
         sent_percent: (sent_bytes * 100).div_ceil(case.payload_bytes()),
         slowest_write,
     }
+}
+
+/// Starts the far node, and waits until each leader has sent it records. Returns the number of records that it has by then.
+async fn restart_far_node(cluster: &mut Cluster, case: Case) -> u64 {
+    cluster.start_node(FAR_NODE).await;
+    let first_records = cluster.wait_for_all_leaders(FAR_NODE, case.partition_count);
+    timeout(case.restart_timeout(), first_records)
+        .await
+        .expect("each leader sends records soon after the restart")
 }
 
 /// Lets the far node write and delete some records alone. Then it stops, and node 1 leads without them.
@@ -206,8 +204,8 @@ async fn diverge_far_node(cluster: &mut Cluster) {
     }
     let only_partition = 0;
     let mut consumer = Consumer::new(partition_manager, TOPIC, only_partition, StartAt::Earliest);
-    let end = consumer.offsets().await.expect("the far node leads").high_watermark;
-    consumer.delete_before(end).await.expect("the records are deleted");
+    let high_watermark = consumer.offsets().await.expect("the far node leads").high_watermark;
+    consumer.delete_before(high_watermark).await.expect("the records are deleted");
     cluster.stop_node(FAR_NODE).await;
     cluster.start_node(FIRST_NODE).await;
     cluster.elect_uncleanly(FIRST_NODE).await;
@@ -222,13 +220,14 @@ async fn check_partial_batch_is_sent(cluster: &mut Cluster) {
     let producer = Producer::new(open_manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
     producer.send(Record::default()).await.expect("a record is written");
     // The records and deletions of the rejoin check may still be on their way. Wait until the count is stable for a second.
-    let mut records_before = 0;
-    while cluster.record_count(FIRST_NODE) != records_before {
-        records_before = cluster.record_count(FIRST_NODE);
+    let mut record_count_before = 0;
+    while cluster.record_count(FIRST_NODE) != record_count_before {
+        record_count_before = cluster.record_count(FIRST_NODE);
         sleep(Duration::from_secs(1)).await;
     }
     cluster.kill_node(FAR_NODE);
     let send_partial_batch = async {
+        // Let the full batch go first.
         sleep(Duration::from_millis(100)).await;
         producer.send(Record::default()).await
     };
@@ -237,12 +236,13 @@ async fn check_partial_batch_is_sent(cluster: &mut Cluster) {
     timeout(settings.timeout / 3, both_sends).await.expect_err("nothing commits without the follower");
     // Each of the two batches has one record.
     assert_eq!(
-        cluster.record_count(FIRST_NODE) - records_before,
+        cluster.record_count(FIRST_NODE) - record_count_before,
         2,
         "a partial batch waits for the commit of the one before it"
     );
 }
 
+/// Writes to the key-value store twice a second, and records the longest latency.
 async fn keep_writing(client: &Client, slowest_write: &mut Duration) {
     loop {
         let started_at = Instant::now();
@@ -254,16 +254,18 @@ async fn keep_writing(client: &Client, slowest_write: &mut Duration) {
 }
 
 async fn produce(partition_manager: Arc<PartitionManager>, case: Case) {
+    // With unlimited patience, a record never times out while it waits to be sent.
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let producer = Arc::new(Producer::new(partition_manager, TOPIC, settings));
     let mut writers = JoinSet::new();
     let value = Bytes::from(vec![FILLER_BYTE; to_usize(case.record_bytes)]);
-    // Each partition has this many callers, each of which has one record in flight at a time.
-    let writer_count = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partition_count))
-        .clamp(1, case.records_per_partition());
-    for writer_index in 0..writer_count {
-        // The callers of a partition share its records evenly. The first ones also take the remainder.
-        let record_count = (case.records_per_partition() - writer_index).div_ceil(writer_count);
+    let records_per_partition = case.records_per_partition();
+    let in_flight_per_partition = IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partition_count);
+    // Each writer has one record in flight at a time.
+    let writers_per_partition = in_flight_per_partition.clamp(1, records_per_partition);
+    for writer_index in 0..writers_per_partition {
+        // The writers of a partition share its records evenly. The first ones also take the remainder.
+        let record_count = (records_per_partition - writer_index).div_ceil(writers_per_partition);
         for partition in 0..case.partition_count {
             let producer = Arc::clone(&producer);
             let record = Record { key: None, value: value.clone() };

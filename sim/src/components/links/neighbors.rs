@@ -1,4 +1,4 @@
-//! The other users of a client's manager beside its transfer, and what each may expect.
+//! The neighbors, which use the client's `PartitionManager` during the transfer, and the limits that apply to each.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rivven_cluster::client::{GroupSettings, ProducerSettings};
 use rivven_cluster::partition::records::Record;
-use rivven_cluster::primitives::to_usize;
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::{GroupConsumer, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -19,12 +19,14 @@ use super::quiet;
 
 /// Number of partitions of a topic that accepts no records.
 const BLOCKED_PARTITION_COUNT: u32 = 16;
-/// Bytes that wait for each blocked partition.
+/// Size of the one record that is sent to each blocked partition.
 const BLOCKED_RECORD_BYTES: usize = 200_000;
-/// Bytes of the backlog of a group.
+/// Size of the backlog of the stalled consumer group, in all partitions together.
 const BACKLOG_BYTES: u32 = 80_000_000;
 /// The memory of a manager for records that the application has not taken, as `PartitionManager` documents.
 const MEMORY_BUDGET_BYTES: u64 = 32 * 1024 * 1024;
+/// Traffic which shows that the stalled member fetches at all.
+const PREFETCHED_BYTES_MIN: u64 = 1024 * 1024;
 
 impl Neighbor {
     /// Creates the neighbor's topic, and the conditions that the neighbor stands for.
@@ -36,23 +38,19 @@ impl Neighbor {
             Neighbor::Stalled(partition_count) => (partition_count, vec![FIRST_NODE]),
         };
         let min_in_sync = if self == Neighbor::OutOfSync { 2 } else { 1 };
-        cluster.create_topic_on(NEIGHBOR_TOPIC, vec![replicas; to_usize(partition_count)], min_in_sync).await;
+        let replica_sets = vec![replicas; to_usize(partition_count)];
+        cluster.create_topic_on(NEIGHBOR_TOPIC, replica_sets, min_in_sync).await;
         match self {
             Neighbor::Quiet | Neighbor::Overloaded => {}
             Neighbor::OutOfSync => {
                 cluster.stop_node(FAR_NODE).await;
-                // Wait until the node is fenced.
+                // Wait until the controller has fenced the node, which removes it from the ISR.
                 sleep(Duration::from_secs(15)).await;
             }
             Neighbor::Stalled(_) => {
                 let record_bytes = to_usize(BACKLOG_BYTES / partition_count);
-                write_to_each_partition(
-                    open_manager(cluster.near_client()).await,
-                    partition_count,
-                    record_bytes,
-                )
-                .join_all()
-                .await;
+                let partition_manager = open_manager(cluster.near_client()).await;
+                write_to_each_partition(partition_manager, partition_count, record_bytes).join_all().await;
             }
         }
     }
@@ -70,42 +68,41 @@ impl Neighbor {
             Neighbor::OutOfSync | Neighbor::Overloaded => {
                 let writers =
                     write_to_each_partition(partition_manager, BLOCKED_PARTITION_COUNT, BLOCKED_RECORD_BYTES);
-                // This is time enough to send all of these records more than twice.
-                sleep(case.transmission_time(8_000_000) + case.round_trip * 20).await;
+                // The wait suffices to send each of these records two and a half times.
+                let record_bytes_total = u64::from(BLOCKED_PARTITION_COUNT) * to_u64(BLOCKED_RECORD_BYTES);
+                sleep(case.transmission_time(record_bytes_total * 5 / 2) + case.round_trip * 20).await;
                 writers
             }
-            Neighbor::Stalled(_) => {
-                let to_far = true;
-                let sent_before = cluster.wire.sent_bytes(to_far);
-                let member = GroupConsumer::join(
-                    partition_manager,
-                    "stalled",
-                    NEIGHBOR_TOPIC,
-                    GroupSettings::default(),
-                )
-                .await;
-                let member = member.expect("the member joins");
-                // A member that ignores its budget has time to exceed it by a quarter.
-                sleep(
-                    case.transmission_time(MEMORY_BUDGET_BYTES * 5 / 4)
-                        + Duration::from_secs(5)
-                        + case.round_trip * 60,
-                )
-                .await;
-                // The bytes that have crossed the link are an upper bound of what the member holds. At least 1 MiB shows that it reads.
-                let received_bytes = cluster.wire.sent_bytes(to_far) - sent_before;
-                assert!(
-                    (1 << 20..MEMORY_BUDGET_BYTES).contains(&received_bytes),
-                    "a member has received {received_bytes} bytes"
-                );
-                // This task keeps the member in its group.
-                JoinSet::from_iter([async move {
-                    let _member = member;
-                    core::future::pending().await
-                }])
-            }
+            Neighbor::Stalled(_) => start_stalled_member(cluster, partition_manager, case).await,
         }
     }
+}
+
+/// Joins a consumer group without polling, and checks that the member prefetches no more than its memory budget.
+async fn start_stalled_member(
+    cluster: &Cluster,
+    partition_manager: Arc<PartitionManager>,
+    case: Case,
+) -> JoinSet<()> {
+    let to_far = true;
+    let sent_bytes_before = cluster.wire.sent_bytes(to_far);
+    let member = GroupConsumer::join(partition_manager, "stalled", NEIGHBOR_TOPIC, GroupSettings::default())
+        .await
+        .expect("the member joins");
+    // A member that ignores its budget has time to exceed it by a quarter.
+    let startup_time = Duration::from_secs(5) + case.round_trip * 60;
+    sleep(startup_time + case.transmission_time(MEMORY_BUDGET_BYTES * 5 / 4)).await;
+    // The bytes that have crossed the link are an upper bound of what the member holds.
+    let received_bytes = cluster.wire.sent_bytes(to_far) - sent_bytes_before;
+    assert!(
+        (PREFETCHED_BYTES_MIN..MEMORY_BUDGET_BYTES).contains(&received_bytes),
+        "a member has received {received_bytes} bytes"
+    );
+    // This task keeps the member in its group.
+    JoinSet::from_iter([async move {
+        let _member = member;
+        core::future::pending().await
+    }])
 }
 
 /// Writes one record of `record_bytes` to each of `partition_count` partitions, however long that takes.

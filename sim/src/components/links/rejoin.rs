@@ -14,27 +14,37 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::case::Case;
-use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, id_of_node, open_manager, propagate_panics};
+use super::cluster::{
+    Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, id_of_node, open_manager, propagate_panics,
+};
+use crate::kit::runtime::choice::pick;
 
+/// The only partition of the topic.
+const PARTITION: u32 = 0;
 /// Interval between two records.
 const WRITE_INTERVAL: Duration = Duration::from_millis(4);
+/// Interval at which the metadata is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// Time for which the node is down.
 const DOWNTIME: Duration = Duration::from_secs(1);
 
-/// Restarts the far node of an idle cluster. The records take up to a quarter of the link, and may be deleted at once.
+/// Restarts the far node of an idle cluster. The records take up to a quarter of the link, and may soon be deleted.
 pub(super) async fn check(cluster: &mut Cluster, case: Case, rng: &mut Stream) {
     let partition_manager = open_manager(cluster.near_client()).await;
-    // On a fast link, the node has its records before the controller has unfenced it.
+    // On a fast link, the catch-up can end before the controller has unfenced the far node.
     let is_active = |metadata: &Metadata| {
         metadata.node(id_of_node(FAR_NODE)).is_some_and(|node| node.state == NodeState::Active)
     };
     while !partition_manager.with_metadata(is_active) {
-        sleep(WRITE_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
-    cluster.create_topic_on(NEIGHBOR_TOPIC, vec![vec![1, FAR_NODE]], 1).await;
+    let replicas = vec![FIRST_NODE, FAR_NODE];
+    let min_in_sync = 1;
+    cluster.create_topic_on(NEIGHBOR_TOPIC, vec![replicas], min_in_sync).await;
     // A record occupies the link for 1, 1/8 or 1/64 of a millisecond.
-    let record_bytes = case.bytes_per_milli() >> (3 * rng.below(3));
-    let value = Bytes::from(vec![7; to_usize(record_bytes)]);
+    let record_bytes = case.bytes_per_milli() / *pick(rng, &[1_u64, 8, 64]);
+    let value = Bytes::from(vec![FILLER_BYTE; to_usize(record_bytes)]);
+    // In half of the runs, each record is deleted 1 ms to about 1 s after its acknowledgment.
     let deletion_delay = rng.chance(1, 2).then(|| Duration::from_millis(1 << rng.below(11)));
     cluster.stop_node(FAR_NODE).await;
     wait_for_isr_size(&partition_manager, 1).await;
@@ -54,13 +64,14 @@ pub(super) async fn check(cluster: &mut Cluster, case: Case, rng: &mut Stream) {
 async fn wait_for_isr_size(partition_manager: &PartitionManager, expected_size: usize) {
     let isr_size = |metadata: &Metadata| {
         let (_, topic) = metadata.topic_named(NEIGHBOR_TOPIC)?;
-        Some(topic.partitions[0].in_sync.len())
+        Some(topic.partitions[to_usize(PARTITION)].in_sync.len())
     };
     while partition_manager.with_metadata(isr_size) != Some(expected_size) {
-        sleep(WRITE_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
+/// Sends a record at each [`WRITE_INTERVAL`], without waiting for the earlier ones. With a delay, it also deletes each record.
 async fn write_steadily(
     partition_manager: Arc<PartitionManager>,
     value: Bytes,
@@ -72,8 +83,9 @@ async fn write_steadily(
     loop {
         let producer = Arc::clone(&producer);
         let record = Record { key: None, value: value.clone() };
+        // Deleting is a method of the consumer, which reads nothing here.
         let mut consumer =
-            Consumer::new(Arc::clone(&partition_manager), NEIGHBOR_TOPIC, 0, StartAt::Earliest);
+            Consumer::new(Arc::clone(&partition_manager), NEIGHBOR_TOPIC, PARTITION, StartAt::Earliest);
         calls.spawn(async move {
             let acknowledgment =
                 producer.send(record).await.expect("a record is written while a follower joins");

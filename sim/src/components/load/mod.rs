@@ -1,8 +1,8 @@
 //! Simulates three nodes under load, and checks deadlines.
 //!
-//! The cluster worlds inject too many faults at once to enforce tight deadlines. Here, each seed has one disturbance
-//! of random size and timing. A node processes all pending inputs as a batch, and each input
-//! costs simulated time. No step may take longer than 20 ms.
+//! The cluster worlds inject too many faults at once to enforce tight deadlines. Here, each seed runs one scenario
+//! of random size and timing. In a *turn*, a node processes its pending inputs as a batch, and each input costs simulated
+//! time. No turn may take longer than 20 ms.
 
 mod world;
 
@@ -13,6 +13,7 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::kv::Command;
 use rivven_cluster::node::{Limits, Request};
 use rivven_cluster::primitives::to_usize;
+use rivven_cluster::raft::SoftState;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::session::Proposal;
 
@@ -28,11 +29,13 @@ const FLOOD_SUCCESSES_MIN: u64 = 4096;
 
 /// Size of a value in the scenarios in which it does not matter.
 const SMALL_VALUE_BYTES: usize = 10;
+const MIB: u64 = 1024 * 1024;
 
-/// Causes a disturbance, and checks its deadlines.
-type Disturbance = fn(&mut World);
+/// Disturbs the cluster, and checks the deadlines that apply.
+type Scenario = fn(&mut World);
 
-const SCENARIOS: [(&str, Disturbance); 7] = [
+/// The scenarios, each with its coverage mark.
+const SCENARIOS: [(&str, Scenario); 7] = [
     ("callers in the process flooded the leader", flood_leader),
     ("a follower came back during constant reads", reconnect_during_reads),
     ("a quiet cluster committed a command", commit_when_idle),
@@ -45,23 +48,28 @@ const SCENARIOS: [(&str, Disturbance); 7] = [
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
-    let (name, disturbance) = SCENARIOS[to_usize(seed) % SCENARIOS.len()];
+    let (mark, scenario) = SCENARIOS[to_usize(seed) % SCENARIOS.len()];
     let mut rng = Seed::new(seed).stream("load", 0);
+    // Without retained entries, a follower that lags behind a compaction needs the snapshot.
     let limits = Limits { lease_reads: rng.chance(1, 2), retained_entries: 0, ..Limits::default() };
     if verbose {
-        println!("{name}");
+        println!("{mark}");
     }
-    // Reset the thread's counter of effort, because an earlier run may have ended in the middle of a step.
+    // Reset the thread's counter of effort, because an earlier run may have ended in the middle of a turn.
     _ = rivven_cluster::effort::take();
-    let violation = caught(|| disturbance(&mut World::start(rng, limits))).err();
-    Outcome { trace: 0, marks: MarkCounts([(name, 1)].into()), violation }
+    let violation = caught(|| scenario(&mut World::start(rng, limits))).err();
+    let mut marks = MarkCounts::default();
+    marks.add(mark, 1);
+    Outcome { marks, violation, ..Outcome::default() }
 }
 
 fn put_request(key: u64, value_bytes: usize) -> Request {
-    let command = Command::Put { key: key.to_string().into(), value: vec![7; value_bytes].into() };
+    let filler_byte = 7;
+    let command = Command::Put { key: key.to_string().into(), value: vec![filler_byte; value_bytes].into() };
     Request::Propose(Proposal::Command(command.encode()))
 }
 
+/// Returns a linearizable read of key 0. The query of a plain read is just its key.
 fn get_request() -> Request {
     Request::Query { query: "0".into() }
 }
@@ -73,6 +81,17 @@ impl World {
         self.run_until(timeout, |world| world.processes.applied_index(follower) >= leader_applied)
     }
 
+    /// Returns the role, the term and the leader that a node knows, if it runs Raft.
+    fn soft_state(&self, node: NodeId) -> Option<SoftState> {
+        self.processes.node(node).standing()
+    }
+
+    /// Returns the longest time of two round trips between nodes and one sync.
+    fn two_round_trips_and_sync(&self) -> Duration {
+        self.latency_max * 4 + SYNC_TIME
+    }
+
+    /// Returns whether the request succeeds in time.
     fn send_and_await_success(&mut self, node: NodeId, request: Request, timeout: Duration) -> bool {
         let successes_before = self.success_count;
         self.send_request(node, request);
@@ -86,28 +105,26 @@ impl World {
         );
     }
 
-    /// Lets a random time pass without requests.
+    /// Lets a random number of microseconds pass without requests.
     fn idle_micros(&mut self, range: Range<u64>) {
         let duration = Duration::from_micros(self.rng.between(range.start, range.end));
         self.run_for(duration);
     }
 }
 
+/// Thousands of simultaneous requests do not cause an election.
 fn flood_leader(world: &mut World) {
     let [leader, ..] = world.leader_and_followers();
-    let soft_state_before = world.processes.node(leader).standing();
+    let soft_state_before = world.soft_state(leader);
     for key in 0..world.rng.between(5000, 30_000) {
         world.send_request(leader, if key % 2 == 0 { put_request(key, 50) } else { get_request() });
     }
     world.run_for(SECOND * 2);
-    assert_eq!(
-        world.processes.node(leader).standing(),
-        soft_state_before,
-        "its own callers have deposed the leader"
-    );
+    assert_eq!(world.soft_state(leader), soft_state_before, "its own callers have deposed the leader");
     assert!(world.success_count >= FLOOD_SUCCESSES_MIN, "only {} callers were served", world.success_count);
 }
 
+/// A follower that was isolated catches up within a second, although the leader constantly serves reads.
 fn reconnect_during_reads(world: &mut World) {
     let [leader, follower, _] = world.leader_and_followers();
     world.isolated_nodes.insert(follower);
@@ -126,26 +143,25 @@ fn reconnect_during_reads(world: &mut World) {
     }
 }
 
+/// In an idle cluster, a follower learns of a commit without waiting for the next periodic heartbeat.
 fn commit_when_idle(world: &mut World) {
     let [leader, follower, _] = world.leader_and_followers();
-    let two_round_trips = world.latency_max * 4 + SYNC_TIME;
+    let timeout = world.two_round_trips_and_sync();
     for key in 0..10 {
         world.idle_micros(20_000..100_000);
         world.write_and_await(leader, key, SMALL_VALUE_BYTES);
-        assert!(
-            world.run_until_caught_up(follower, leader, two_round_trips),
-            "a follower learns of a commit late"
-        );
+        assert!(world.run_until_caught_up(follower, leader, timeout), "a follower learns of a commit late");
         for _ in 0..2 {
             world.write_and_await(leader, key, SMALL_VALUE_BYTES);
         }
         assert!(
-            world.send_and_await_success(follower, get_request(), two_round_trips),
+            world.send_and_await_success(follower, get_request(), timeout),
             "a read after a write takes long at a follower"
         );
     }
 }
 
+/// Consecutive writes cause no extra heartbeats, and a follower still learns of the last commit promptly.
 fn commit_continuously(world: &mut World) {
     let [leader, follower, _] = world.leader_and_followers();
     let writes_end_at = world.processes.now + SECOND;
@@ -155,34 +171,34 @@ fn commit_continuously(world: &mut World) {
         world.write_and_await(leader, key, SMALL_VALUE_BYTES);
     }
     // Each of the two followers gets twenty periodic heartbeats, and one for the first commit. One more is tolerated.
+    let heartbeat_count_max = 2 * (20 + 1 + 1);
     let heartbeat_count = world.heartbeat_count - heartbeats_before;
-    assert!(heartbeat_count <= 2 * 22, "the leader sends {heartbeat_count} heartbeats in a second of writes");
-    let timeout = world.latency_max * 4 + SYNC_TIME + Duration::from_millis(1);
+    assert!(
+        heartbeat_count <= heartbeat_count_max,
+        "the leader sends {heartbeat_count} heartbeats in a second of writes"
+    );
+    let timeout = world.two_round_trips_and_sync() + Duration::from_millis(1);
     assert!(
         world.run_until_caught_up(follower, leader, timeout),
         "a follower learns of the last commit late"
     );
 }
 
+/// A paused leader stays leader unless an election has begun.
 fn pause_leader(world: &mut World) {
     for _ in 0..10 {
         world.idle_micros(3_000_000..4_000_000);
         let [leader, followers @ ..] = world.leader_and_followers();
-        let soft_state_before = world.processes.node(leader).standing();
+        let soft_state_before = world.soft_state(leader);
         let pause = Duration::from_millis(world.rng.between(100, 900));
         world.processes.process_mut(leader).busy_until = world.processes.now + pause;
         world.run_for(pause + world.latency_max * 2);
-        let follows_leader = |id: &NodeId| {
-            world
-                .processes
-                .node(*id)
-                .standing()
-                .is_some_and(|follower_state| follower_state.leader == Some(leader))
-        };
+        let follows_leader =
+            |follower: &NodeId| world.soft_state(*follower).is_some_and(|state| state.leader == Some(leader));
         if followers.iter().all(follows_leader) {
             world.run_for(SECOND);
             assert_eq!(
-                world.processes.node(leader).standing(),
+                world.soft_state(leader),
                 soft_state_before,
                 "a pause of {pause:?} has deposed a leader that had its followers"
             );
@@ -194,7 +210,7 @@ fn pause_leader(world: &mut World) {
 ///
 /// Returns the leader, the follower that receives the snapshot, and the other follower.
 fn begin_snapshot_transfer(world: &mut World) -> [NodeId; 3] {
-    let roles @ [leader, follower, _] = world.leader_and_followers();
+    let [leader, follower, other_follower] = world.leader_and_followers();
     world.isolated_nodes.insert(follower);
     for key in 0..world.rng.between(16, 30) {
         world.write_and_await(leader, key, 512 * 1024);
@@ -203,15 +219,14 @@ fn begin_snapshot_transfer(world: &mut World) -> [NodeId; 3] {
     world.send_request(leader, Request::snapshot());
     world.run_for(SECOND);
     world.isolated_nodes.clear();
-    let partial_bytes = world.rng.between(2 << 20, 6 << 20);
-    assert!(
-        world.run_until(SECOND * 3, |world| world.processes.node(follower).snapshot_bytes_received()
-            >= partial_bytes),
-        "no snapshot is sent"
-    );
-    roles
+    let partial_bytes = world.rng.between(2 * MIB, 6 * MIB);
+    let has_received_part =
+        |world: &mut World| world.processes.node(follower).snapshot_bytes_received() >= partial_bytes;
+    assert!(world.run_until(SECOND * 3, has_received_part), "no snapshot is sent");
+    [leader, follower, other_follower]
 }
 
+/// A follower that restarts in the middle of a snapshot transfer catches up within a second.
 fn restart_snapshot_receiver(world: &mut World) {
     let [leader, follower, _] = begin_snapshot_transfer(world);
     world.restart(follower);
@@ -225,6 +240,7 @@ fn restart_snapshot_receiver(world: &mut World) {
     );
 }
 
+/// A follower that loses the sender of its snapshot catches up from the new leader's log, and discards the partial snapshot.
 fn isolate_snapshot_sender(world: &mut World) {
     let [leader, follower, other_follower] = begin_snapshot_transfer(world);
     world.isolated_nodes.insert(leader);

@@ -1,4 +1,4 @@
-//! Three nodes on a network with uniform latency, whose steps and jobs take time.
+//! Three nodes on a network with uniform latency, whose turns and background jobs take time.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -18,13 +18,13 @@ use rivven_cluster::time::Instant;
 
 use crate::components::driver::{Driver, Processes, Work, config, recipient, three_node_ids};
 
-/// Time that each input takes, beside the effort that the node reports.
+/// Time that each input takes, in addition to the CPU [`effort`] that the node reports.
 const INPUT_TIME: Duration = Duration::from_micros(1);
-/// Longest time that one turn of a node may take.
+/// Longest time that a node may take for one turn, in which it handles its pending inputs and timers.
 const TURN_TIME_MAX: Duration = Duration::from_millis(20);
-/// Time that a task of the store takes.
+/// Time that each storage operation takes, including its sync.
 pub(super) const SYNC_TIME: Duration = Duration::from_micros(300);
-/// Time that a job takes, such as encoding the largest state.
+/// Time that a background job takes, such as encoding the largest snapshot.
 const JOB_TIME: Duration = Duration::from_millis(15);
 
 pub(super) struct World {
@@ -35,15 +35,16 @@ pub(super) struct World {
     pub(super) latency_max: Duration,
     /// Number of successful requests.
     pub(super) success_count: u64,
+    /// Number of Raft heartbeats that were sent.
     pub(super) heartbeat_count: u64,
     limits: Limits,
     disks: SortedMap<NodeId, MemoryStorage>,
-    /// Arrival of the last message from each sender to each recipient. No message overtakes another.
+    /// Arrival time of the last message, by sender and recipient. No message overtakes another.
     last_arrivals: SortedMap<(NodeId, NodeId), Instant>,
 }
 
 impl World {
-    /// Forms a cluster, and lets it come to rest.
+    /// Forms a cluster, and runs it until it is idle.
     pub(super) fn start(mut rng: Stream, limits: Limits) -> World {
         let mut world = World {
             processes: Processes::new(),
@@ -63,6 +64,7 @@ impl World {
         world
     }
 
+    /// Starts a new process of a node from its disk. It replaces the previous process, if there is one.
     pub(super) fn restart(&mut self, id: NodeId) {
         let durable = self.disks.entry(id).or_default().recover().expect("memory does not fail");
         let seed = Seed::new(self.rng.draw());
@@ -75,12 +77,12 @@ impl World {
     /// Returns the leader, and then the followers.
     pub(super) fn leader_and_followers(&self) -> [NodeId; 3] {
         let mut nodes = three_node_ids();
-        // Only the leader has committed in its term, and `false` sorts first.
-        nodes.sort_by_key(|id| !self.processes.node(*id).has_committed_in_its_term());
+        let is_leader = |id: &NodeId| self.processes.node(*id).has_committed_in_its_term();
+        nodes.sort_by_key(|id| if is_leader(id) { 0 } else { 1 });
         nodes
     }
 
-    /// Lets a caller in the process of a node send a request.
+    /// Submits a request from within the process of a node, so without network latency.
     pub(super) fn send_request(&mut self, node: NodeId, request: Request) {
         let input = self.processes.register_request(node, Caller::Operator, request);
         self.processes.schedule(node, Duration::ZERO, Work::Input(input));
@@ -93,15 +95,18 @@ impl World {
             self.heartbeat_count += 1;
         }
         if self.isolated_nodes.contains(&from) || self.isolated_nodes.contains(&to) {
-            return self.processes.schedule(from, Duration::ZERO, Work::Input(NodeInput::unreachable(to)));
+            self.processes.schedule(from, Duration::ZERO, Work::Input(NodeInput::unreachable(to)));
+            return;
         }
         let now = self.processes.now;
-        let delay = self.latency_max * saturating_u32(self.rng.between(50, 100)) / 100;
-        let arrival = self.last_arrivals.entry((from, to)).or_insert(now);
-        *arrival = (now + delay).max(*arrival);
+        let latency_percent = saturating_u32(self.rng.between(50, 100));
+        let latency = self.latency_max * latency_percent / 100;
+        let last_arrival = self.last_arrivals.entry((from, to)).or_insert(now);
+        let arrives_at = (now + latency).max(*last_arrival);
+        *last_arrival = arrives_at;
         self.processes.schedule(
             to,
-            arrival.saturating_since(now),
+            arrives_at.saturating_since(now),
             Work::Input(NodeInput::message(from, message.into())),
         );
     }
@@ -138,7 +143,9 @@ impl Driver for World {
 
     fn end_turn(&mut self, id: NodeId, input_count: u32) {
         // Handling the timers costs as much as one more input.
-        let elapsed = INPUT_TIME * (input_count + 1) + effort::UNIT * saturating_u32(effort::take());
+        let input_time = INPUT_TIME * (input_count + 1);
+        let effort_time = effort::UNIT * saturating_u32(effort::take());
+        let elapsed = input_time + effort_time;
         assert!(elapsed <= TURN_TIME_MAX, "one step of node {id} takes {elapsed:?}");
         self.processes.process_mut(id).busy_until = self.processes.now + elapsed;
     }

@@ -14,39 +14,57 @@ use rivven_cluster::{KeyValue, StateMachine, Typed};
 
 use super::typed::Counter;
 
+/// The version of an application before the log has named one.
+const FIRST_VERSION: u16 = 1;
+
 #[derive(Clone)]
 pub(super) struct Replica {
+    /// The library's part of the replicated state, such as the sessions and the metadata.
     pub(super) state: ClusterState,
+    /// The application's part: the key-value store combined with the counter.
     pub(super) machine: WithMap<Typed<Counter>>,
+}
+
+/// What applying one entry has returned and caused.
+#[derive(PartialEq)]
+pub(super) struct ApplyResult {
+    pub(super) applied: Applied,
+    pub(super) calls: Vec<Call>,
 }
 
 /// A call of the state machine that applying an entry has caused.
 #[derive(PartialEq)]
 pub(super) enum Call {
-    Command { context: Context, command: Vec<u8>, answer: Bytes },
+    Command {
+        context: Context,
+        command: Vec<u8>,
+        answer: Bytes,
+    },
+    /// The session with this ID has ended.
     SessionEnded(LogIndex),
 }
 
 impl Replica {
-    /// Returns the version of the application that is in force. It is 1 until the log names one.
+    /// Returns the active version of the application.
     pub(super) fn version(&self) -> u16 {
-        self.state.rules().map_or(1, |rules| rules.version)
+        self.state.rules().map_or(FIRST_VERSION, |rules| rules.version)
     }
 
     pub(super) fn feature_level(&self) -> u16 {
         self.state.metadata().feature_level()
     }
 
-    pub(super) fn apply(&mut self, position: Position, entry: &[u8]) -> (Applied, Vec<Call>) {
+    pub(super) fn apply(&mut self, position: Position, entry: &[u8]) -> ApplyResult {
         let mut recorder = CallRecorder { machine: &mut self.machine, calls: Vec::new() };
-        (self.state.apply_to(position, entry, &mut recorder), recorder.calls)
+        let applied = self.state.apply_to(position, entry, &mut recorder);
+        ApplyResult { applied, calls: recorder.calls }
     }
 
     pub(super) fn snapshot(&self) -> Bytes {
         self.state.snapshot(&self.machine.snapshot())
     }
 
-    /// Installs a snapshot in one of the two ways that a node has.
+    /// Installs a snapshot as a node does: either in place, or by decoding it first and then swapping the states.
     pub(super) fn restore(&mut self, rng: &mut Stream, snapshot: &[u8]) {
         let (state, machine_snapshot) = ClusterState::restore(snapshot).expect("the snapshot is intact");
         self.state = state;
@@ -65,14 +83,17 @@ impl Replica {
                 "an intact snapshot was refused"
             );
         }
-        // A decoded state of another type must be refused.
-        let foreign_version = 1;
+        self.check_foreign_states_are_refused();
+    }
+
+    /// Checks that the state machine does not swap its state for a decoded one of another type.
+    fn check_foreign_states_are_refused(&mut self) {
         let foreign_machines: [&dyn StateMachine; 2] =
             [&KeyValue::default(), &WithMap::new(KeyValue::default())];
         for foreign_machine in foreign_machines {
             let decoder = foreign_machine.decoder().expect("the key-value store has a decoder");
             let mut decoded =
-                decoder.decode(foreign_version, &foreign_machine.snapshot()).expect("the snapshot is intact");
+                decoder.decode(FIRST_VERSION, &foreign_machine.snapshot()).expect("the snapshot is intact");
             assert!(!self.machine.exchange(&mut decoded), "the state of another type was installed");
         }
     }
@@ -89,6 +110,7 @@ impl StateMachine for CallRecorder<'_> {
         self.machine.rules()
     }
 
+    /// Called when a new version becomes active.
     fn raised(&mut self, context: &Context) {
         self.machine.raised(context);
     }
@@ -117,7 +139,7 @@ impl StateMachine for CallRecorder<'_> {
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        assert!(self.next_deadline().is_some_and(|at| at <= context.time), "a timer fired early");
+        assert!(self.next_deadline().is_some_and(|deadline| deadline <= context.time), "a timer fired early");
         self.machine.deadline_reached(context);
     }
 

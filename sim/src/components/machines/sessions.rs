@@ -19,25 +19,27 @@ pub(super) struct Session {
     pub(super) owner: Option<CallerInfo>,
     pub(super) lifetime: Duration,
     pub(super) expires_at: ClusterTime,
-    /// The lowest sequence number above all that were used.
+    /// One more than the highest sequence number that was used, or 0 before the first command.
     pub(super) next_sequence: u64,
-    /// The client has released the answers below this sequence number.
-    pub(super) released_below: u64,
+    /// The client has acknowledged the answers below this sequence number, so the session may discard them.
+    pub(super) acknowledged_below: u64,
     /// Whether an operator or the client has ended the session.
     pub(super) is_ended: bool,
-    /// Whether the table was full at a feature level that evicts sessions.
+    /// Whether the session table has been full at a feature level that evicts sessions.
     pub(super) may_be_evicted: bool,
-    /// The restricted client that has sent commands.
+    /// The first restricted client that has sent a command. No other restricted client may send one.
     pub(super) first_restricted_caller: Option<Principal>,
     /// The answer to each sequence number.
     pub(super) answers: SortedMap<u64, Bytes>,
 }
 
-/// One use of a session.
+/// A log entry that uses a session.
 #[derive(Debug)]
 pub(super) struct SessionRequest {
+    /// The session's ID, the sequence number, and the acknowledgment of earlier answers.
     pub(super) ticket: Ticket,
     pub(super) caller_info: Option<CallerInfo>,
+    /// Without a command, the request only renews or ends the session.
     pub(super) has_command: bool,
 }
 
@@ -54,33 +56,15 @@ impl Session {
         applied: &Applied,
         marks: &mut MarkCounts,
     ) {
-        let sequence = request.ticket.number;
-        self.released_below = self.released_below.max(request.ticket.oldest);
-        let is_live = self.is_live(now);
+        let Ticket { number: sequence, oldest: acknowledged_below, .. } = request.ticket;
+        self.acknowledged_below = self.acknowledged_below.max(acknowledged_below);
         let Applied::Answered { answer, is_new, .. } = applied else {
-            // A session retains at least its last answer, until a client releases it.
-            let sequence_min = self.released_below.max(self.next_sequence.saturating_sub(1));
-            let is_valid = is_live && request.caller_info == self.owner && sequence >= sequence_min;
-            assert!(!is_valid || self.may_be_evicted, "{request:?} was refused");
-            // A retry whose answer is forgotten still renews the session.
-            if is_live && request.caller_info == self.owner {
-                self.expires_at = now.after(self.lifetime);
-            }
+            self.check_refusal(now, request);
             return;
         };
-        assert!(is_live, "{request:?} was served after the end of the session");
+        assert!(self.is_live(now), "{request:?} was served after the end of the session");
         self.expires_at = now.after(self.lifetime);
-        if let Some(owner) = self.owner
-            && let Some(caller_info) = request.caller_info
-        {
-            // Callers without names may use each other's sessions, unless the user is restricted.
-            let are_unnamed = owner.caller.name().is_none() && caller_info.caller.name().is_none();
-            let is_shared = !caller_info.is_restricted && are_unnamed;
-            assert!(
-                owner.caller == caller_info.caller || is_shared,
-                "{request:?} was served in the session of {owner:?}"
-            );
-        }
+        self.check_caller(request);
         if !request.has_command {
             return;
         }
@@ -96,16 +80,49 @@ impl Session {
         }
         assert!(self.answers.get(&sequence) == Some(answer), "{request:?} got another answer than before");
         // The session still had this answer, so it also retains all later ones.
-        let retained_sizes: Vec<usize> =
-            self.answers.range(sequence..).map(|(_, answer)| answer.len()).collect();
-        assert!(
-            retained_sizes.len() <= Knob::SessionAnswers.or(ANSWERS_MAX),
-            "too many answers are retained"
-        );
-        assert!(
-            retained_sizes.len() == 1 || retained_sizes.iter().sum::<usize>() <= ANSWER_BYTES_MAX,
-            "too many bytes are retained"
-        );
+        self.check_retention_limits(sequence);
         marks.add(Mark::Retried, 1);
+    }
+
+    /// Checks that a request was refused for a reason, and updates the model.
+    fn check_refusal(&mut self, now: ClusterTime, request: &SessionRequest) {
+        // An ended session may refuse anything, and any session may refuse another caller.
+        if !self.is_live(now) || request.caller_info != self.owner {
+            return;
+        }
+        // A session retains at least its last answer, until the client acknowledges it.
+        let last_sequence = self.next_sequence.saturating_sub(1);
+        let sequence = request.ticket.number;
+        let may_have_discarded_answer = sequence < last_sequence || sequence < self.acknowledged_below;
+        assert!(may_have_discarded_answer || self.may_be_evicted, "{request:?} was refused");
+        // A retry whose answer was discarded still renews the session.
+        self.expires_at = now.after(self.lifetime);
+    }
+
+    /// Checks that the sender of a served request may use the session.
+    fn check_caller(&self, request: &SessionRequest) {
+        if let Some(owner) = self.owner
+            && let Some(sender) = request.caller_info
+        {
+            // Callers without names may use each other's sessions, unless the sender is restricted.
+            let are_both_unnamed = owner.caller.name().is_none() && sender.caller.name().is_none();
+            let may_share = are_both_unnamed && !sender.is_restricted;
+            assert!(
+                owner.caller == sender.caller || may_share,
+                "{request:?} was served in the session of {owner:?}"
+            );
+        }
+    }
+
+    /// Checks that the answers from `first_sequence` on are within the limits of a session.
+    fn check_retention_limits(&self, first_sequence: u64) {
+        let answer_sizes: Vec<usize> =
+            self.answers.range(first_sequence..).map(|(_, answer)| answer.len()).collect();
+        // This run may have lowered the limit with a knob.
+        let answer_count_max = Knob::SessionAnswers.or(ANSWERS_MAX);
+        assert!(answer_sizes.len() <= answer_count_max, "too many answers are retained");
+        // A single answer is retained whatever its size.
+        let total_bytes: usize = answer_sizes.iter().sum();
+        assert!(answer_sizes.len() == 1 || total_bytes <= ANSWER_BYTES_MAX, "too many bytes are retained");
     }
 }

@@ -10,17 +10,20 @@ use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
 
-// Each version of the state machine has its own encoding. The custom one is CBOR with one more byte.
+// Each version of the state machine has its own encoding. The custom one is CBOR followed by a zero byte.
 const BINCODE_VERSION: u16 = 1;
 const CBOR_VERSION: u16 = 2;
 const CUSTOM_VERSION: u16 = 3;
 
+/// The state of a state machine whose `load` may have a bug.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 struct Sample {
     flaw: Flaw,
+    /// Stands for a hash set, so its order means nothing.
     set: Vec<u64>,
+    /// Two fields of the same type, which a flaw can swap.
     span: core::ops::Range<u64>,
-    /// CBOR cannot distinguish `Some(None)` from `None`.
+    /// CBOR cannot distinguish `Some(None)` from `None`, so saving that value in CBOR must panic.
     nested: Option<Option<u64>>,
 }
 
@@ -58,8 +61,8 @@ impl Replicated for Sample {
     }
 
     fn load(version: u16, bytes: &[u8]) -> Result<Sample, RestoreError> {
-        let bytes = if version == CUSTOM_VERSION { &bytes[..bytes.len() - 1] } else { bytes };
-        let mut sample: Sample = Sample::snapshot_format(version).decode(bytes)?;
+        let without_suffix = if version == CUSTOM_VERSION { &bytes[..bytes.len() - 1] } else { bytes };
+        let mut sample: Sample = Sample::snapshot_format(version).decode(without_suffix)?;
         match sample.flaw {
             Flaw::None => {}
             Flaw::Reorders => sample.set.reverse(),
@@ -90,19 +93,22 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let mut machine = Typed::new(sample.clone());
     for version in [BINCODE_VERSION, CBOR_VERSION, CUSTOM_VERSION] {
         let save_result = caught(|| sample.save(version));
-        let is_ambiguous = version != BINCODE_VERSION && sample.nested == Some(None);
+        let uses_cbor = version != BINCODE_VERSION;
+        let is_ambiguous = uses_cbor && sample.nested == Some(None);
         assert_eq!(save_result.is_err(), is_ambiguous, "saving {sample:?} in version {version}");
         let Ok(mut snapshot) = save_result else { continue };
         let verifier = machine.verifier().expect("a typed state machine has a verifier");
         let is_verified = verifier.decode(version, &snapshot).is_ok();
         assert_eq!(is_verified, is_lossless, "verifying {sample:?} in version {version}");
-        marks.add(Mark::FlawFound, u64::from(!is_verified));
+        marks.add_if(Mark::FlawFound, !is_verified);
         let wrong_length = if rng.chance(1, 2) { snapshot.len() + 1 } else { snapshot.len() - 1 };
         snapshot.resize(wrong_length, 0);
         assert!(machine.restore_as(version, &snapshot).is_err(), "a snapshot of a wrong length was restored");
         assert_eq!(*machine.state(), sample, "a refused snapshot changed the state");
     }
+    // After a switch to CBOR, the initial snapshot is still in bincode. It is accepted because it encodes the current state.
+    let initial_snapshot = sample.save(BINCODE_VERSION);
     machine
-        .restore_as(CBOR_VERSION, &sample.save(BINCODE_VERSION))
+        .restore_as(CBOR_VERSION, &initial_snapshot)
         .expect("the initial snapshot survives a change of the format");
 }

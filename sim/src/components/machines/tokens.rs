@@ -1,4 +1,6 @@
 //! Draws changes of join tokens and admissions, and checks their effect on the stored tables.
+//!
+//! An *admission* records that a node has used a token, and is pending while the node joins.
 
 use core::time::Duration;
 
@@ -13,45 +15,81 @@ use rivven_cluster::wire::codec;
 use crate::cluster::checkers::model::tokens::{Change, DAY, Enrollment, JoiningNode, id_of};
 use crate::kit::runtime::choice::{below, pick};
 
-/// Number of the rolls that create a token or admit a new node.
-const ADDING_ROLLS: u64 = 3;
-const ALL_ROLLS: u64 = 10;
+/// Fingerprint of the certificate authority in each token. Its value does not matter.
+const AUTHORITY: [u8; 20] = [0; 20];
+
+#[derive(Clone, Copy)]
+enum ChangeKind {
+    CreateToken,
+    AdmitNextId,
+    /// Admits a node under an ID that is usually taken.
+    AdmitAnyId,
+    RevokeToken,
+    StoreCertificate,
+    CloseAdmission,
+    RemoveExpired,
+    AmendAdmission,
+}
 
 pub(super) fn random_change(model: &Enrollment, rng: &mut Stream) -> Change {
-    roll_change(model, rng, ALL_ROLLS)
+    let kinds = [
+        ChangeKind::CreateToken,
+        ChangeKind::AdmitNextId,
+        ChangeKind::AdmitNextId,
+        ChangeKind::AdmitAnyId,
+        ChangeKind::RevokeToken,
+        ChangeKind::StoreCertificate,
+        ChangeKind::CloseAdmission,
+        ChangeKind::RemoveExpired,
+        ChangeKind::AmendAdmission,
+        ChangeKind::AmendAdmission,
+    ];
+    random_change_among(model, rng, &kinds)
 }
 
 /// Draws a change that creates a token or admits a new node.
 pub(super) fn random_addition(model: &Enrollment, rng: &mut Stream) -> Change {
-    roll_change(model, rng, ADDING_ROLLS)
+    random_change_among(
+        model,
+        rng,
+        &[ChangeKind::CreateToken, ChangeKind::AdmitNextId, ChangeKind::AdmitNextId],
+    )
 }
 
-fn roll_change(model: &Enrollment, rng: &mut Stream, roll_count: u64) -> Change {
-    let random_key = [rng.draw().to_le_bytes()[0]; 32];
-    // The position after the last token stands for one that may not exist.
+fn random_change_among(model: &Enrollment, rng: &mut Stream, kinds: &[ChangeKind]) -> Change {
+    // There are only 256 different keys, so some collide.
+    let random_byte = rng.draw().to_le_bytes()[0];
+    let random_key = [random_byte; 32];
+    // The position after the last token selects the random key, which is probably that of no token.
     let token_position = below(rng, model.tokens.len() + 1);
     let token_key = *model.tokens.keys().nth(token_position).unwrap_or(&random_key);
-    let next_node_id = model.last.unwrap_or_default() + 1;
+    let next_node_id = model.last.map_or(1, |highest_admitted_id| highest_admitted_id + 1);
     let any_node_id = 1 + rng.below(next_node_id);
-    let joining_node = match model.admissions.get(&any_node_id) {
-        Some(admission) if rng.chance(1, 3) => admission.newcomer.clone(),
-        Some(_) | None => {
-            JoiningNode { token: token_key, key: random_key, address: "host:1".to_owned(), replaces: None }
-        }
+    let joining_node = if let Some(admission) = model.admissions.get(&any_node_id)
+        && rng.chance(1, 3)
+    {
+        // A node that is already admitted asks again.
+        admission.newcomer.clone()
+    } else {
+        JoiningNode { token: token_key, key: random_key, address: "host:1".to_owned(), replaces: None }
     };
-    match rng.below(roll_count) {
-        0 => {
+    match pick(rng, kinds) {
+        ChangeKind::CreateToken => {
+            // The shortest lifetime is just under a second.
             let lifetime = *pick(rng, &[DAY / 100_000, DAY, DAY * 3, Duration::MAX]);
-            Change::Create { key: random_key, authority: [0; 20], uses: *pick(rng, &[1, 3, 100]), lifetime }
+            Change::Create { key: random_key, authority: AUTHORITY, uses: *pick(rng, &[1, 3, 100]), lifetime }
         }
-        1 | 2 => Change::Admit(next_node_id, joining_node),
-        3 => Change::Admit(any_node_id, joining_node),
-        // The ID is empty, correct or too long.
-        4 => Change::Revoke(id_of(&token_key).repeat(below(rng, 3))),
-        5 => Change::Certify(any_node_id, vec![random_key[0]]),
-        6 => Change::Close(any_node_id),
-        7 => Change::Tick,
-        _ => Change::Amend(any_node_id, joining_node),
+        ChangeKind::AdmitNextId => Change::Admit(next_node_id, joining_node),
+        ChangeKind::AdmitAnyId => Change::Admit(any_node_id, joining_node),
+        ChangeKind::RevokeToken => {
+            // The token's public ID is empty, correct or too long.
+            let repetitions = below(rng, 3);
+            Change::Revoke(id_of(&token_key).repeat(repetitions))
+        }
+        ChangeKind::StoreCertificate => Change::Certify(any_node_id, vec![random_byte]),
+        ChangeKind::CloseAdmission => Change::Close(any_node_id),
+        ChangeKind::RemoveExpired => Change::Tick,
+        ChangeKind::AmendAdmission => Change::Amend(any_node_id, joining_node),
     }
 }
 
@@ -59,7 +97,8 @@ fn roll_change(model: &Enrollment, rng: &mut Stream, roll_count: u64) -> Change 
 pub(super) fn check(model: &Enrollment, state: &ClusterState) {
     /// Mirrors the private fields of [`ClusterState`], up to the enrollment.
     type FirstFields = (Sessions, Directory, Metadata, Option<RulesInForce>, Enrollment);
-    let ((.., stored_enrollment), _) =
+    let (first_fields, _decoded_bytes) =
         codec::decode_prefix::<FirstFields>(&codec::encode(state)).expect("the mirror matches");
+    let (.., stored_enrollment) = first_fields;
     assert!(stored_enrollment == *model, "the tokens or admissions differ from the model");
 }

@@ -18,17 +18,19 @@ pub(super) const NAME: &str = "counter";
 pub(super) const VERSION_MAX: u16 = 3;
 /// First byte of a typed command. The minimum version and the encoded [`Number`] follow.
 const TYPED_COMMAND_TAG: u8 = 0xfd;
-/// Length of the prefix that `own_command` adds, and of the tag.
+/// Bytes before the minimum version: the one with which `own_command` routes a command to the counter, and the tag.
 const COMMAND_PREFIX_BYTES: usize = 2;
 // The encoded variants of `Number`.
 const ZERO_TAG: u8 = 0;
 const NEXT_TAG: u8 = 1;
+/// Maximum nesting depth of a command.
 const DEPTH_MAX: usize = 16;
 /// Feature level from which the depth of a command is limited.
 const DEPTH_LIMITED_LEVEL: u16 = 5;
-/// Suffix of a query that waits until its reply changes.
+/// The mode, which is a query's last byte, that makes the query wait until its reply changes.
 const WATCH_MODE: u8 = 1;
 
+/// A state machine that sums the numbers in its commands.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct Counter {
     pub(super) total: u64,
@@ -37,11 +39,11 @@ pub(super) struct Counter {
     /// Index of the last command.
     #[serde(rename = "changed")]
     pub(super) changed_index: LogIndex,
-    /// Whether the counter tells the node which keys have changed.
+    /// Whether the counter reports changes of its only key, [`NAME`]. Otherwise, a node re-evaluates each watch.
     pub(super) reports_keys: bool,
 }
 
-/// A number in unary, so that its value is its depth.
+/// A number in unary, so that its value is its nesting depth.
 #[derive(Deserialize, Serialize)]
 pub(super) enum Number {
     Zero,
@@ -89,8 +91,8 @@ impl Replicated for Counter {
 
     /// Forgets the changes that lead to an odd total, as if they had been compacted.
     fn keys_changed_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
-        let is_known = index >= self.changed_index || self.total.is_multiple_of(2);
-        (self.reports_keys && is_known).then(|| vec![NAME.into()])
+        let is_compacted = index < self.changed_index && !self.total.is_multiple_of(2);
+        if self.reports_keys && !is_compacted { Some(vec![NAME.into()]) } else { None }
     }
 
     fn next_deadline(&self) -> Option<Duration> {
@@ -110,7 +112,9 @@ impl Replicated for Counter {
     }
 }
 
-/// The expected total. It also serves the same requests as a database would.
+/// The model of [`Counter`].
+///
+/// It also implements the typed interface of a state machine on disk, which must encode the same answers as one in memory.
 #[derive(Default)]
 pub(super) struct CounterModel {
     total: u64,
@@ -131,9 +135,11 @@ impl DatabaseApi for CounterModel {
     }
 }
 
+/// Mirrors the library's encoding of the result of a typed command.
 #[derive(Debug, Deserialize, PartialEq)]
 enum CommandResult {
     Answer(u64),
+    /// The command needs a later version than this active one.
     TooEarly(u16),
     Malformed,
 }
@@ -146,7 +152,9 @@ pub(super) fn random_command(rng: &mut Stream) -> Bytes {
     bytes.extend(vec![NEXT_TAG; depth]);
     bytes.push(ZERO_TAG);
     match rng.below(8) {
+        // The truncation keeps at least the tag.
         0 => bytes.truncate(1 + below(rng, bytes.len())),
+        // A trailing byte.
         1 => bytes.push(0),
         _ => {}
     }
@@ -154,9 +162,11 @@ pub(super) fn random_command(rng: &mut Stream) -> Bytes {
 }
 
 impl CounterModel {
+    /// Applies a command to the model, and compares the result with the counter's answer.
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
         // Each level of a `Number` takes one byte, and the drawn depths are either far below the limit or above it.
         let is_too_deep = command.len() > DEPTH_MAX && context.feature_level >= DEPTH_LIMITED_LEVEL;
+        // A database does not know the counter's depth limit.
         if !is_too_deep {
             let database_result =
                 CounterModel::serve_command(context, command, |number| Ok(self.total + number.value()));
@@ -170,6 +180,7 @@ impl CounterModel {
             [version_min, ..] if u16::from(*version_min) > context.version => {
                 CommandResult::TooEarly(context.version)
             }
+            // A well-formed number ends at its first `ZERO_TAG`.
             [_version_min, next_tags @ .., ZERO_TAG] if !next_tags.contains(&ZERO_TAG) && !is_too_deep => {
                 self.total += to_u64(next_tags.len());
                 CommandResult::Answer(self.total)
@@ -179,11 +190,14 @@ impl CounterModel {
         assert_eq!(codec::decode(answer), Ok(expected), "wrong answer to {command:?}");
     }
 
+    /// Draws a query, and checks that the counter replies as a database would.
     pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine) {
+        // The client has seen the current total, or another one.
         let seen_total = self.total + rng.below(2);
-        // The suffix is `WATCH_MODE` or one of its neighbors, and half of the queries lose their last byte.
+        // Mode 0 asks for an immediate reply, 1 is `WATCH_MODE`, and 2 is invalid.
         let mode = rng.below(3);
         let mut query = codec::encode(&(seen_total, mode));
+        // Half of the queries have no mode.
         let dropped_bytes = below(rng, 2);
         query.truncate(query.len() - dropped_bytes);
         let database_result = CounterModel::serve_query(&query, |_| Ok(self.total));

@@ -24,7 +24,7 @@ use serde::Serialize;
 use super::entries::{self, CallerInfo, control_entry, with_caller_info};
 use super::keys::{self, KeyValueChecker};
 use super::marks::Mark;
-use super::replica::{Call, Replica};
+use super::replica::{ApplyResult, Call, Replica};
 use super::sessions::{Session, SessionRequest};
 use super::tokens;
 use super::typed::{self, Counter, CounterModel};
@@ -34,8 +34,9 @@ use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
 
 const STEP_COUNT: usize = 200;
-/// Number of changes that fill the tables of tokens and admissions.
+/// Number of changes that suffice to fill the tables of tokens and admissions.
 const FLOOD_CHANGE_COUNT: usize = 500;
+/// The internal limits of the library that a run may lower.
 const KNOBS: [Knob; 8] = [
     Knob::HistoryChanges,
     Knob::ChangeGroups,
@@ -47,20 +48,23 @@ const KNOBS: [Knob; 8] = [
     Knob::MapChunk,
 ];
 
-/// Value of a knob that leaves its limit at the default.
-const KNOB_UNSET: u16 = 0;
-/// First index of the log of a restored cluster, which begins far ahead.
+/// An index like that at which the log begins after a restore from a backup.
 const HIGH_START_INDEX: u64 = 1 << 41;
-/// The lineage in each `BEGIN_LINEAGE` entry. Its value does not matter here.
+/// The lineage, which distinguishes a cluster from its restored copies, in each `BEGIN_LINEAGE` entry. Any value will do.
 const LINEAGE: u64 = 7;
 /// Number of bytes of each entry that are printed.
 const PRINTED_BYTES_MAX: usize = 60;
+
+/// One of the two parts of the application.
+enum Part {
+    Store,
+    Counter,
+}
 
 pub(super) struct World {
     rng: Stream,
     verbose: bool,
     pub(super) marks: MarkCounts,
-    /// Index of the last applied entry.
     last_applied_index: LogIndex,
     /// The cluster time that the next entry carries.
     cluster_time: ClusterTime,
@@ -109,9 +113,11 @@ impl World {
     }
 
     pub(super) fn run(&mut self) {
-        let _knobs = self.random_knobs().enter();
+        // The lowered limits apply until this guard is dropped.
+        let _knobs_guard = self.random_knobs().enter();
         self.register_node();
-        for _ in 0..self.rng.below(FEATURE_LEVEL.into()) {
+        let initial_raise_count = self.rng.below(FEATURE_LEVEL.into());
+        for _ in 0..initial_raise_count {
             self.raise_feature_level();
         }
         for _ in 0..STEP_COUNT {
@@ -130,10 +136,10 @@ impl World {
     fn random_knobs(&mut self) -> Knobs {
         let mut lowered_knobs = Vec::new();
         for knob in KNOBS {
-            // Groups of changes are merged down to half of their limit, so that limit must be at least 2.
+            // The store merges its groups of changes down to half of their limit, so that limit must be at least 2.
             let lowest_limit = if knob == Knob::ChangeGroups { 2 } else { 1 };
-            let limit = *pick(&mut self.rng, &[KNOB_UNSET, KNOB_UNSET, lowest_limit, 2, 4]);
-            if let Some(limit) = NonZeroU16::new(limit) {
+            let limits = [None, None, NonZeroU16::new(lowest_limit), NonZeroU16::new(2), NonZeroU16::new(4)];
+            if let Some(limit) = *pick(&mut self.rng, &limits) {
                 lowered_knobs.push((knob, limit));
             }
         }
@@ -147,17 +153,20 @@ impl World {
         self.apply_metadata(Command::RegisterNode(Registration { features: FEATURE_LEVEL, ..registration }));
     }
 
+    /// Takes one random action. An action that the feature level does not allow is replaced by the use of a session.
     fn step(&mut self) {
         let feature_level = self.reference_replica.feature_level();
         match self.rng.below(100) {
             0 => self.raise_feature_level(),
             1 | 2 => self.raise_version(),
-            3 => self.cluster_time = self.cluster_time.after(DAY / 3),
+            3 => self.advance_time(DAY / 3),
             4..=8 => {
-                self.cluster_time = self.cluster_time.after(Duration::from_millis(500 * self.rng.below(4)))
+                let duration = Duration::from_millis(500 * self.rng.below(4));
+                self.advance_time(duration);
             }
             9 => self.skip_indexes(),
             10..=12 => self.restore_and_compare(),
+            // An entry without content, which fires the state machine's timer if that is due.
             13 | 14 => self.apply_control(entries::TIMER, &()),
             15 if feature_level >= ACCESS_CHANGES => self.apply_control(entries::BEGIN_LINEAGE, &LINEAGE),
             16 if feature_level >= ACCESS_CHANGES => self.terminate_session(),
@@ -167,6 +176,7 @@ impl World {
                 self.apply_enrollment_change(change);
             }
             34..=40 => self.open_session(),
+            // A command outside of any session.
             41..=48 => {
                 let command = self.random_command();
                 self.apply_entry(&Proposal::Command(command).seal(self.cluster_time));
@@ -176,12 +186,16 @@ impl World {
         }
     }
 
+    fn advance_time(&mut self, duration: Duration) {
+        self.cluster_time = self.cluster_time.after(duration);
+    }
+
     /// Lets the log index jump ahead by up to about four million.
     fn skip_indexes(&mut self) {
         self.last_applied_index = LogIndex::new(self.last_applied_index.value() + self.rng.below(1 << 22));
     }
 
-    /// Puts the next version of the application in force.
+    /// Activates the next version of the application, or the highest one again.
     fn raise_version(&mut self) {
         let version = typed::VERSION_MAX.min(self.reference_replica.version() + 1);
         self.apply_control(entries::RULES_IN_FORCE, &RulesInForce::new(typed::NAME, version));
@@ -201,6 +215,7 @@ impl World {
         self.apply_entry(&Proposal::Metadata(Box::new(command)).seal(self.cluster_time));
     }
 
+    /// Applies a control entry, which only a leader can create.
     fn apply_control(&mut self, kind: u8, content: &impl Serialize) {
         self.apply_entry(&control_entry(self.cluster_time, kind, content));
     }
@@ -223,9 +238,11 @@ impl World {
         self.marks.add(Mark::Restored, 1);
     }
 
+    /// Restricts or revokes a caller, or adds to its grants.
     fn change_policy(&mut self) {
         let Some(CallerInfo { caller, .. }) = self.random_caller_info() else { return };
-        let grants = Grant::all(Access::Read, "a");
+        let prefix = "a";
+        let grants = Grant::all(Access::Read, prefix);
         let change = match self.rng.below(3) {
             0 => Change::Restrict(caller, grants),
             1 => Change::Grant(caller, grants),
@@ -234,6 +251,7 @@ impl World {
         let was_restricted = self.reference_replica.state.policy().grants_of(&caller).is_some();
         self.apply_control(entries::ACCESS, &change);
         let is_restricted = self.reference_replica.state.policy().grants_of(&caller).is_some();
+        // Only `Restrict` may change whether a caller is restricted.
         assert!(
             matches!(change, Change::Restrict(..)) || is_restricted == was_restricted,
             "`{change}` restricts"
@@ -245,14 +263,15 @@ impl World {
         self.apply_control(entries::ENROLL, &change);
         let highest_admitted_id_before = self.enrollment.last;
         let has_capacity = self.enrollment.apply(self.cluster_time.elapsed(), change);
-        self.marks.add(Mark::EnrollmentFull, u64::from(!has_capacity));
-        self.marks.add(Mark::Admitted, u64::from(self.enrollment.last > highest_admitted_id_before));
+        self.marks.add_if(Mark::EnrollmentFull, !has_capacity);
+        self.marks.add_if(Mark::Admitted, self.enrollment.last != highest_admitted_id_before);
     }
 
     fn open_session(&mut self) {
         let owner = self.random_caller_info();
         let lifetime = Duration::from_secs(*pick(&mut self.rng, &[1, 2, 60]));
-        let is_full = self.reference_replica.state.sessions() >= Knob::Sessions.or(SESSIONS_MAX);
+        let open_session_count = self.reference_replica.state.sessions();
+        let is_full = open_session_count >= Knob::Sessions.or(SESSIONS_MAX);
         // Below the feature level `SESSIONS_END`, a full table evicts a session. From that level on, it refuses the new session.
         let evicts_session = is_full && self.reference_replica.feature_level() < SESSIONS_END;
         if evicts_session {
@@ -263,8 +282,9 @@ impl World {
         let entry = with_caller_info(owner, Proposal::Open { lifetime }.seal(self.cluster_time));
         let Applied::Opened(id) = self.apply_entry(&entry) else {
             let has_no_capacity = is_full && !evicts_session;
-            let is_restricted = owner.is_some_and(|owner| owner.is_restricted);
-            assert!(has_no_capacity || is_restricted, "a session was refused");
+            // A restricted client has a quota of sessions, which the model does not track.
+            let has_quota = owner.is_some_and(|owner| owner.is_restricted);
+            assert!(has_no_capacity || has_quota, "a session was refused");
             return;
         };
         self.sessions.insert(
@@ -276,6 +296,7 @@ impl World {
     /// Ends a session as an operator does.
     fn terminate_session(&mut self) {
         let Some(id) = self.random_session() else { return };
+        // The session's ephemeral keys are released when its lifetime is over, or at once.
         let release = *pick(&mut self.rng, &[Release::AtExpiry, Release::UnsafeImmediate]);
         self.session_mut(id).is_ended = true;
         if release == Release::UnsafeImmediate {
@@ -291,28 +312,26 @@ impl World {
         let has_random_caller = if owner.is_none() { self.rng.chance(3, 4) } else { self.rng.chance(1, 4) };
         let caller_info = if has_random_caller { self.random_caller_info() } else { owner };
         // A request without a command renews or ends the session.
-        let has_command = self.reference_replica.feature_level() < LEASES || self.rng.chance(4, 5);
-        let sequence = match self.rng.below(4) {
-            0 if !has_command => Ticket::END,
+        let supports_leases = self.reference_replica.feature_level() >= LEASES;
+        let has_command = !supports_leases || self.rng.chance(4, 5);
+        let prefers_end_or_retry = self.rng.chance(1, 4);
+        let sequence = if prefers_end_or_retry && !has_command {
+            Ticket::END
+        } else if prefers_end_or_retry && caller_info == owner {
             // The owner retries one of its last commands.
-            0 if caller_info == owner => next_sequence.saturating_sub(self.rng.below(5)),
-            _ => next_sequence,
+            next_sequence.saturating_sub(self.rng.below(5))
+        } else {
+            next_sequence
         };
-        let releases_answers = self.rng.chance(1, 10);
-        let oldest_needed_sequence = if releases_answers { next_sequence } else { 0 };
-        let ticket = Ticket { session: id, number: sequence, oldest: oldest_needed_sequence };
+        let acknowledges_answers = self.rng.chance(1, 10);
+        let acknowledged_below = if acknowledges_answers { next_sequence } else { 0 };
+        let ticket = Ticket { session: id, number: sequence, oldest: acknowledged_below };
         let command = if has_command { self.random_command() } else { Bytes::new() };
-        let applied = self.apply_entry(&with_caller_info(
-            caller_info,
-            Proposal::Once { ticket, command }.seal(self.cluster_time),
-        ));
+        let entry = with_caller_info(caller_info, Proposal::Once { ticket, command }.seal(self.cluster_time));
+        let applied = self.apply_entry(&entry);
+        let request = SessionRequest { ticket, caller_info, has_command };
         let session = self.sessions.get_mut(&id).expect("the session was drawn");
-        session.check(
-            self.cluster_time,
-            &SessionRequest { ticket, caller_info, has_command },
-            &applied,
-            &mut self.marks,
-        );
+        session.check(self.cluster_time, &request, &applied, &mut self.marks);
         let is_end_accepted = sequence == Ticket::END && applied != Applied::Expired;
         if is_end_accepted && self.reference_replica.feature_level() >= SESSIONS_END {
             session.is_ended = true;
@@ -352,7 +371,7 @@ impl World {
             "the replicas apply entry {} differently",
             position.index
         );
-        let (applied, calls) = result;
+        let ApplyResult { applied, calls } = result;
         assert!(applied != Applied::Malformed, "entry {} was not understood", position.index);
         // An entry causes several calls if it ends a session beside its command, or ends several sessions.
         let has_several_calls = calls.len() > 1;
@@ -382,13 +401,16 @@ impl World {
 
     /// Draws a query that waits for a change after the last applied entry.
     fn random_watch(&mut self) -> Bytes {
-        if self.sample_is_for_store() {
-            Query::Watch { range: keys::random_range(&mut self.rng), after: self.last_applied_index }.encode()
-        } else {
-            self.counter_model.watch_query()
+        match self.random_part() {
+            Part::Store => {
+                let range = keys::random_range(&mut self.rng);
+                Query::Watch { range, after: self.last_applied_index }.encode()
+            }
+            Part::Counter => self.counter_model.watch_query(),
         }
     }
 
+    /// Compares a call of the state machine, which `entry` has caused, with the models.
     fn check_call(&mut self, entry: &[u8], call: Call) {
         // The wrapped empty command is just the prefix that routes a command to the counter.
         let counter_prefix = own_command(b"");
@@ -404,9 +426,7 @@ impl World {
                 if self.verbose {
                     println!("  session {id} ends");
                 }
-                let ticket = rivven_cluster::session::command_in(entry).and_then(|(ticket, _)| ticket);
-                let is_requested =
-                    ticket.is_some_and(|ticket| ticket.session == id && ticket.number == Ticket::END);
+                let is_requested = requests_session_end(entry, id);
                 let session = &self.sessions[&id];
                 assert!(
                     is_requested || session.may_be_evicted || session.expires_at <= self.cluster_time,
@@ -430,7 +450,7 @@ impl World {
         if newest_ids.is_empty() { None } else { Some(*pick(&mut self.rng, &newest_ids)) }
     }
 
-    /// Draws the caller that an entry names. `None` stands for an entry without one, as all are below `ACCESS_CONTROL`.
+    /// Draws the caller that an entry names, if any. Below the feature level `ACCESS_CONTROL`, no entry names one.
     fn random_caller_info(&mut self) -> Option<CallerInfo> {
         let name = *pick(&mut self.rng, &["a.client", "b.client", "c.operator", "client", "operator"]);
         let caller_info = CallerInfo {
@@ -445,19 +465,27 @@ impl World {
     }
 
     fn random_command(&mut self) -> Bytes {
-        if self.sample_is_for_store() {
-            self.store_checker.random_command(&mut self.rng)
-        } else {
-            typed::random_command(&mut self.rng)
+        match self.random_part() {
+            Part::Store => self.store_checker.random_command(&mut self.rng),
+            Part::Counter => typed::random_command(&mut self.rng),
         }
     }
 
-    /// Draws whether a request is for the key-value store. Otherwise, it is for the counter.
-    fn sample_is_for_store(&mut self) -> bool {
+    /// Draws one of the parts that the active version has.
+    fn random_part(&mut self) -> Part {
         let version = self.reference_replica.version();
         if version < self.counter_version_min {
-            return true;
+            return Part::Store;
         }
-        version >= self.store_version_min && self.rng.chance(4, 5)
+        if version < self.store_version_min {
+            return Part::Counter;
+        }
+        if self.rng.chance(4, 5) { Part::Store } else { Part::Counter }
     }
+}
+
+/// Returns whether an entry is a client's request to end this session.
+fn requests_session_end(entry: &[u8], session_id: LogIndex) -> bool {
+    let Some((Some(ticket), _command)) = rivven_cluster::session::command_in(entry) else { return false };
+    ticket.session == session_id && ticket.number == Ticket::END
 }

@@ -12,19 +12,19 @@ use rivven_cluster::partition::planner::Change;
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::rng::Stream;
 
-use crate::kit::runtime::choice::below;
+use crate::cluster::world::identities::node_id;
+use crate::kit::runtime::choice::{below, pick};
 
 /// Number of nodes. Their IDs begin at 1.
 pub(super) const NODE_COUNT: u64 = 5;
+const TOPIC_NAME_BYTES_MAX: u64 = 249;
 
 /// Draws any command. `last_index` is the index of the last command that was applied.
 pub(super) fn random_command(rng: &mut Stream, metadata: &Metadata, last_index: LogIndex) -> Command {
     let node = random_node(rng);
-    let node_record = metadata.node(node);
-    let current_epoch = node_record.map_or(0, |node_record| node_record.epoch.value());
-    let epoch = NodeEpoch::new(maybe_off_by_one(rng, current_epoch));
-    // The version of the node's record that the command is based on.
-    let seen_version = node_record.map_or(last_index, |node_record| node_record.changed);
+    let epoch = random_node_epoch(rng, metadata, node);
+    // The version of the node's record that the command is based on, which is the index of its last change.
+    let seen_version = metadata.node(node).map_or(last_index, |node_record| node_record.changed);
     match rng.below(20) {
         0..=2 => Command::RegisterNode(random_registration(rng, metadata, node)),
         3..=5 => Command::UnfenceNode { node, epoch, seen: seen_version, applied: last_index },
@@ -41,29 +41,33 @@ pub(super) fn random_command(rng: &mut Stream, metadata: &Metadata, last_index: 
 
 fn random_registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> Registration {
     let node_record = metadata.node(node);
-    let token = node_record.map_or(1, |node_record| node_record.token.value());
-    let boot = node_record.map_or(1, |node_record| node_record.boot.value());
+    // A token identifies a disk, and a boot ID a process. Both begin at 1.
+    let registered_token = node_record.map_or(1, |node_record| node_record.token.value());
+    let registered_boot = node_record.map_or(1, |node_record| node_record.boot.value());
     let epoch = node_record.map(|node_record| node_record.epoch);
     let known_epoch = if epoch.is_some() && !rng.chance(1, 8) { epoch } else { None };
     let cleanly_ended_epoch = if epoch.is_some() && rng.chance(1, 4) { epoch } else { None };
+    let is_durable = !rng.chance(1, 4);
+    let weight = random_below(rng, 3);
+    let rack = rng.chance(1, 2).then(|| random_rack(rng));
+    let is_same_disk = rng.chance(3, 4);
+    let token = if is_same_disk { registered_token } else { registered_token + 1 };
+    let is_same_process = rng.chance(1, 2);
+    let boot = if is_same_process { registered_boot } else { registered_boot.saturating_add(1) };
+    let address = "node:1".parse().expect("a sound name");
     Registration {
         known: known_epoch,
         ended: cleanly_ended_epoch,
-        is_durable: !rng.chance(1, 4),
-        weight: random_below(rng, 3),
-        rack: rng.chance(1, 2).then(|| format!("rack{}", rng.below(3))),
-        ..Registration::new(
-            node,
-            // One registration in four is from another disk.
-            Token::new(if rng.below(4) == 3 { token + 1 } else { token }),
-            BootId::new(boot.saturating_add(rng.below(2))),
-            "node:1".parse().expect("a sound name"),
-        )
+        is_durable,
+        weight,
+        rack,
+        ..Registration::new(node, Token::new(token), BootId::new(boot), address)
     }
 }
 
 fn random_topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
     let topic_count = metadata.topics().count();
+    // A draw needs a positive bound. If there are no topics, the command deletes one that does not exist.
     let position = below(rng, topic_count.max(1));
     let Some((topic, topic_record)) = metadata.topics().nth(position) else {
         return Command::DeleteTopic { topic: TopicId::new(rng.below(3)) };
@@ -75,7 +79,7 @@ fn random_topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
         2 => Command::ConfigureTopic {
             topic,
             // One version in eight is too new.
-            version: if rng.below(8) == 7 { topic_record.version + 1 } else { topic_record.version },
+            version: if rng.chance(7, 8) { topic_record.version } else { topic_record.version + 1 },
             min_in_sync: rng.chance(1, 2).then(|| random_below(rng, 4)),
             recovery: rng.chance(1, 2).then(|| random_recovery(rng)),
             retention: None,
@@ -88,9 +92,7 @@ fn random_topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
 }
 
 fn random_partition_command(rng: &mut Stream, metadata: &Metadata, partition: PartitionId) -> Command {
-    let Some(partition_record) = metadata.partition(partition) else {
-        return Command::DeleteTopic { topic: partition.topic };
-    };
+    let partition_record = metadata.partition(partition).expect("the partition was drawn from its topic");
     let epoch = partition_record.epoch;
     match rng.below(8) {
         0 => Command::ElectLeader { partition, epoch, election: Election::Preferred },
@@ -108,16 +110,18 @@ fn random_partition_command(rng: &mut Stream, metadata: &Metadata, partition: Pa
     }
 }
 
+/// Draws a proposal to shrink or expand the ISR. It usually comes from the partition's leader.
 fn random_alteration(
     rng: &mut Stream,
     metadata: &Metadata,
     partition: PartitionId,
     partition_record: &Partition,
 ) -> Alteration {
-    let node_epoch_of = |node: NodeId| metadata.node(node).map(|node| node.epoch).unwrap_or_default();
+    let node_epoch_of =
+        |node: NodeId| metadata.node(node).map(|node_record| node_record.epoch).unwrap_or_default();
     let leader = match partition_record.leader {
         Some(leader) if !rng.chance(1, 8) => leader,
-        _ => random_node(rng),
+        Some(_) | None => random_node(rng),
     };
     let mut in_sync: Vec<NodeId> = partition_record.in_sync.clone();
     let shrinks_isr = rng.chance(1, 2);
@@ -144,9 +148,11 @@ fn random_alteration(
     }
 }
 
+/// Draws a command that submits or ends a reassignment plan, or sometimes one that sets the feature level.
 fn random_plan_command(rng: &mut Stream, metadata: &Metadata) -> Command {
     let last_plan = metadata.last_plan();
-    if metadata.plan().is_some()
+    let is_plan_in_progress = metadata.plan().is_some();
+    if is_plan_in_progress
         && let Some(plan) = last_plan
         && rng.chance(1, 2)
     {
@@ -197,14 +203,14 @@ pub(super) fn random_nodes(rng: &mut Stream) -> Vec<NodeId> {
     let count = rng.below(4);
     let repeats_one_node = rng.chance(1, 16);
     let stride = if repeats_one_node { 0 } else { 1 };
-    (0..count).filter_map(|position| NodeId::new(1 + (start + position * stride) % NODE_COUNT)).collect()
+    (0..count).map(|position| node_id(1 + (start + position * stride) % NODE_COUNT)).collect()
 }
 
 pub(super) fn random_node(rng: &mut Stream) -> NodeId {
     NodeId::new(1 + rng.below(NODE_COUNT)).expect("not zero")
 }
 
-/// Changes one field of a command to a value that [`random_command`] does not draw.
+/// Changes fields of a command to values that [`random_command`] does not draw.
 pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Command) {
     match command {
         Command::RegisterNode(registration) => registration.features = random_below(rng, 4),
@@ -213,12 +219,10 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
         Command::UnfenceNode { epoch, applied, .. } => {
             *applied = LogIndex::new(epoch.value().saturating_sub(rng.below(2)));
         }
-        Command::SetShare { rack, .. } => *rack = Some(format!("rack{}", rng.below(3))),
+        Command::SetShare { rack, .. } => *rack = Some(random_rack(rng)),
         Command::CreateTopic { spec, assignments } => {
-            // The long names are at and just above the limit of 249 bytes.
-            let letter_count = if rng.chance(1, 4) { rng.between(249, 251) } else { rng.below(4) };
-            let letter = [".", "-", "a", "/", "é"][below(rng, 5)];
-            spec.name = letter.repeat(letter_count.try_into().expect("a few"));
+            spec.name = random_unusual_topic_name(rng);
+            // The other fields are valid, so that the name decides the result.
             spec.replicas = 1;
             spec.min_in_sync = 1;
             *assignments = vec![vec![random_node(rng)]];
@@ -229,13 +233,13 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
             2 => alteration.partition.number += 1,
             _ => {
                 let node = random_node(rng);
-                let node_epoch = metadata.node(node).map_or(0, |node_record| node_record.epoch.value());
-                alteration.in_sync.push((node, NodeEpoch::new(maybe_off_by_one(rng, node_epoch))));
+                alteration.in_sync.push((node, random_node_epoch(rng, metadata, node)));
             }
         },
         Command::SubmitPlan { part, changes, is_last } => {
             changes.retain(|change| !change.to.is_empty());
             *is_last = rng.chance(1, 2);
+            // Turn the command into a later part of the plan in progress.
             if let Some(plan) = metadata.plan() {
                 let submitted_count = u32::try_from(plan.changes.len()).expect("a few");
                 let leaves_gap = rng.chance(1, 8);
@@ -247,7 +251,7 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
         Command::DeregisterNode { .. } | Command::SetFeatureLevel { .. } => {
             *command = Command::SetFeatureLevel { from: random_below(rng, 3), to: random_below(rng, 4) };
         }
-        // Delays and duplicates make the fields of these commands stale.
+        // These commands need no distortion, because the world's delays and duplicates already make their fields stale.
         Command::BeginShutdown { .. }
         | Command::SetDraining { .. }
         | Command::DeleteTopic { .. }
@@ -262,13 +266,27 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
     }
 }
 
-/// Returns the number, or sometimes one that is outdated or too new.
-fn maybe_off_by_one(rng: &mut Stream, current: u64) -> u64 {
-    match rng.below(16) {
-        0 => current.saturating_sub(1),
-        1 => current.saturating_add(1),
-        _ => current,
-    }
+/// Draws a name that repeats one character. It may be empty, have invalid characters, or be at the length limit or above it.
+fn random_unusual_topic_name(rng: &mut Stream) -> String {
+    let is_long = rng.chance(1, 4);
+    let length = if is_long { TOPIC_NAME_BYTES_MAX + rng.below(2) } else { rng.below(4) };
+    let character = *pick(rng, &[".", "-", "a", "/", "é"]);
+    character.repeat(length.try_into().expect("a few"))
+}
+
+fn random_rack(rng: &mut Stream) -> String {
+    format!("rack{}", rng.below(3))
+}
+
+/// Draws the node's current epoch, or sometimes one that is outdated or too new. An unregistered node has epoch 0.
+fn random_node_epoch(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> NodeEpoch {
+    let current_epoch = metadata.node(node).map_or(0, |node_record| node_record.epoch.value());
+    let epoch = match rng.below(16) {
+        0 => current_epoch.saturating_sub(1),
+        1 => current_epoch.saturating_add(1),
+        _ => current_epoch,
+    };
+    NodeEpoch::new(epoch)
 }
 
 /// Draws from `0..bound`, as any integer type.
