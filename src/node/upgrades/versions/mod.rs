@@ -142,7 +142,7 @@ impl BinaryVersions {
         &mut self,
         machine: &dyn StateMachine,
     ) -> Result<(), StartError> {
-        let encoded = calls::freeze(machine).and_then(|(frozen, _)| read_back::encode(|| frozen.write()));
+        let encoded = calls::freeze(machine).and_then(|copy| read_back::encode(|| copy.state.write()));
         let state = encoded.map_err(|RestoreError(reason)| StartError::InitialState(reason))?;
         self.initial_state_hash = Some(xxh3_64(&state));
         Ok(())
