@@ -44,9 +44,9 @@ impl Trace {
         Trace { is_on: false, ..Trace::new(None, None) }
     }
 
-    /// Turns the trace off if `is_off`.
-    pub fn off_if(self, is_off: bool) -> Trace {
-        Trace { is_on: self.is_on && !is_off, ..self }
+    /// Turns the trace off if `is_disabled`.
+    pub fn disabled_if(self, is_disabled: bool) -> Trace {
+        Trace { is_on: self.is_on && !is_disabled, ..self }
     }
 
     /// Adds something to the picture, if there is one, that is not part of the trace.

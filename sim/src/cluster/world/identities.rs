@@ -24,7 +24,7 @@ pub(crate) fn node_id(node: u64) -> NodeId {
 }
 
 /// Returns the owner of the store of a node.
-pub(super) fn owner(node: u64) -> Owner {
+pub(super) fn store_owner(node: u64) -> Owner {
     Owner { cluster: cluster_name(), node: node_id(node) }
 }
 

@@ -85,7 +85,7 @@ impl Roster {
     }
 
     /// Returns the time before which a host has no node.
-    pub(super) fn arrival_time(&self, host: u64) -> u64 {
+    pub(super) fn first_start_millis(&self, host: u64) -> u64 {
         if host == self.spare_host() { 0 } else { self.shape.first_start_at(host) }
     }
 
@@ -96,7 +96,7 @@ impl Roster {
     }
 
     /// Lets a lost node start again, until it is retired a second time.
-    pub(super) fn bring_back(&mut self, host: u64) {
+    pub(super) fn mark_returned(&mut self, host: u64) {
         self.returned_hosts.insert(host);
     }
 
@@ -104,11 +104,11 @@ impl Roster {
         self.returned_hosts.contains(&host)
     }
 
-    pub(super) fn stop(&mut self, host: u64) {
+    pub(super) fn disable(&mut self, host: u64) {
         self.stopped_hosts.insert(host);
     }
 
-    pub(super) fn start(&mut self, host: u64) {
+    pub(super) fn enable(&mut self, host: u64) {
         self.stopped_hosts.remove(&host);
     }
 
@@ -137,12 +137,12 @@ impl Roster {
     }
 
     /// Returns the highest feature level of a process that starts at this time.
-    pub(super) fn features(&self, host: u64, at_millis: u64) -> u16 {
+    pub(super) fn feature_level(&self, host: u64, at_millis: u64) -> u16 {
         if self.upgraded_hosts.contains(&host) { FEATURE_LEVEL } else { self.shape.features(host, at_millis) }
     }
 
     /// Returns the release of the application in a process that starts at this time.
-    pub(super) fn release(&self, host: u64, at_millis: u64) -> u16 {
+    pub(super) fn app_release(&self, host: u64, at_millis: u64) -> u16 {
         if self.upgraded_hosts.contains(&host) {
             self.latest_release
         } else {

@@ -109,7 +109,7 @@ impl NetworkFaults {
 
     /// Never duplicates messages between clients and nodes. This is for a world in which they stand for data on a stream.
     #[must_use]
-    pub fn without_copies_for_clients(mut self) -> NetworkFaults {
+    pub fn without_duplicates_for_clients(mut self) -> NetworkFaults {
         self.can_duplicate_for_clients = false;
         self
     }

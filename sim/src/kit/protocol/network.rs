@@ -23,7 +23,7 @@ pub(super) struct Delivery {
 impl Network {
     pub(super) fn new(seed: Seed, nodes: u64, setting: &Setting) -> Network {
         let faults =
-            NetworkFaults::new(seed, nodes, setting.message_micros.clone()).without_copies_for_clients();
+            NetworkFaults::new(seed, nodes, setting.message_micros.clone()).without_duplicates_for_clients();
         Network { faults, arrivals: Arrivals::default() }
     }
 

@@ -187,7 +187,7 @@ impl<P: Protocol> Run<'_, P> {
                 &self.scenario.faults[fault_index]
         {
             let delay_max_micros = delay_max_ms * 1000;
-            duration_micros += self.choices.choose(Draw::Fault, *id, delay_max_micros);
+            duration_micros += self.choices.draw_below(Draw::Fault, *id, delay_max_micros);
             self.report.effects.count(*id, FaultKind::SlowSync);
         }
         // Syncs end in the order in which they began.

@@ -1,6 +1,6 @@
 //! Every random decision of a simulated world. Each kind of decision has its own random stream.
 //!
-//! [`Choices::choose`] draws from a stream that belongs to a kind of decision and a key: the delay on one path, or the
+//! [`Choices::draw_below`] draws from a stream that belongs to a kind of decision and a key: the delay on one path, or the
 //! effect of one fault on one path. So if a fault is removed from the plan, the others keep all their draws.
 //! This makes it possible to shrink plans, and to find out what would have happened without a fault.
 
@@ -18,15 +18,15 @@ pub enum Draw {
     /// Duration of a write or a sync, and whether the power fails again soon after a restart.
     Disk,
     /// Time that it takes to build or save a snapshot, or to read from the disk.
-    Snapshot,
+    SnapshotOrRead,
     /// Duration of a background job of a node, such as the search for a reassignment plan.
-    Plan,
+    Job,
     /// Time of a power loss during a write, and what it leaves of that write.
     PowerLoss,
     /// Whether a node is descheduled after a step, and for how long.
     Stall,
-    /// Pause of a node, a link or a client before its next step, such as a retry.
-    Pause,
+    /// Wait of a node, a link or a client before its next step, such as a retry.
+    Wait,
     /// Duration of a call of a state machine that runs on its own thread.
     Execution,
 }
@@ -38,11 +38,11 @@ impl Draw {
             Draw::Delay => "delay",
             Draw::Fault => "fault",
             Draw::Disk => "disk",
-            Draw::Snapshot => "snapshot",
-            Draw::Plan => "plan",
+            Draw::SnapshotOrRead => "snapshot",
+            Draw::Job => "plan",
             Draw::PowerLoss => "power loss",
             Draw::Stall => "stall",
-            Draw::Pause => "pause",
+            Draw::Wait => "pause",
             Draw::Execution => "execution",
         }
     }
@@ -66,7 +66,7 @@ impl Choices {
     /// # Panics
     ///
     /// If `bound` is zero.
-    pub fn choose(&mut self, draw: Draw, key: u64, bound: u64) -> u64 {
+    pub fn draw_below(&mut self, draw: Draw, key: u64, bound: u64) -> u64 {
         self.stream(draw, key).below(bound)
     }
 
@@ -103,10 +103,10 @@ mod tests {
     fn a_choice_depends_on_its_own_stream_alone() {
         let mut busy = Choices::new(Seed::new(1));
         let mut quiet = busy.clone();
-        busy.choose(Draw::Fault, 3, 10);
-        busy.choose(Draw::Delay, 1, 10);
+        busy.draw_below(Draw::Fault, 3, 10);
+        busy.draw_below(Draw::Delay, 1, 10);
         let of_two =
-            |choices: &mut Choices| (0..9).map(|_| choices.choose(Draw::Delay, 2, 1000)).sum::<u64>();
+            |choices: &mut Choices| (0..9).map(|_| choices.draw_below(Draw::Delay, 2, 1000)).sum::<u64>();
         assert_eq!(of_two(&mut busy), of_two(&mut quiet));
     }
 }

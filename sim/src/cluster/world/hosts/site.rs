@@ -19,7 +19,7 @@ use super::net::NetworkState;
 use crate::cluster::checkers::Checkers;
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::scenario::shape::{GOSSIP_PORT, Shape};
-use crate::cluster::world::identities::owner;
+use crate::cluster::world::identities::store_owner;
 use crate::cluster::world::inventory::starts_after_quarantine;
 use crate::kit::faults::{FaultKind, Host, NetworkFaults, Window};
 use crate::kit::runtime::MILLISECOND;
@@ -96,7 +96,7 @@ impl Site {
     ) -> Result<Durable, StorageError> {
         let mut disk = lock(&hardware.disk);
         let was_misdirection_armed = disk.disk_faults().misdirects_by.is_some();
-        let opened = disk.open(&owner(node));
+        let opened = disk.open(&store_owner(node));
         // Opening a store writes to it, and the write that is misdirected clears the fault.
         if was_misdirection_armed && disk.disk_faults().misdirects_by.is_none() {
             lock(&self.node_faults).count_effect(host, FaultKind::Misdirection);

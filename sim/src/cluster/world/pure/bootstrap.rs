@@ -10,7 +10,7 @@ use super::event::Event;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::world::identities::{node_id, owner};
+use crate::cluster::world::identities::{node_id, store_owner};
 use crate::kit::faults::Window;
 use crate::kit::runtime::MILLISECOND;
 
@@ -29,7 +29,7 @@ impl<A: Application> World<A> {
         let batch = Durable::founding_record(node_id(FIRST_NODE));
         let disk = &mut self.host(FIRST_NODE).disk;
         let mut write_record = || {
-            disk.open(&owner(FIRST_NODE))?;
+            disk.open(&store_owner(FIRST_NODE))?;
             disk.write(&batch)?;
             disk.finish()
         };
@@ -61,7 +61,7 @@ impl<A: Application> World<A> {
         if self.scenario.shape.has_founding_record || self.can_spare(node) {
             self.replace_disk(node, window);
         } else {
-            self.queue.push(self.now + WIPE_RETRY_INTERVAL, Event::OperationStep { fault_index });
+            self.queue.push(self.now + WIPE_RETRY_INTERVAL, Event::FaultStep { fault_index });
         }
     }
 

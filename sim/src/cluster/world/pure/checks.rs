@@ -64,8 +64,7 @@ impl<A: Application> World<A> {
         let node_id = self.roster.id(host_number);
         let host = &self.hosts[index_of(host_number)];
         let Some(process) = &host.process else { return };
-        // `standing` is Raft's soft state: role, term and leader.
-        self.checkers.on_step(node_id, process.standing(), process.indexes());
+        self.checkers.on_step(node_id, process.soft_state(), process.indexes());
         // A process that runs an earlier release of the library has no `node()` to inspect.
         if let Some(running_node) = process.node() {
             // The recording wrapper of the state machine reports a rule that was broken in this step.
@@ -120,8 +119,8 @@ impl<A: Application> World<A> {
             reachable!(self.coverage, VersionRaised);
         }
         self.checkers.on_sessions_ended(node_id, &process.take_ended_sessions());
-        self.checkers.on_drained(node_id, output_count, process.standing(), process.indexes());
-        if let Some(soft_state) = process.standing()
+        self.checkers.on_drained(node_id, output_count, process.soft_state(), process.indexes());
+        if let Some(soft_state) = process.soft_state()
             && process.has_committed_in_its_term()
         {
             // The term of such a leader is its fencing token.

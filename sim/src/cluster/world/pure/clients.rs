@@ -12,7 +12,7 @@ use rivven_cluster::time::Instant;
 use super::client_state::{Client, NEVER, SentCommand, Worker};
 use super::event::{Attempt, Event, FIRST_PROGRAM_CLIENT};
 use super::requests::IDLE_TIMEOUT;
-use super::{World, client_key, index_of};
+use super::{World, client_stream_key, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Attempts;
 use crate::cluster::scenario::conditions::Trial;
@@ -185,7 +185,7 @@ impl<A: Application> World<A> {
     /// Sometimes lets a copy of a command that was executed arrive much later, as an abandoned attempt may.
     fn maybe_duplicate_later(&mut self, attempt: Attempt, request: Request) {
         let shape = &self.scenario.shape;
-        let rng = self.choices.stream(Draw::Pause, client_key(attempt.client));
+        let rng = self.choices.stream(Draw::Wait, client_stream_key(attempt.client));
         if self.now < shape.faults_until * MILLISECOND && rng.chance(1, 6) {
             let node = if rng.chance(1, 2) { attempt.node } else { rng.between(1, shape.nodes + 1) };
             let duplicate = Attempt { request_number: ABANDONED_REQUEST_NUMBER, node, ..attempt };
@@ -202,8 +202,10 @@ impl<A: Application> World<A> {
         let is_fault_phase = now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful);
         let is_work_over = now >= shape.work_until * MILLISECOND;
         let client = &mut self.clients[client_index];
-        if is_fault_phase && self.choices.stream(Draw::Pause, client_key(client.number)).chance(1, 300) {
-            let pause_millis = self.choices.stream(Draw::Pause, client_key(client.number)).between(100, 2000);
+        if is_fault_phase && self.choices.stream(Draw::Wait, client_stream_key(client.number)).chance(1, 300)
+        {
+            let pause_millis =
+                self.choices.stream(Draw::Wait, client_stream_key(client.number)).between(100, 2000);
             client.paused_until = now + pause_millis * MILLISECOND;
         }
         self.run_worker(client_index, is_fault_phase, is_work_over)

@@ -11,7 +11,7 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::host::Host;
-use super::{World, fault_key, index_of};
+use super::{World, fault_stream_key, index_of};
 use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::faults::damaged_nodes;
@@ -55,7 +55,7 @@ impl<A: Application> World<A> {
 
     /// Checks that a node that has once had a complete state could be recovered as the only member, wherever its
     /// last process has crashed. The check runs on a copy of the database.
-    pub(super) fn check_could_continue_alone(&mut self, node: u64, release: u16, durable: &Durable) {
+    pub(super) fn check_database_allows_recovery(&mut self, node: u64, release: u16, durable: &Durable) {
         let database = &self.hosts[index_of(node)].disk.database;
         if !database.must_have_state || durable.snapshot.is_none() {
             return;
@@ -163,7 +163,7 @@ impl<A: Application> World<A> {
         let mut client_memory = A::Memory::default();
         let first_release = 1;
         let Ok(mut machine) = disk.open(&self.app, first_release) else { return DatabaseImage::default() };
-        let rng = self.choices.stream(Draw::Fault, fault_key(window.id));
+        let rng = self.choices.stream(Draw::Fault, fault_stream_key(window.id));
         // The stride is the distance between the log indexes of two commands. With the larger one, the database is
         // ahead of the log of this cluster.
         let stride = *pick(rng, &[1, 1000]);

@@ -12,7 +12,7 @@ use super::lifecycle::RESTART_DELAY_MILLIS;
 use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::storage::block_device::Cut;
-use crate::cluster::world::identities::owner;
+use crate::cluster::world::identities::store_owner;
 use crate::cluster::world::inventory::{BatchId, Inventory};
 use crate::kit::faults::{Fault, FaultKind};
 use crate::kit::runtime::MILLISECOND;
@@ -20,7 +20,7 @@ use crate::kit::runtime::choice::Draw;
 use crate::reachable;
 
 /// Rate of the scrub while records decay, in bytes per second. A pass takes two seconds.
-const SCRUB_RATE: u64 = 128 * 1024 * 1024;
+const SCRUB_BYTES_PER_SECOND: u64 = 128 * 1024 * 1024;
 
 /// Random bits that decide what one step of the fault damages.
 #[derive(Clone, Copy)]
@@ -50,14 +50,14 @@ impl DamageChoice {
 
 impl<A: Application> World<A> {
     /// Damages a batch on a random host, and schedules the next one while the fault lasts.
-    pub(super) fn decay(&mut self, fault_index: usize) {
+    pub(super) fn on_decay_step(&mut self, fault_index: usize) {
         let fault_id = self.scenario.faults[fault_index].id;
         let ends_millis = self.scenario.faults[fault_index].ends;
         if self.now >= ends_millis * MILLISECOND {
             return;
         }
         let rng = self.choices.stream(Draw::Fault, fault_id);
-        self.queue.push(self.now + rng.between(20, 150) * MILLISECOND, Event::OperationStep { fault_index });
+        self.queue.push(self.now + rng.between(20, 150) * MILLISECOND, Event::FaultStep { fault_index });
         let node = rng.between(1, self.scenario.shape.nodes + 1);
         let damage = DamageChoice(rng.draw());
         let restarts = rng.chance(1, 4);
@@ -112,7 +112,7 @@ impl<A: Application> World<A> {
         let candidates = self.host(node).disk.inventory().map(Inventory::intact_batches).unwrap_or_default();
         let Some(batch_index) = damage.batch_index(candidates.len()) else { return false };
         let Some(batch) = candidates.iter().nth(batch_index) else { return false };
-        let owner = owner(self.node_id_of(node));
+        let owner = store_owner(self.configured_id(node));
         let other_hosts = self.hosts.iter().enumerate().filter(|(index, _)| *index != index_of(node));
         let intact_by_host: Vec<_> = other_hosts
             .filter_map(|(_, host)| host.disk.inventory())
@@ -145,8 +145,11 @@ impl<A: Application> World<A> {
     /// Raises the rate of the scrub of a node that has started, if records decay in this run.
     pub(super) fn speed_up_scrub(&mut self, node: u64) {
         if self.scenario.faults.iter().any(|window| window.fault == Fault::Decay) {
-            let request = Request::scrub_rate(SCRUB_RATE);
-            self.feed(node, Input::Request { id: RequestId::default(), from: Caller::Operator, request });
+            let request = Request::scrub_rate(SCRUB_BYTES_PER_SECOND);
+            self.pass_input(
+                node,
+                Input::Request { id: RequestId::default(), from: Caller::Operator, request },
+            );
         }
     }
 
@@ -158,7 +161,7 @@ impl<A: Application> World<A> {
         if self.host(node).disk.has_replaced_segment() {
             reachable!(self.coverage, SegmentReplaced);
         }
-        let owner = owner(self.node_id_of(node));
+        let owner = store_owner(self.configured_id(node));
         self.host(node).disk.record_upkeep(&owner, task, result);
         for task in self.repairs_of_lost_batches(node) {
             let disk = &mut self.host(node).disk;

@@ -12,14 +12,14 @@ use rivven_cluster::raft::Snapshot;
 
 use super::event::{CompletedUpkeep, Event};
 use super::host::SlowSync;
-use super::interface::Arrival;
-use super::{World, fault_key};
+use super::interface::DriverInput;
+use super::{World, fault_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, LogUsage, Rule};
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::DiskFaults;
 use crate::cluster::world::decay::SEGMENT_BYTES;
-use crate::cluster::world::identities::owner;
+use crate::cluster::world::identities::store_owner;
 use crate::kit::faults::FaultKind;
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
@@ -47,7 +47,7 @@ impl<A: Application> World<A> {
             Some(_) if self.choices.stream(Draw::Disk, node).chance(1, 4) => {
                 let is_snapshot = false;
                 let at = self.now + self.random_disk_delay(node, is_snapshot);
-                self.queue.push(at, Event::Read { node, process_number, task });
+                self.queue.push(at, Event::DelayedRead { node, process_number, task });
             }
             Some(_) => {
                 let result = self.run_task(node, task);
@@ -57,7 +57,7 @@ impl<A: Application> World<A> {
             None => {
                 let result = self.run_task(node, task);
                 let Some((upkeep, upkeep_result)) = self.host(node).disk.take_upkeep() else {
-                    return self.end_maintenance(node, result);
+                    return self.deliver_maintenance_result(node, result);
                 };
                 let (_, write_micros_max) = self.scenario.shape.write_micros;
                 let completed =
@@ -71,9 +71,9 @@ impl<A: Application> World<A> {
     }
 
     /// Passes on the result of a task that has taken no time.
-    fn end_maintenance(&mut self, node: u64, result: NodeInput) {
+    fn deliver_maintenance_result(&mut self, node: u64, result: NodeInput) {
         if !matches!(result.observed(), Some(Input::WriteFailed { .. })) {
-            return self.feed(node, result);
+            return self.pass_input(node, result);
         }
         // A node that halts drops its replicas, so the checkers must see the end of this step first.
         let process_number = self.host(node).last_process_number;
@@ -85,7 +85,7 @@ impl<A: Application> World<A> {
         if let Some(Output::SaveSnapshot(snapshot)) = output {
             self.begin_snapshot_save(node, &snapshot, |_| job.run());
         } else if job.uses_state_machine() {
-            self.schedule_execution(node, job);
+            self.schedule_state_machine_job(node, job);
         } else if job.observe().is_none_or(BackgroundJob::uses_copy) {
             // Building a snapshot and other work on a frozen copy of the state take as long as an operation of the disk.
             self.deliver_after_disk_delay(node, job.run());
@@ -96,7 +96,7 @@ impl<A: Application> World<A> {
 
     /// Runs a task other than a write.
     pub(super) fn run_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
-        let faults_before = self.record_write_faults(node);
+        let faults_before = self.accumulate_write_faults(node);
         if self.host(node).node().is_some_and(Node::accepts_only_deletions) {
             reachable!(self.coverage, OnlyDeletions);
         }
@@ -120,8 +120,11 @@ impl<A: Application> World<A> {
         let host_index = super::index_of(node);
         if let Some(SlowSync { extra_millis_max, fault_index }) = self.hosts[host_index].slow_sync {
             let window = &self.scenario.faults[fault_index];
-            micros +=
-                self.choices.choose(Draw::Fault, fault_key(window.id), extra_millis_max * MICROS_PER_MILLI);
+            micros += self.choices.draw_below(
+                Draw::Fault,
+                fault_stream_key(window.id),
+                extra_millis_max * MICROS_PER_MILLI,
+            );
             self.effects.count(window.id, FaultKind::SlowSync);
         }
         let completes_at = self.delay_write(node, self.now + micros * MICROSECOND);
@@ -129,16 +132,16 @@ impl<A: Application> World<A> {
         let id = batch.id;
         let process_number = host.last_process_number;
         // A write that a pending power loss is to interrupt must run at once.
-        let is_deferred = is_deferred && host.pending_crash_fault.is_none();
+        let is_deferred = is_deferred && host.pending_crash_fault_index.is_none();
         let faults_before = host.disk.disk_faults();
-        host.faults_at_write = faults_before;
+        host.faults_during_write = faults_before;
         host.write_started_at = host.clock.local(self.now);
         let compacts_log = batch.snapshot.is_some() || batch.compact.is_some();
         if compacts_log && let Some(segment) = host.disk.current_segment() {
             // This write may begin one more segment.
             let segments_used = (segment + 1).saturating_sub(host.last_compaction_segment);
             host.last_compaction_segment = segment;
-            host.segments_per_snapshot_max = host.segments_per_snapshot_max.max(segments_used);
+            host.segments_between_compactions_max = host.segments_between_compactions_max.max(segments_used);
         }
         if let Some(task) = task {
             host.disk.submit_write(task, is_deferred);
@@ -148,13 +151,13 @@ impl<A: Application> World<A> {
         self.detect_misdirection(node, faults_before);
         self.queue.push(completes_at, Event::WriteDone { node, process_number, id });
         // A power loss waits for any write, and a restart for one that renames files.
-        if let Some(fault_index) = self.hosts[host_index].pending_crash_fault
+        if let Some(fault_index) = self.hosts[host_index].pending_crash_fault_index
             && (self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart
                 || self.hosts[host_index].disk.has_pending_name_change())
         {
             // The power fails while the write is in progress, where it does the most harm.
-            let at = self.now + self.choices.choose(Draw::PowerLoss, node, micros * MICROSECOND + 1);
-            self.queue.push(at, Event::PowerCut { fault_index });
+            let at = self.now + self.choices.draw_below(Draw::PowerLoss, node, micros * MICROSECOND + 1);
+            self.queue.push(at, Event::Crash { fault_index });
         }
     }
 
@@ -174,12 +177,12 @@ impl<A: Application> World<A> {
         // A node cannot detect that it runs the wrong program until its log has the rules of the right one.
         let lacks_rules =
             || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
-        if self.host(node).is_impostor && lacks_rules() {
+        if self.host(node).has_wrong_program && lacks_rules() {
             self.checkers.stop_checking(Exemption::WrongProgramSnapshot);
         }
         self.checkers.on_snapshot_save(&self.app, self.roster.id(node), snapshot);
         // A write in progress may have failed already. After that, every further operation fails.
-        let faults_before = self.record_write_faults(node);
+        let faults_before = self.accumulate_write_faults(node);
         let result = run_save(self);
         self.detect_misdirection(node, faults_before);
         if let Some(Input::SnapshotFailed { reason }) = result.observed() {
@@ -193,17 +196,17 @@ impl<A: Application> World<A> {
     /// Returns the faults that a disk has had since its write in progress was submitted, and records them for that write.
     ///
     /// Call it before each operation of the disk, because the operation may run a deferred write first.
-    fn record_write_faults(&mut self, node: u64) -> DiskFaults {
+    fn accumulate_write_faults(&mut self, node: u64) -> DiskFaults {
         let host = self.host(node);
-        let faults = host.faults_at_write.or(host.disk.disk_faults());
+        let faults = host.faults_during_write.or(host.disk.disk_faults());
         if host.disk.is_writing() {
-            host.faults_at_write = faults;
+            host.faults_during_write = faults;
         }
         faults
     }
 
     /// Delivers an input after the duration of a disk operation.
-    pub(super) fn deliver_after_disk_delay(&mut self, node: u64, input: impl Into<Arrival>) {
+    pub(super) fn deliver_after_disk_delay(&mut self, node: u64, input: impl Into<DriverInput>) {
         let input = input.into();
         let is_snapshot = matches!(input.observed(), Some(Input::SnapshotBuilt(_) | Input::SnapshotSaved));
         let at = self.now + self.random_disk_delay(node, is_snapshot);
@@ -214,7 +217,7 @@ impl<A: Application> World<A> {
     /// Draws the duration of an operation other than a write, in nanoseconds.
     fn random_disk_delay(&mut self, node: u64, is_snapshot: bool) -> u64 {
         let (micros_min, micros_max) = self.scenario.shape.write_micros;
-        let stream = self.choices.stream(Draw::Snapshot, node);
+        let stream = self.choices.stream(Draw::SnapshotOrRead, node);
         let mut micros = stream.between(micros_min, micros_max);
         if is_snapshot && stream.chance(1, 4) {
             // A large state takes long. Meanwhile the cluster may have another leader.
@@ -228,11 +231,11 @@ impl<A: Application> World<A> {
     /// Some delays are so long that the cluster has changed before the result arrives. Such a delay counts as a fault,
     /// so it does not happen in liveness mode. Nor does it begin after the deadline of the run, which would not wait
     /// for the result.
-    pub(super) fn deliver_job_result_later(&mut self, node: u64, result: impl Into<Arrival>) {
+    pub(super) fn deliver_job_result_later(&mut self, node: u64, result: impl Into<DriverInput>) {
         let shape = &self.scenario.shape;
         let now_millis = self.now / MILLISECOND;
         let may_be_slow = !shape.is_liveness_mode_at(now_millis) && now_millis < shape.ends;
-        let stream = self.choices.stream(Draw::Plan, node);
+        let stream = self.choices.stream(Draw::Job, node);
         let millis_max = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
         let delay = stream.below(millis_max) * MILLISECOND;
         self.phases.record_delayed_result(shape, now_millis, (self.now + delay) / MILLISECOND);
@@ -240,7 +243,7 @@ impl<A: Application> World<A> {
         self.queue.push(self.now + delay, Event::Input { node, process_number, input: result.into() });
     }
 
-    pub(super) fn on_input(&mut self, node: u64, input: Arrival) {
+    pub(super) fn on_input(&mut self, node: u64, input: DriverInput) {
         if input.observed() == Some(&Input::SnapshotSaved) {
             self.host(node).disk.complete_save();
         }
@@ -266,12 +269,15 @@ impl<A: Application> World<A> {
 
     pub(super) fn on_write_done(&mut self, node: u64, id: WriteId) {
         let host = self.host(node);
-        let faults_before = core::mem::take(&mut host.faults_at_write).or(host.disk.disk_faults());
+        let faults_before = core::mem::take(&mut host.faults_during_write).or(host.disk.disk_faults());
         if let Some(process) = &mut host.process {
             process.is_writing = false;
         }
         // A node of an earlier release has submitted no task, and its writes always succeed.
-        let result = host.disk.complete_write().map_or(Arrival::Input(Input::Written(id)), Arrival::Result);
+        let result = host
+            .disk
+            .complete_write()
+            .map_or(DriverInput::Plain(Input::Written(id)), DriverInput::WorkResult);
         self.detect_misdirection(node, faults_before);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
             self.attribute_write_failure(node, faults_before, reason);
@@ -295,7 +301,7 @@ impl<A: Application> World<A> {
                 continue;
             }
             host.disk.finish_compaction();
-            let Ok(durable) = host.disk.read_durable_from_copy(&owner(id)) else { continue };
+            let Ok(durable) = host.disk.read_durable_from_copy(&store_owner(id)) else { continue };
             // Only the operator deletes quarantined files, so the limit does not cover them.
             let is_quarantined = |name: &str| name.starts_with("damaged.") || name.starts_with("quarantine");
             let files = host.disk.files().into_iter().filter(|(name, _)| !is_quarantined(name));
@@ -310,7 +316,7 @@ impl<A: Application> World<A> {
                 state: durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len())),
                 snapshot_bytes,
                 segment: SEGMENT_BYTES,
-                segments_per_snapshot: host.segments_per_snapshot_max,
+                segments_per_snapshot: host.segments_between_compactions_max,
             };
             self.checkers.check_log_size(id, usage);
         }

@@ -7,7 +7,7 @@ use rivven_cluster::node::{Caller, Lineage, Message, NodeInput, Reply, Request, 
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::swim::{CallId, Question};
 
-use super::interface::Arrival;
+use super::interface::DriverInput;
 use crate::cluster::world::names::Address;
 
 /// Number of the first client of a program. The clients of the application have lower numbers.
@@ -24,15 +24,15 @@ pub(super) enum Event {
     /// The link between two hosts can take more of the messages that wait for it.
     LinkFree { path: Path },
     /// A node dials a peer.
-    Dial { node: u64, process_number: u64, peer: Address },
+    Dial { node: u64, process_number: u64, address: Address },
     /// A node detects that the process of a peer has ended.
-    LinkLost { node: u64, process_number: u64, peer: Address },
+    ConnectionLost { node: u64, process_number: u64, address: Address },
     /// The disk of a node has completed a write.
     WriteDone { node: u64, process_number: u64, id: WriteId },
     /// A process receives an input, such as the result of a read, a background job or a gossip request.
-    Input { node: u64, process_number: u64, input: Arrival },
+    Input { node: u64, process_number: u64, input: DriverInput },
     /// A read that later tasks may have overtaken reaches the store.
-    Read { node: u64, process_number: u64, task: StoreTask },
+    DelayedRead { node: u64, process_number: u64, task: StoreTask },
     /// The store of a node has completed a task of the scrub or the repair.
     UpkeepDone { node: u64, process_number: u64, completed: Box<CompletedUpkeep> },
     /// A gossip datagram arrives.
@@ -52,17 +52,17 @@ pub(super) enum Event {
     /// The process of a node starts.
     StartProcess { node: u64 },
     /// A fault of the plan begins or ends.
-    ToggleFault { fault_index: usize, begins: bool },
+    ToggleFault { fault_index: usize, is_start: bool },
     /// The disk of a node is copied. A fault puts the copy back later.
     CopyDisk { fault_index: usize },
     /// A fault cuts the power of a node, unless that has happened already.
-    PowerCut { fault_index: usize },
+    Crash { fault_index: usize },
     /// The power of a node fails soon after a restart or at a targeted step, and comes back at once.
-    Outage { node: u64, process_number: u64 },
+    BriefPowerLoss { node: u64, process_number: u64 },
     /// A faulty member sends a forged message.
     Forge { fault_index: usize },
     /// A fault with several steps takes the next one: an operation on the whole cluster, or the decay of records.
-    OperationStep { fault_index: usize },
+    FaultStep { fault_index: usize },
     /// The programs take a turn.
     RunPrograms,
     /// A node is restarted with another version.
@@ -70,7 +70,7 @@ pub(super) enum Event {
     /// A node has finished the work of its last step.
     WorkDone { node: u64, process_number: u64 },
     /// The executor of a node carries out its task, for at most `steps_max` entries or queries.
-    Executed { node: u64, process_number: u64, steps_max: u64 },
+    RunStateMachineJob { node: u64, process_number: u64, steps_max: u64 },
     /// The leader receives the next commands of the backlog.
     ProposeBacklog,
     /// The flight recordings of the nodes are replayed.
@@ -91,12 +91,12 @@ impl Event {
             | Event::GossipRequest { node, .. }
             | Event::Request { node, .. } => Some(Recipient { node: *node, process_number: None }),
             Event::Dial { node, process_number, .. }
-            | Event::LinkLost { node, process_number, .. }
+            | Event::ConnectionLost { node, process_number, .. }
             | Event::WriteDone { node, process_number, .. }
             | Event::Input { node, process_number, .. }
-            | Event::Executed { node, process_number, .. }
+            | Event::RunStateMachineJob { node, process_number, .. }
             | Event::UpkeepDone { node, process_number, .. }
-            | Event::Read { node, process_number, .. }
+            | Event::DelayedRead { node, process_number, .. }
             | Event::WallClockTick { node, process_number }
             | Event::Timer { node, process_number } => {
                 Some(Recipient { node: *node, process_number: Some(*process_number) })

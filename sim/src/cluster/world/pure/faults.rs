@@ -4,7 +4,7 @@ use super::armed_fault::ArmedFault;
 use super::event::Event;
 use super::host::SlowSync;
 use super::lifecycle::RESTART_DELAY_MILLIS;
-use super::{World, fault_key};
+use super::{World, fault_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::block_device::Cut;
@@ -24,8 +24,8 @@ const MISDIRECTION_BLOCKS_MAX: u64 = 64;
 impl<A: Application> World<A> {
     pub(super) fn schedule_faults(&mut self) {
         for (fault_index, window) in self.scenario.faults.iter().enumerate() {
-            self.queue.push(window.begins * MILLISECOND, Event::ToggleFault { fault_index, begins: true });
-            self.queue.push(window.ends * MILLISECOND, Event::ToggleFault { fault_index, begins: false });
+            self.queue.push(window.begins * MILLISECOND, Event::ToggleFault { fault_index, is_start: true });
+            self.queue.push(window.ends * MILLISECOND, Event::ToggleFault { fault_index, is_start: false });
             if let Fault::OldDisk { age, .. } = &window.fault {
                 let at = window.begins.saturating_sub(*age);
                 self.queue.push(at * MILLISECOND, Event::CopyDisk { fault_index });
@@ -44,7 +44,7 @@ impl<A: Application> World<A> {
         self.trace.record(self.now, &record);
         self.network_faults.set(&window, begins);
         self.gossip_faults.set(&window, begins);
-        self.update_machines();
+        self.apply_state_machine_faults();
         if begins { self.begin_fault(fault_index, &window) } else { self.end_fault(fault_index, &window) }
     }
 
@@ -53,16 +53,16 @@ impl<A: Application> World<A> {
         let now = self.now;
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.host(*node).pending_crash_fault = Some(fault_index);
-                self.queue.push(now + WRITE_WAIT_MAX, Event::PowerCut { fault_index });
+                self.host(*node).pending_crash_fault_index = Some(fault_index);
+                self.queue.push(now + WRITE_WAIT_MAX, Event::Crash { fault_index });
             }
             // Half of the restarts happen while the disk renames files, if it does so soon.
             Fault::Restart { node } if window.id.is_multiple_of(2) => {
-                self.host(*node).pending_crash_fault = Some(fault_index);
-                self.queue.push(now + WRITE_WAIT_MAX, Event::PowerCut { fault_index });
+                self.host(*node).pending_crash_fault_index = Some(fault_index);
+                self.queue.push(now + WRITE_WAIT_MAX, Event::Crash { fault_index });
             }
             Fault::Restart { node } => self.take_down(*node, window),
-            Fault::WrongProgram { node } => self.install_impostor(*node),
+            Fault::WrongProgram { node } => self.install_wrong_program(*node),
             Fault::Divergence { node } => {
                 let silent_command =
                     if self.scenario.shape.diverges_silently { self.app.silent_command(*node) } else { None };
@@ -95,7 +95,7 @@ impl<A: Application> World<A> {
             Fault::ClockDrift { node, ppm } => {
                 self.checkers.on_uneven_clocks();
                 self.host(*node).clock.drift(now, *ppm);
-                self.host(*node).clock_drift_fault = Some(fault_index);
+                self.host(*node).clock_drift_fault_index = Some(fault_index);
             }
             Fault::SlowSync { node, most } => {
                 self.host(*node).slow_sync = Some(SlowSync { extra_millis_max: *most, fault_index })
@@ -108,8 +108,11 @@ impl<A: Application> World<A> {
                     .change_faults(|faults| window.fault.set_disk_fault(faults, is_on, seed));
             }
             Fault::Misdirection { node } => {
-                let shift_blocks =
-                    self.choices.choose(Draw::Fault, fault_key(window.id), MISDIRECTION_BLOCKS_MAX) + 1;
+                let shift_blocks = self.choices.draw_below(
+                    Draw::Fault,
+                    fault_stream_key(window.id),
+                    MISDIRECTION_BLOCKS_MAX,
+                ) + 1;
                 self.host(*node).disk.change_faults(|faults| faults.misdirects_by = Some(shift_blocks));
             }
             Fault::Ailment { node, what: failure } => self.begin_gray_failure(fault_index, *node, *failure),
@@ -120,7 +123,7 @@ impl<A: Application> World<A> {
     }
 
     fn wipe_disk(&mut self, node: u64, window: &Window) {
-        self.host(node).is_kept_off = true;
+        self.host(node).is_kept_down = true;
         self.end_process(node, Cut::Killed);
         let had_data = self.host(node).disk.wipe();
         if had_data {
@@ -130,7 +133,7 @@ impl<A: Application> World<A> {
     }
 
     fn limit_disk(&mut self, node: u64, window: &Window) {
-        let free_space = self.choices.choose(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
+        let free_space = self.choices.draw_below(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
         self.host(node).disk.limit_free_space(Some(free_space));
         self.checkers.on_out_of_space(self.roster.id(node));
     }
@@ -147,16 +150,16 @@ impl<A: Application> World<A> {
             | Fault::OldDisk { node, .. }
             | Fault::BitRot { node } => {
                 let host = self.host(*node);
-                host.pending_crash_fault = None;
-                host.is_kept_off = false;
-                self.start(*node);
+                host.pending_crash_fault_index = None;
+                host.is_kept_down = false;
+                self.start_process(*node);
             }
-            Fault::WrongProgram { node } if self.host(*node).is_impostor => {
+            Fault::WrongProgram { node } if self.host(*node).has_wrong_program => {
                 self.end_process(*node, Cut::Killed);
                 let host = self.host(*node);
-                host.is_impostor = false;
-                host.is_kept_off = false;
-                self.start(*node);
+                host.has_wrong_program = false;
+                host.is_kept_down = false;
+                self.start_process(*node);
             }
             Fault::Divergence { node } => {
                 let Some(running_node) = self.host(*node).node() else { return };
@@ -182,7 +185,7 @@ impl<A: Application> World<A> {
             }
             Fault::ClockDrift { node, .. } => {
                 self.host(*node).clock.drift(now, 0);
-                self.host(*node).clock_drift_fault = None;
+                self.host(*node).clock_drift_fault_index = None;
             }
             Fault::SlowSync { node, .. } => self.host(*node).slow_sync = None,
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
@@ -219,13 +222,13 @@ impl<A: Application> World<A> {
 
     /// Restarts a node with the program of another application. Its log must have the rules of the right program,
     /// or the node could not detect the wrong one.
-    fn install_impostor(&mut self, node: u64) {
+    fn install_wrong_program(&mut self, node: u64) {
         let has_rules =
             self.host(node).node().is_some_and(|running_node| running_node.rules_in_force().is_some());
         if has_rules && self.app.impostor().is_some() {
             self.end_process(node, Cut::Killed);
-            self.host(node).is_impostor = true;
-            self.start(node);
+            self.host(node).has_wrong_program = true;
+            self.start_process(node);
         } else {
             self.checkers.exempt(Exemption::WrongProgramSnapshot);
         }
@@ -236,15 +239,15 @@ impl<A: Application> World<A> {
         if self.host(node).process.is_some() {
             self.effects.count(window.id, window.fault.kind());
         }
-        self.host(node).is_kept_off = true;
+        self.host(node).is_kept_down = true;
         self.end_process(node, Cut::Killed);
     }
 
     /// Carries out a pending crash, unless that has happened already or the fault is over. A restart only kills the process.
-    pub(super) fn on_power_cut(&mut self, fault_index: usize) {
+    pub(super) fn on_crash(&mut self, fault_index: usize) {
         let window = self.scenario.faults[fault_index].clone();
         let Some(node) = window.fault.target() else { return };
-        if self.host(node).pending_crash_fault != Some(fault_index) {
+        if self.host(node).pending_crash_fault_index != Some(fault_index) {
             return;
         }
         if window.fault.kind() == FaultKind::Restart {
@@ -252,14 +255,14 @@ impl<A: Application> World<A> {
             return self.take_down(node, &window);
         }
         let cut = window.fault.power_cut();
-        self.host(node).is_kept_off = true;
+        self.host(node).is_kept_down = true;
         if let InterruptedWrite::Lost { is_typical: true } = self.end_process(node, cut) {
             self.effects.count(window.id, window.fault.kind());
         }
     }
 
     /// In half of the cases, schedules a power loss soon after a process has started on data that may be unsynced.
-    pub(super) fn maybe_schedule_outage(&mut self, node: u64) {
+    pub(super) fn maybe_schedule_brief_power_loss(&mut self, node: u64) {
         let may_have_unsynced_data = core::mem::take(&mut self.host(node).may_have_unsynced_data);
         let are_faults_over = self.now >= self.scenario.shape.faults_until * MILLISECOND;
         let stream = self.choices.stream(Draw::Disk, node);
@@ -269,12 +272,12 @@ impl<A: Application> World<A> {
             let micros_max = 1 << stream.between(8, 18);
             let at = self.now + stream.below(micros_max) * MICROSECOND;
             let process_number = self.host(node).last_process_number;
-            self.queue.push(at, Event::Outage { node, process_number });
+            self.queue.push(at, Event::BriefPowerLoss { node, process_number });
         }
     }
 
-    pub(super) fn on_outage(&mut self, node: u64, process_number: u64) {
-        if self.host(node).runs(process_number) {
+    pub(super) fn on_brief_power_loss(&mut self, node: u64, process_number: u64) {
+        if self.host(node).runs_process(process_number) {
             self.end_process(node, Cut::Lost);
             self.schedule_start(node, RESTART_DELAY_MILLIS);
         }
@@ -290,7 +293,7 @@ impl<A: Application> World<A> {
 
     /// Replaces the disk of a node by an older copy of it. No consensus protocol survives that in general.
     fn roll_back_disk(&mut self, fault_index: usize, node: u64, window: &Window) {
-        self.host(node).is_kept_off = true;
+        self.host(node).is_kept_down = true;
         self.end_process(node, Cut::Killed);
         let host = self.host(node);
         let Some(image) = host.old_disk_images.remove(&fault_index) else { return };
@@ -302,9 +305,9 @@ impl<A: Application> World<A> {
     }
 
     fn inject_bit_rot(&mut self, node: u64, window: &Window) {
-        self.host(node).is_kept_off = true;
+        self.host(node).is_kept_down = true;
         self.end_process(node, Cut::Killed);
-        let mut rng = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
+        let mut rng = self.choices.stream(Draw::Fault, fault_stream_key(window.id)).clone();
         let flip_count = self.host(node).disk.rot(&mut rng);
         if flip_count > 0 {
             self.effects.count(window.id, FaultKind::BitRot);

@@ -12,7 +12,7 @@ use rivven_cluster::raft::{
 use rivven_cluster::rng::Stream;
 
 use super::event::Event;
-use super::{World, fault_key};
+use super::{World, fault_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::world::identities::node_id;
@@ -49,7 +49,7 @@ struct RaftState {
 #[derive(Default, Eq, PartialEq)]
 struct DropCounts {
     /// Rejected as invalid.
-    refused: u64,
+    rejected: u64,
     /// Dropped because the disk does not respond.
     stalled: u64,
 }
@@ -83,7 +83,7 @@ impl<A: Application> World<A> {
         if self.now >= window.ends * MILLISECOND {
             return;
         }
-        let mut rng = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
+        let mut rng = self.choices.stream(Draw::Fault, fault_stream_key(window.id)).clone();
         let victim = rng.between(1, self.scenario.shape.nodes + 1);
         let delay_millis = rng.between(2, 20);
         let lacks_state = self.host(victim).node().is_some_and(|victim_node| victim_node.lacks_state());
@@ -95,7 +95,7 @@ impl<A: Application> World<A> {
             let raft_before = self.raft_state(victim);
             let forged_message = self.send_forged_message(forger, victim, &mut rng);
             let drops_after = self.drop_counts(victim);
-            if drops_after.refused > drops_before.refused {
+            if drops_after.rejected > drops_before.rejected {
                 self.effects.count(window.id, FaultKind::Forgery);
                 reachable!(self.coverage, ForgeryRefused);
                 self.checkers.count_check(Rule::Lies);
@@ -113,7 +113,7 @@ impl<A: Application> World<A> {
             }
         }
         // Put the copy of the stream back, so that the next forgery continues it.
-        *self.choices.stream(Draw::Fault, fault_key(window.id)) = rng;
+        *self.choices.stream(Draw::Fault, fault_stream_key(window.id)) = rng;
         self.queue.push(self.now + delay_millis * MILLISECOND, Event::Forge { fault_index });
     }
 
@@ -140,7 +140,7 @@ impl<A: Application> World<A> {
         let process = self.host(node).process.as_ref()?;
         let indexes = process.indexes()?;
         Some(RaftState {
-            term: process.standing()?.term,
+            term: process.soft_state()?.term,
             commit_index: indexes.commit,
             last_index: indexes.last,
         })
@@ -149,7 +149,7 @@ impl<A: Application> World<A> {
     fn drop_counts(&mut self, node: u64) -> DropCounts {
         let Some(running_node) = self.host(node).node() else { return DropCounts::default() };
         let stats = running_node.status().stats;
-        DropCounts { refused: stats.refused.values().sum(), stalled: stats.stalled }
+        DropCounts { rejected: stats.refused.values().sum(), stalled: stats.stalled }
     }
 
     /// Sends a forged message to the victim and returns it. Returns `None` if the victim does not run or has no Raft
@@ -157,7 +157,7 @@ impl<A: Application> World<A> {
     fn send_forged_message(&mut self, forger: u64, victim: u64, rng: &mut Stream) -> Option<Message> {
         let node_count = self.scenario.shape.nodes;
         let process = self.host(victim).process.as_ref()?;
-        let soft_state = process.standing()?;
+        let soft_state = process.soft_state()?;
         let indexes = process.indexes()?;
         let third_host =
             (1..=node_count).find(|node| *node != forger && *node != victim).unwrap_or(UNKNOWN_NODE);

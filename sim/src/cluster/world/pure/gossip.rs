@@ -9,7 +9,7 @@ use rivven_cluster::primitives::saturating_u32;
 use rivven_cluster::swim::{self, CallId, Question, Target, WallSeconds};
 
 use super::World;
-use super::addresses::{LOOPBACK, WILDCARD, address, node_of};
+use super::addresses::{LOOPBACK, WILDCARD, gossip_address_of, host_at};
 use super::event::{Event, Requester};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Rule;
@@ -36,12 +36,12 @@ impl<A: Application> World<A> {
         let has_gossip = shape.gossip_period > 0;
         let has_partitions = shape.beat_interval > 0;
         let needs_wall_clock = has_gossip || has_partitions;
-        if !needs_wall_clock || !self.host(node).runs(process_number) {
+        if !needs_wall_clock || !self.host(node).runs_process(process_number) {
             return;
         }
         self.queue.push(now + WALL_CLOCK_INTERVAL, Event::WallClockTick { node, process_number });
         let input = self.read_wall_clock(node);
-        self.feed(node, input);
+        self.pass_input(node, input);
     }
 
     pub(super) fn read_wall_clock(&mut self, node: u64) -> Input {
@@ -76,7 +76,7 @@ impl<A: Application> World<A> {
                 };
                 let input = swim::Input::Answered {
                     call: requester.call,
-                    from: node_id(self.node_id_of(node)),
+                    from: node_id(self.configured_id(node)),
                     answer,
                 };
                 self.schedule_gossip_input(delay_micros, requester.node, requester.process_number, input);
@@ -90,7 +90,7 @@ impl<A: Application> World<A> {
         if target.address == LOOPBACK {
             self.checkers.record_violation(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
         }
-        let Some(to) = node_of(target.address) else { return };
+        let Some(to) = host_at(target.address) else { return };
         for delay_micros in self.gossip_delays(from, to, bytes.len()) {
             let at = self.now + delay_micros * MICROSECOND;
             self.queue.push(at, Event::Datagram { from, to, bytes: bytes.clone() });
@@ -106,7 +106,7 @@ impl<A: Application> World<A> {
             process_number,
             swim::Input::Unanswered { call },
         );
-        let Some(to) = node_of(target.address) else { return };
+        let Some(to) = host_at(target.address) else { return };
         let Some(delay_micros) = self.gossip_stream_delay(node, to) else { return };
         let at = self.now + delay_micros * MICROSECOND;
         self.queue.push(
@@ -121,10 +121,14 @@ impl<A: Application> World<A> {
         let resolves_to_loopback = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
         let addresses = if name.as_str().parse() == Ok(WILDCARD) {
             reachable!(self.coverage, OwnAddressFound);
-            vec![address(node)]
+            vec![gossip_address_of(node)]
         } else {
             let named_host = Address::of(&name).node;
-            vec![if resolves_to_loopback && named_host == node { LOOPBACK } else { address(named_host) }]
+            vec![if resolves_to_loopback && named_host == node {
+                LOOPBACK
+            } else {
+                gossip_address_of(named_host)
+            }]
         };
         self.schedule_gossip_input(
             LOCAL_DELAY_MICROS,
@@ -158,9 +162,9 @@ impl<A: Application> World<A> {
         }
         let from = Host(from);
         let to = Host(to);
-        let fate = self.gossip_faults.fate(from, to, length, self.now, &mut self.effects);
-        self.trace.record(self.now, &Record::Message { from, to, fate });
-        match fate {
+        let outcome = self.gossip_faults.fate(from, to, length, self.now, &mut self.effects);
+        self.trace.record(self.now, &Record::Message { from, to, fate: outcome });
+        match outcome {
             // QUIC drops damaged packets.
             Fate::Dropped(_) | Fate::Delivered { damage: Some(_), .. } => Vec::new(),
             Fate::Delivered { delay: delay_micros, again: None, damage: None, .. } => vec![delay_micros],
@@ -171,7 +175,11 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn on_datagram(&mut self, from: u64, to: u64, bytes: Vec<u8>) {
-        let input = swim::Input::Datagram { from: node_id(self.node_id_of(from)), via: address(from), bytes };
+        let input = swim::Input::Datagram {
+            from: node_id(self.configured_id(from)),
+            via: gossip_address_of(from),
+            bytes,
+        };
         self.deliver(to, Input::Gossip(input));
     }
 
@@ -186,7 +194,7 @@ impl<A: Application> World<A> {
             );
         };
         let call = process.admit_gossip_request(requester);
-        let input = swim::Input::Asked { call, from: node_id(self.node_id_of(requester.node)), question };
+        let input = swim::Input::Asked { call, from: node_id(self.configured_id(requester.node)), question };
         self.deliver(node, Input::Gossip(input));
     }
 }

@@ -16,7 +16,7 @@ use crate::kit::rule::broken;
 use crate::kit::runtime::MILLISECOND;
 
 /// Time for which a name is stale, in milliseconds.
-const STALE_NAME_DURATION: u64 = 2500;
+const STALE_NAME_MILLIS: u64 = 2500;
 /// Time within which a node must report a problem, in maximum election timeouts.
 const DIAGNOSIS_TIMEOUTS: u64 = 14;
 
@@ -53,7 +53,7 @@ impl<A: Application> World<A> {
     pub(super) fn dialed_host(&self, from: u64, host: u64) -> Option<u64> {
         if let Some((window, node)) = self.active_gray_failure(Ailment::StaleName)
             && node == host
-            && self.now < (window.begins + STALE_NAME_DURATION) * MILLISECOND
+            && self.now < (window.begins + STALE_NAME_MILLIS) * MILLISECOND
         {
             let wrong_host = self.stale_name_target(host);
             return (wrong_host != from).then_some(wrong_host);
@@ -73,7 +73,7 @@ impl<A: Application> World<A> {
             return None;
         }
         let follows_stale_name = self.has_gray_failure(host, Ailment::StaleName)
-            && id == self.node_id_of(self.stale_name_target(host));
+            && id == self.configured_id(self.stale_name_target(host));
         Some(if follows_stale_name { self.stale_name_target(host) } else { host })
     }
 
@@ -104,9 +104,9 @@ impl<A: Application> World<A> {
             }
             Ailment::StaleName => {
                 self.restart_host(host);
-                self.break_links_to(host);
+                self.break_connections_to(host);
             }
-            Ailment::Nat => self.break_links_to(host),
+            Ailment::Nat => self.break_connections_to(host),
             Ailment::HungDisk | Ailment::ClosedGossipPort | Ailment::Starved => {}
         }
     }
@@ -116,12 +116,12 @@ impl<A: Application> World<A> {
         self.schedule_start(host, RESTART_DELAY_MILLIS);
     }
 
-    fn break_links_to(&mut self, host: u64) {
+    fn break_connections_to(&mut self, host: u64) {
         for other in (1..=self.scenario.shape.nodes).filter(|other| *other != host) {
             let Some(process) = &mut self.host(other).process else { continue };
-            let lost_links: Vec<Address> =
-                process.links.extract_if(.., |to, _| to.node == host).map(|(to, _)| to).collect();
-            for address in lost_links {
+            let lost_addresses: Vec<Address> =
+                process.connections.extract_if(.., |to, _| to.node == host).map(|(to, _)| to).collect();
+            for address in lost_addresses {
                 self.deliver(other, link_down(address));
                 self.schedule_dial(other, address);
             }
@@ -130,7 +130,7 @@ impl<A: Application> World<A> {
 
     pub(super) fn end_gray_failure(&mut self, host: u64, failure: Ailment) {
         if self.gray_failure_index.is_some() {
-            if failure == Ailment::SlowDisks && self.is_handing_over() {
+            if failure == Ailment::SlowDisks && self.may_be_transferring_leadership() {
                 self.checkers.exempt(Exemption::SlowHandOver);
             }
             let verdict =
@@ -142,7 +142,7 @@ impl<A: Application> World<A> {
 
     /// Checks whether a leadership transfer may still be in progress on slow disks. It takes three writes, each as long
     /// as an election timeout. A fourth timeout is the margin.
-    fn is_handing_over(&self) -> bool {
+    fn may_be_transferring_leadership(&self) -> bool {
         self.now < self.last_transfer_request_at + 4 * self.scenario.shape.election_max * MILLISECOND
     }
 
@@ -170,7 +170,7 @@ impl<A: Application> World<A> {
                 is_reported_by_host("disk_hung") || affected_node.is_none_or(is_too_early)
             }
             Ailment::SlowDisks => {
-                (leader.is_some() || self.is_handing_over())
+                (leader.is_some() || self.may_be_transferring_leadership())
                     && problems.iter().any(|(_, problem)| problem.kind() == "disk_slow")
             }
             Ailment::Nat => is_reported_by_host("unanswered") && is_reported_about_host("unreachable"),
@@ -215,10 +215,10 @@ impl<A: Application> World<A> {
 
     /// Checks that `from` is connected to the node on `host`, or does not run.
     fn is_connected(&self, from: u64, host: u64) -> bool {
-        let id = self.node_id_of(host);
+        let id = self.configured_id(host);
         self.hosts[index_of(from)]
             .process
             .as_ref()
-            .is_none_or(|process| process.links.values().any(|peer| *peer == id))
+            .is_none_or(|process| process.connections.values().any(|peer| *peer == id))
     }
 }

@@ -30,9 +30,9 @@ pub(super) struct Host<M> {
     /// Error of the wall clock in seconds; positive if the clock is ahead.
     pub(super) wall_clock_error_seconds: i64,
     /// Whether a fault of the plan keeps the node from starting.
-    pub(super) is_kept_off: bool,
+    pub(super) is_kept_down: bool,
     /// Whether a fault has installed the program of another application.
-    pub(super) is_impostor: bool,
+    pub(super) has_wrong_program: bool,
     /// Whether its node has halted because a later generation of the cluster has replaced its own.
     pub(super) is_superseded: bool,
     /// Whether its snapshot was damaged after the workload had ended.
@@ -52,23 +52,23 @@ pub(super) struct Host<M> {
     /// Time of the last check of the node, in the world's time.
     pub(super) checked_at: u64,
     /// Index in the plan of the fault that cuts the power at the next write.
-    pub(super) pending_crash_fault: Option<usize>,
+    pub(super) pending_crash_fault_index: Option<usize>,
     /// Whether the last process may have left data in the page cache that is on no disk. The power then often fails
     /// soon after the next start.
     pub(super) may_have_unsynced_data: bool,
     /// Disk faults that were active when the write in progress began.
-    pub(super) faults_at_write: DiskFaults,
+    pub(super) faults_during_write: DiskFaults,
     /// Whether a write of this process has failed.
     pub(super) has_write_failed: bool,
     pub(super) slow_sync: Option<SlowSync>,
     /// Index of the fault that makes the clock drift.
-    pub(super) clock_drift_fault: Option<usize>,
+    pub(super) clock_drift_fault_index: Option<usize>,
     /// Old copies of the disk, by the index of the fault that will put them back.
     pub(super) old_disk_images: SortedMap<usize, Image>,
     /// The segment in which the log was last compacted.
     pub(super) last_compaction_segment: u64,
     /// Highest number of segments that the log has used between two compactions.
-    pub(super) segments_per_snapshot_max: u64,
+    pub(super) segments_between_compactions_max: u64,
     /// A copy of the database from the beginning of a fault, which may put it back.
     pub(super) old_database_image: DatabaseImage,
     /// Time on its clock at which the last write began.
@@ -95,8 +95,8 @@ impl<M: StateMachine> Host<M> {
             clock: Skew::start(0),
             wall_clock_error_seconds: 0,
             write_started_at: Instant::ORIGIN,
-            is_kept_off: false,
-            is_impostor: false,
+            is_kept_down: false,
+            has_wrong_program: false,
             is_superseded: false,
             has_decayed_after_workload: false,
             is_receiving_batch: false,
@@ -106,15 +106,15 @@ impl<M: StateMachine> Host<M> {
             partitions_checked_at: 0,
             has_partition_output: false,
             checked_at: 0,
-            pending_crash_fault: None,
+            pending_crash_fault_index: None,
             may_have_unsynced_data: false,
-            faults_at_write: DiskFaults::default(),
+            faults_during_write: DiskFaults::default(),
             has_write_failed: false,
             slow_sync: None,
-            clock_drift_fault: None,
+            clock_drift_fault_index: None,
             old_disk_images: SortedMap::new(),
             last_compaction_segment: 0,
-            segments_per_snapshot_max: 0,
+            segments_between_compactions_max: 0,
             old_database_image: DatabaseImage::default(),
         }
     }
@@ -146,7 +146,7 @@ impl<M: StateMachine> Host<M> {
     }
 
     /// Checks whether the process with this number still runs.
-    pub(super) fn runs(&self, process_number: u64) -> bool {
+    pub(super) fn runs_process(&self, process_number: u64) -> bool {
         self.process_number() == Some(process_number)
     }
 }

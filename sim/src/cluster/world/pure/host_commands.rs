@@ -14,7 +14,7 @@ use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
 
 /// Time for which a driver of `Node` waits for a graceful shutdown, in nanoseconds.
-const LEAVE_TIMEOUT: u64 = 2000 * MILLISECOND;
+const SHUTDOWN_TIMEOUT: u64 = 2000 * MILLISECOND;
 
 impl<A: Application> World<A> {
     pub(super) fn run_host_command(&mut self, node: u64, command: HostCommand) {
@@ -22,12 +22,12 @@ impl<A: Application> World<A> {
         match command {
             HostCommand::Stop => self.stop(node),
             HostCommand::Start => {
-                self.roster.start(node);
-                self.start(node);
+                self.roster.enable(node);
+                self.start_process(node);
             }
             HostCommand::Upgrade => self.roster.upgrade(node),
             HostCommand::Wipe(is_planned) => {
-                self.roster.stop(node);
+                self.roster.disable(node);
                 self.end_process(node, Cut::Killed);
                 self.host(node).disk.wipe();
                 self.checkers.on_operator_wipe(id, is_planned);
@@ -41,8 +41,8 @@ impl<A: Application> World<A> {
 
     fn stop(&mut self, node: u64) {
         self.checkers.on_operator_stop(self.roster.id(node));
-        self.roster.stop(node);
-        let deadline = self.now + LEAVE_TIMEOUT;
+        self.roster.disable(node);
+        let deadline = self.now + SHUTDOWN_TIMEOUT;
         let Some(process) = &mut self.host(node).process else { return self.workload.record_stop(node) };
         process.shutdown_deadline = Some(deadline);
         let process_number = process.number;
@@ -51,7 +51,7 @@ impl<A: Application> World<A> {
     }
 
     /// Ends a process whose graceful shutdown is complete or overdue. Returns whether it has.
-    pub(super) fn finish_shutdown(&mut self, node: u64) -> bool {
+    pub(super) fn try_finish_shutdown(&mut self, node: u64) -> bool {
         let now = self.now;
         let is_graceful = self.scenario.shape.trial == Some(Trial::Graceful);
         let Some(process) = &self.hosts[super::index_of(node)].process else { return false };
@@ -61,7 +61,7 @@ impl<A: Application> World<A> {
         let has_left = process.node().is_some_and(|running_node| running_node.has_left());
         // A transfer that has begun may take longer than the driver waits.
         if is_graceful
-            && let Some(soft_state) = process.standing()
+            && let Some(soft_state) = process.soft_state()
             && soft_state.role == Role::Leader
             && (has_left || !self.checkers.has_transferred(soft_state.term))
         {
@@ -74,7 +74,7 @@ impl<A: Application> World<A> {
             reachable!(self.coverage, LeftGracefully);
         }
         self.flush_client_links(node);
-        self.close_process(node);
+        self.end_process_gracefully(node);
         true
     }
 }

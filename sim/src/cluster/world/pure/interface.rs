@@ -34,31 +34,31 @@ impl DriverAction {
 
 /// Something that reaches a node.
 #[derive(Debug)]
-pub(super) enum Arrival {
-    Input(Input),
+pub(super) enum DriverInput {
+    Plain(Input),
     /// The result of a task or a job.
-    Result(NodeInput),
+    WorkResult(NodeInput),
 }
 
-impl Arrival {
+impl DriverInput {
     /// Returns the form in which the checkers and the trace see it, if it has one.
     pub(super) fn observed(&self) -> Option<&Input> {
         match self {
-            Arrival::Input(input) => Some(input),
-            Arrival::Result(result) => result.observed(),
+            DriverInput::Plain(input) => Some(input),
+            DriverInput::WorkResult(result) => result.observed(),
         }
     }
 }
 
-impl From<Input> for Arrival {
-    fn from(input: Input) -> Arrival {
-        Arrival::Input(input)
+impl From<Input> for DriverInput {
+    fn from(input: Input) -> DriverInput {
+        DriverInput::Plain(input)
     }
 }
 
-impl From<NodeInput> for Arrival {
-    fn from(result: NodeInput) -> Arrival {
-        Arrival::Result(result)
+impl From<NodeInput> for DriverInput {
+    fn from(result: NodeInput) -> DriverInput {
+        DriverInput::WorkResult(result)
     }
 }
 
@@ -78,11 +78,11 @@ impl<S: StateMachine> DrivenNode<S> {
         DrivenNode { machine, has_custom_driver, announced_sender: None, stop_result: None }
     }
 
-    pub(super) fn handle(&mut self, now: Instant, arrival: Arrival) {
-        let input = match arrival {
-            Arrival::Input(input) if self.has_custom_driver => self.convert_to_opaque(input),
-            Arrival::Input(input) => input.into(),
-            Arrival::Result(result) => result,
+    pub(super) fn handle(&mut self, now: Instant, input: DriverInput) {
+        let input = match input {
+            DriverInput::Plain(input) if self.has_custom_driver => self.convert_to_opaque(input),
+            DriverInput::Plain(input) => input.into(),
+            DriverInput::WorkResult(result) => result,
         };
         self.machine.handle(now, input);
     }

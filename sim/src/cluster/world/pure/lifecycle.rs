@@ -7,17 +7,17 @@ use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Caller, Durable, Halt, Input, Request, StartError, StartOptions};
 use rivven_cluster::state_machine::{DatabaseError, OtherRules};
 
-use super::addresses::{WILDCARD, address};
+use super::addresses::{WILDCARD, gossip_address_of};
 use super::event::Event;
 use super::process::{Process, Start};
-use super::{World, link_key};
+use super::{World, link_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::{Cut, DiskFaults};
-use crate::cluster::world::identities::owner;
+use crate::cluster::world::identities::store_owner;
 use crate::cluster::world::inventory::starts_after_quarantine;
 use crate::cluster::world::names::Address;
 use crate::cluster::world::roster::process_key;
@@ -60,17 +60,17 @@ impl<A: Application> World<A> {
 
     /// Starts the process of a node on its disk. Does nothing if the process runs, if a fault or an operator keeps the
     /// node off, or if the node has not arrived yet.
-    pub(super) fn start(&mut self, node: u64) {
+    pub(super) fn start_process(&mut self, node: u64) {
         let may_start =
-            self.now >= self.roster.arrival_time(node) * MILLISECOND && self.roster.is_enabled(node);
+            self.now >= self.roster.first_start_millis(node) * MILLISECOND && self.roster.is_enabled(node);
         let host = self.host(node);
-        if host.process.is_some() || host.is_kept_off || !may_start {
+        if host.process.is_some() || host.is_kept_down || !may_start {
             return;
         }
         host.last_process_number += 1;
         let process_number = host.last_process_number;
         host.has_write_failed = false;
-        host.faults_at_write = DiskFaults::default();
+        host.faults_during_write = DiskFaults::default();
         host.has_partition_output = true;
         if let Some(old_release) = self.old_release_of(node) {
             return self.start_old_release(node, process_number, &old_release);
@@ -79,14 +79,15 @@ impl<A: Application> World<A> {
         let at_millis = self.now / MILLISECOND;
         let now = self.now;
         let original_host = self.original_host(node);
-        let feature_level = self.roster.features(original_host, at_millis);
-        let release = self.roster.release(original_host, at_millis);
+        let feature_level = self.roster.feature_level(original_host, at_millis);
+        let release = self.roster.app_release(original_host, at_millis);
         self.checkers.record_feature_level(self.roster.id(node), feature_level);
-        let gossip_address = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
+        let gossip_address =
+            if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { gossip_address_of(node) };
         let config = self.roster.config(original_host, feature_level, self.names, gossip_address);
         let seed = self.seed.child("node", process_key(node, process_number));
-        self.check_could_continue_alone(node, release, &durable);
-        let machine = match self.new_machine(node, release) {
+        self.check_database_allows_recovery(node, release, &durable);
+        let machine = match self.new_state_machine(node, release) {
             Ok(machine) => machine,
             Err(error) => return self.on_database_open_error(node, &error),
         };
@@ -95,7 +96,7 @@ impl<A: Application> World<A> {
         let may_be_foreign = host.disk.database.may_be_foreign;
         host.clock.restart(now);
         host.feature_level = feature_level;
-        let may_predate_rules = host.is_impostor && !has_snapshot_with_rules(&durable);
+        let may_predate_rules = host.has_wrong_program && !has_snapshot_with_rules(&durable);
         let local_now = host.clock.local(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
         let has_minimal_driver = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
@@ -125,13 +126,13 @@ impl<A: Application> World<A> {
                 if !may_be_foreign && let Some(contents) = &contents {
                     self.checkers.check_database(&self.app, self.roster.id(node), contents);
                 }
-                self.update_machines();
+                self.apply_state_machine_faults();
                 self.check_not_superseded(node);
                 let peers_to_dial = Vec::new();
                 self.on_started(node, peers_to_dial);
             }
             // Without rules in the snapshot, the wrong program cannot report other rules. It only fails to decode the state.
-            Err(StartError::Snapshot(_)) if may_predate_rules => self.keep_impostor_off(node),
+            Err(StartError::Snapshot(_)) if may_predate_rules => self.on_wrong_program_detected(node),
             Err(error) => self.on_start_error(node, error),
         }
     }
@@ -139,7 +140,9 @@ impl<A: Application> World<A> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only damage explains the others")]
     fn on_start_error(&mut self, node: u64, error: StartError) {
         match error {
-            StartError::OtherRules(_) if self.host(node).is_impostor => self.keep_impostor_off(node),
+            StartError::OtherRules(_) if self.host(node).has_wrong_program => {
+                self.on_wrong_program_detected(node)
+            }
             StartError::OtherRules(error) => self.on_unsupported_rules(node, &error),
             error @ (StartError::Database(DatabaseError::Failed(_)) | StartError::StateMachineFailed(_))
                 if self.has_state_on_disk =>
@@ -166,7 +169,7 @@ impl<A: Application> World<A> {
     /// Opens the disk of a node, and passes the durable state to the checkers.
     fn open_disk(&mut self, node: u64) -> Option<Durable> {
         let id = self.roster.id(node);
-        let owner = owner(self.node_id_of(node));
+        let owner = store_owner(self.configured_id(node));
         let disk = &mut self.host(node).disk;
         let disk_faults = disk.disk_faults();
         let opened = disk.open(&owner);
@@ -214,15 +217,15 @@ impl<A: Application> World<A> {
         }
         self.speed_up_scrub(node);
         self.set_priority(node);
-        self.drain(node);
-        self.maybe_schedule_outage(node);
+        self.drain_outputs(node);
+        self.maybe_schedule_brief_power_loss(node);
     }
 
     fn set_priority(&mut self, node: u64) {
-        let priority = self.scenario.shape.priority(self.node_id_of(node));
+        let priority = self.scenario.shape.priority(self.configured_id(node));
         if priority > 0 && !self.runs_old_release(node) {
             let request = Request::priority(priority);
-            self.feed(node, Input::Request { id: PRIORITY_REQUEST, from: Caller::Operator, request });
+            self.pass_input(node, Input::Request { id: PRIORITY_REQUEST, from: Caller::Operator, request });
         }
     }
 
@@ -270,8 +273,8 @@ impl<A: Application> World<A> {
     }
 
     /// Keeps a node off that has noticed that it runs the wrong program, until the fault ends.
-    fn keep_impostor_off(&mut self, node: u64) {
-        self.host(node).is_kept_off = true;
+    fn on_wrong_program_detected(&mut self, node: u64) {
+        self.host(node).is_kept_down = true;
         self.count_effect(node, FaultKind::WrongProgram);
     }
 
@@ -292,10 +295,10 @@ impl<A: Application> World<A> {
                 // A disk that has failed may not have recorded that the node is superseded. The node must then stop again.
                 self.host(node).is_superseded = !self.host(node).has_write_failed;
             }
-            Halt::OtherRules(_) if self.host(node).is_impostor => self.keep_impostor_off(node),
+            Halt::OtherRules(_) if self.host(node).has_wrong_program => self.on_wrong_program_detected(node),
             Halt::OtherRules(error) => self.on_unsupported_rules(node, error),
             Halt::DatabaseFailed { reason } => self.on_database_failure(node, reason),
-            Halt::StateMachineFailed(failure) => self.on_machine_failure(node, failure),
+            Halt::StateMachineFailed(failure) => self.on_state_machine_failure(node, failure),
             _ => {}
         }
         self.schedule_start(node, HALT_RESTART_DELAY_MILLIS);
@@ -306,7 +309,7 @@ impl<A: Application> World<A> {
         let stream_key = process_key(node, self.host(node).last_process_number);
         let mut rng = self.choices.stream(Draw::PowerLoss, stream_key).clone();
         let host = self.host(node);
-        host.pending_crash_fault = None;
+        host.pending_crash_fault_index = None;
         let faults_before = host.disk.disk_faults();
         let interrupted_write = host.disk.cut(cut, &mut rng);
         self.detect_misdirection(node, faults_before);
@@ -332,7 +335,7 @@ impl<A: Application> World<A> {
     }
 
     /// Ends the process of a node after the last task of its store.
-    pub(super) fn close_process(&mut self, node: u64) {
+    pub(super) fn end_process_gracefully(&mut self, node: u64) {
         if !self.runs_old_release(node)
             && let Some(task) = self.remove_process(node).and_then(Process::finish)
         {
@@ -373,12 +376,16 @@ impl<A: Application> World<A> {
         }
         for peer in (1..=self.roster.spare_host()).filter(|peer| *peer != node) {
             let detection_millis = if is_graceful { CLOSE_DETECTION_MILLIS } else { CRASH_DETECTION_MILLIS };
-            let delay = self.random_delay(link_key(peer, node), detection_millis);
+            let delay = self.random_delay(link_stream_key(peer, node), detection_millis);
             let Some(peer_process) = &self.hosts[super::index_of(peer)].process else { continue };
-            for address in peer_process.links.keys().filter(|address| address.node == node) {
+            for address in peer_process.connections.keys().filter(|address| address.node == node) {
                 self.queue.push(
                     self.now + delay,
-                    Event::LinkLost { node: peer, process_number: peer_process.number, peer: *address },
+                    Event::ConnectionLost {
+                        node: peer,
+                        process_number: peer_process.number,
+                        address: *address,
+                    },
                 );
             }
         }

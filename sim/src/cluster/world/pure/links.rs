@@ -19,11 +19,11 @@ use crate::cluster::observe::questions::{answers, questions};
 use crate::kit::runtime::{MILLISECOND, SECOND};
 
 /// Longest time for which a message waits behind those of other lanes, in nanoseconds.
-const WINDOW_DURATION: u64 = 8 * MILLISECOND;
+const SLOT_DURATION: u64 = 8 * MILLISECOND;
 /// Longest time for which the acknowledgment of a single batch waits behind records, in nanoseconds.
 const ACKNOWLEDGMENT_WAIT_MAX: u64 = SECOND;
 /// Maximum number of messages in the queue of a lane, as in the QUIC transport.
-const MESSAGES_MAX: usize = 1024;
+const LANE_MESSAGES_MAX: usize = 1024;
 /// Bytes that framing and packet headers add to a message.
 const OVERHEAD_BYTES: u64 = 30;
 /// Factor by which the waiting payload, with its copies, may exceed the distinct payload.
@@ -47,7 +47,7 @@ pub(super) enum LinkMessage {
 
 /// Identifies a chunk of payload, so that a link can recognize copies of it.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum PayloadId {
+enum ChunkId {
     Entry {
         index: u64,
         term: u64,
@@ -92,7 +92,7 @@ impl LinkMessage {
     }
 
     /// Returns the chunks of its payload, with their lengths.
-    fn payload_chunks(&self) -> Vec<(PayloadId, usize)> {
+    fn payload_chunks(&self) -> Vec<(ChunkId, usize)> {
         let mut chunks = Vec::new();
         match self {
             LinkMessage::Message(
@@ -100,18 +100,18 @@ impl LinkMessage {
                 Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. }),
             ) => {
                 for entry in entries {
-                    let id = PayloadId::Entry { index: entry.at.index.value(), term: entry.at.term.value() };
+                    let id = ChunkId::Entry { index: entry.at.index.value(), term: entry.at.term.value() };
                     chunks.push((id, entry.length()));
                 }
             }
             LinkMessage::Message(_, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes })) => {
-                let id = PayloadId::SnapshotPart { index: parcel.at.index.value(), offset: *offset };
+                let id = ChunkId::SnapshotPart { index: parcel.at.index.value(), offset: *offset };
                 chunks.push((id, bytes.len()));
             }
             LinkMessage::Message(_, Message::Records(io::Message::Fetched(deliveries))) => {
                 for delivery in deliveries.iter() {
                     for batch in delivery.records.iter() {
-                        chunks.push((PayloadId::Batch(delivery.partition, batch.first), batch.records.len()));
+                        chunks.push((ChunkId::Batch(delivery.partition, batch.first), batch.records.len()));
                     }
                 }
             }
@@ -121,7 +121,7 @@ impl LinkMessage {
                         question.plain()
                     {
                         let producer = stamp.producer.value();
-                        let id = PayloadId::Produced { partition, producer, sequence: stamp.sequence };
+                        let id = ChunkId::Produced { partition, producer, sequence: stamp.sequence };
                         chunks.push((id, records.len()));
                     }
                 }
@@ -131,7 +131,7 @@ impl LinkMessage {
                     let Some(Answer::Consumed { batches, .. }) = answer else { continue };
                     for batch in batches {
                         let Some(&checksum) = batch.records.first_chunk() else { continue };
-                        chunks.push((PayloadId::Consumed { client: *client, checksum }, batch.records.len()));
+                        chunks.push((ChunkId::Consumed { client: *client, checksum }, batch.records.len()));
                     }
                 }
             }
@@ -145,8 +145,8 @@ impl LinkMessage {
 pub(super) enum SendOutcome {
     /// It does not have to wait.
     Leaves(Departure),
-    /// It waits. The caller must call [`Link::fill_window`] at `window_at`, which is `None` if a call is scheduled already.
-    Waits { window_at: Option<u64> },
+    /// It waits. The caller must call [`Link::fill_slot`] at `slot_at`, which is `None` if a call is scheduled already.
+    Waits { slot_at: Option<u64> },
     /// Its queue is full.
     Dropped(LinkMessage),
 }
@@ -158,12 +158,12 @@ pub(super) struct Departure {
     pub(super) message: LinkMessage,
 }
 
-/// The result of [`Link::fill_window`].
-pub(super) struct FilledWindow {
+/// The result of [`Link::fill_slot`].
+pub(super) struct FilledSlot {
     /// The messages that end in the window.
     pub(super) departures: Vec<Departure>,
     /// Start of the next window, if messages still wait.
-    pub(super) next_window_at: Option<u64>,
+    pub(super) next_slot_at: Option<u64>,
 }
 
 /// One direction of a connection. Times are in nanoseconds.
@@ -173,12 +173,12 @@ pub(super) struct Link {
     busy_until: u64,
     /// The messages that wait.
     lanes: SortedMap<Lane, VecDeque<Queued>>,
-    /// Whether [`Link::fill_window`] will be called.
-    is_window_scheduled: bool,
+    /// Whether [`Link::fill_slot`] will be called.
+    is_slot_scheduled: bool,
     /// Whether snapshots come before records in the present window.
     prefers_snapshot: bool,
     /// Number of copies of each chunk that waits.
-    copy_counts: SortedMap<PayloadId, u64>,
+    copy_counts: SortedMap<ChunkId, u64>,
     /// Bytes of these chunks, with all their copies.
     waiting_bytes: u64,
     /// Bytes of these chunks, with one copy of each.
@@ -204,20 +204,20 @@ impl Link {
     pub(super) fn send(&mut self, now: u64, kbits_per_second: u64, message: LinkMessage) -> SendOutcome {
         let duration = transmission_time(message.length(), kbits_per_second);
         self.busy_until = self.busy_until.max(now);
-        if !self.is_window_scheduled && self.busy_until + duration <= now + WINDOW_DURATION {
+        if !self.is_slot_scheduled && self.busy_until + duration <= now + SLOT_DURATION {
             self.busy_until += duration;
             return SendOutcome::Leaves(Departure { at: self.busy_until, message });
         }
         let lane = self.lane_for(&message);
         let queue = self.lanes.entry(lane).or_default();
-        if queue.len() >= MESSAGES_MAX {
+        if queue.len() >= LANE_MESSAGES_MAX {
             return SendOutcome::Dropped(message);
         }
         for (chunk, length) in message.payload_chunks() {
             let copy_count = self.copy_counts.entry(chunk).or_default();
             *copy_count += 1;
             if *copy_count > BATCH_COPIES_MAX
-                && let PayloadId::Batch(partition, first) = chunk
+                && let ChunkId::Batch(partition, first) = chunk
             {
                 self.repeated_batch = Some((partition, first));
             }
@@ -227,11 +227,11 @@ impl Link {
             }
         }
         queue.push_back(Queued { remaining_time: duration, message });
-        if self.is_window_scheduled {
-            return SendOutcome::Waits { window_at: None };
+        if self.is_slot_scheduled {
+            return SendOutcome::Waits { slot_at: None };
         }
-        self.is_window_scheduled = true;
-        SendOutcome::Waits { window_at: Some(self.busy_until) }
+        self.is_slot_scheduled = true;
+        SendOutcome::Waits { slot_at: Some(self.busy_until) }
     }
 
     /// Returns the lane in which a message waits.
@@ -249,11 +249,11 @@ impl Link {
         message.lane()
     }
 
-    /// Sends the waiting bytes that fit into the next [`WINDOW_DURATION`].
-    pub(super) fn fill_window(&mut self, now: u64) -> FilledWindow {
+    /// Sends the waiting bytes that fit into the next [`SLOT_DURATION`].
+    pub(super) fn fill_slot(&mut self, now: u64) -> FilledSlot {
         let mut departures = Vec::new();
         let mut at = now;
-        let window_end = now + WINDOW_DURATION;
+        let slot_end = now + SLOT_DURATION;
         self.prefers_snapshot = !self.prefers_snapshot;
         // The lanes are in the order of their priorities.
         let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
@@ -262,14 +262,14 @@ impl Link {
             lanes.sort_by_key(|(lane, _)| **lane == Lane::Records);
         }
         for (_, queue) in lanes {
-            while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining_time <= window_end) {
+            while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining_time <= slot_end) {
                 at += queued.remaining_time;
                 departures.push(Departure { at, message: queued.message });
             }
             // A message that does not fit takes the rest of the window.
             if let Some(queued) = queue.front_mut() {
-                queued.remaining_time -= window_end - at;
-                at = window_end;
+                queued.remaining_time -= slot_end - at;
+                at = slot_end;
                 break;
             }
         }
@@ -283,8 +283,8 @@ impl Link {
             }
         }
         self.busy_until = at;
-        self.is_window_scheduled = self.lanes.values().any(|queue| !queue.is_empty());
-        FilledWindow { departures, next_window_at: self.is_window_scheduled.then_some(at) }
+        self.is_slot_scheduled = self.lanes.values().any(|queue| !queue.is_empty());
+        FilledSlot { departures, next_slot_at: self.is_slot_scheduled.then_some(at) }
     }
 
     /// Removes the messages of [`Lane::Log`] that can leave by `deadline`, and returns them with their times.
@@ -304,7 +304,7 @@ impl Link {
     /// Removes and returns all messages that wait.
     pub(super) fn clear(&mut self) -> Vec<LinkMessage> {
         let lanes = core::mem::take(&mut self.lanes);
-        *self = Link { is_window_scheduled: self.is_window_scheduled, ..Link::default() };
+        *self = Link { is_slot_scheduled: self.is_slot_scheduled, ..Link::default() };
         lanes.into_values().flatten().map(|queued| queued.message).collect()
     }
 
@@ -324,9 +324,9 @@ impl Link {
         }
         let (chunk, _) = self.copy_counts.iter().max_by_key(|(_, copy_count)| **copy_count)?;
         let (payload_kind, reorder_note) = match chunk {
-            PayloadId::Entry { .. } => ("log entries", reorder_note),
-            PayloadId::SnapshotPart { .. } => ("snapshot parts", ""),
-            PayloadId::Batch(..) | PayloadId::Consumed { .. } | PayloadId::Produced { .. } => ("records", ""),
+            ChunkId::Entry { .. } => ("log entries", reorder_note),
+            ChunkId::SnapshotPart { .. } => ("snapshot parts", ""),
+            ChunkId::Batch(..) | ChunkId::Consumed { .. } | ChunkId::Produced { .. } => ("records", ""),
         };
         Some(format!(
             "{waiting_bytes} bytes of {payload_kind} wait, of which only {distinct_bytes} are distinct{reorder_note}"
@@ -361,15 +361,15 @@ mod tests {
     #[test]
     fn heartbeat_overtakes_a_long_message_which_takes_its_time() {
         let mut link = Link::default();
-        assert!(matches!(link.send(0, 1000, append(1)), SendOutcome::Waits { window_at: Some(0) }));
-        let FilledWindow { departures: mut left, next_window_at: mut next } = link.fill_window(0);
+        assert!(matches!(link.send(0, 1000, append(1)), SendOutcome::Waits { slot_at: Some(0) }));
+        let FilledSlot { departures: mut left, next_slot_at: mut next } = link.fill_slot(0);
         let heartbeat =
             of_raft(Body::Heartbeat { commit: LogIndex::default(), context: bytes::Bytes::new() });
-        assert!(matches!(link.send(1, 1000, heartbeat), SendOutcome::Waits { window_at: None }));
+        assert!(matches!(link.send(1, 1000, heartbeat), SendOutcome::Waits { slot_at: None }));
         while let Some(now) = next {
-            let window = link.fill_window(now);
-            next = window.next_window_at;
-            left.extend(window.departures);
+            let slot = link.fill_slot(now);
+            next = slot.next_slot_at;
+            left.extend(slot.departures);
         }
         let left: Vec<_> =
             left.iter().map(|Departure { at, message }| (at / MILLISECOND / 10, message.lane())).collect();
@@ -392,7 +392,7 @@ mod tests {
             let mut link = Link::default();
             drop(link.send(0, 2000, reply(read)));
             drop(link.send(0, 2000, reply(Answer::Produced { first: None })));
-            !link.fill_window(0).departures.is_empty()
+            !link.fill_slot(0).departures.is_empty()
         };
         assert!(overtakes(1_000_000));
         assert!(!overtakes(100_000));

@@ -9,31 +9,31 @@ use super::process::Process;
 use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
-use crate::cluster::world::identities::owner;
+use crate::cluster::world::identities::store_owner;
 use crate::kit::runtime::MILLISECOND;
 
 /// Longest time before a lost node returns, in milliseconds.
-const RETURNS_WITHIN: u64 = 6000;
+const RETURN_DELAY_MILLIS_MAX: u64 = 6000;
 /// Time after the end of the work in which it must have stopped, in milliseconds.
-const STOPS_WITHIN: u64 = RETURNS_WITHIN + 4000;
+const STOP_DELAY_MILLIS_MAX: u64 = RETURN_DELAY_MILLIS_MAX + 4000;
 
 impl<A: Application> World<A> {
     /// Lets the members return that a survivor has left behind. Its disk had `survivor_state` before.
-    pub(super) fn bring_back(&mut self, survivor: u64, survivor_state: &Durable) {
+    pub(super) fn restart_lost_nodes(&mut self, survivor: u64, survivor_state: &Durable) {
         let end_of_log = LogIndex::new(u64::MAX);
         let has_lineage = has_lineage_in(survivor_state, end_of_log);
         for node in 1..=self.scenario.shape.nodes {
             if node == survivor || self.scenario.shape.is_successor(node) || !self.checkers.is_member(node) {
                 continue;
             }
-            let durable = self.host(node).disk.read_durable(&owner(node));
+            let durable = self.host(node).disk.read_durable(&store_owner(node));
             if has_lineage
                 && self.old_release.is_none()
                 && durable.is_ok_and(|durable| has_lineage_in(&durable, durable.hard_state.commit))
             {
                 self.checkers.ignore_node(node);
-                self.roster.bring_back(node);
-                self.schedule_start(node, 0..RETURNS_WITHIN);
+                self.roster.mark_returned(node);
+                self.schedule_start(node, 0..RETURN_DELAY_MILLIS_MAX);
             } else {
                 self.checkers.exempt(Exemption::LostNodesStayAway);
             }
@@ -51,15 +51,15 @@ impl<A: Application> World<A> {
     }
 
     /// Returns whether all nodes that have returned have stopped for good. Checks that this does not take too long.
-    pub(super) fn have_lost_nodes_stopped(&mut self) -> bool {
+    pub(super) fn check_lost_nodes_stopped(&mut self) -> bool {
         let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.roster.has_returned(*node)) else {
             return true;
         };
-        if self.now / MILLISECOND > self.scenario.shape.work_until + STOPS_WITHIN {
+        if self.now / MILLISECOND > self.scenario.shape.work_until + STOP_DELAY_MILLIS_MAX {
             let role = self.hosts[index_of(node)]
                 .process
                 .as_ref()
-                .and_then(Process::standing)
+                .and_then(Process::soft_state)
                 .map(|state| state.role);
             let description =
                 format!("node {node} still runs, as {role:?}, beside a later generation of its cluster");

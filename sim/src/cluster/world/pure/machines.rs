@@ -21,7 +21,7 @@ use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 /// Time after which the driver ends a batch, in nanoseconds.
 const BATCH_TIME_SLICE: u64 = 10 * MILLISECOND;
 /// One in this many calls that apply no command is slow, during the fault.
-const SLOW_ONE_IN: u64 = 10;
+const SLOW_QUERY_ONE_IN: u64 = 10;
 
 /// A fault that slows down a state machine. Times are in nanoseconds.
 struct Slowdown {
@@ -67,10 +67,14 @@ impl<A: Application> World<A> {
     }
 
     /// Creates the state machine with which a node starts.
-    pub(super) fn new_machine(&mut self, node: u64, release: u16) -> Result<Recorded<A::Machine>, String> {
+    pub(super) fn new_state_machine(
+        &mut self,
+        node: u64,
+        release: u16,
+    ) -> Result<Recorded<A::Machine>, String> {
         let mismatch = self.initial_member_mismatch(node);
-        let is_impostor = self.host(node).is_impostor || mismatch == Some(Mismatch::Program);
-        let machine = if is_impostor && let Some(impostor) = self.app.impostor() {
+        let has_wrong_program = self.host(node).has_wrong_program || mismatch == Some(Mismatch::Program);
+        let machine = if has_wrong_program && let Some(impostor) = self.app.impostor() {
             let is_recording = false;
             Recorded::new(impostor, is_recording)
         } else {
@@ -89,7 +93,7 @@ impl<A: Application> World<A> {
     }
 
     /// Sets the faults of all state machines that run.
-    pub(super) fn update_machines(&self) {
+    pub(super) fn apply_state_machine_faults(&self) {
         let is_poisoned = self.active_faults().any(|window| window.fault == Fault::Poison);
         for (node, host) in (1..).zip(&self.hosts) {
             let fails_to_restore =
@@ -108,7 +112,7 @@ impl<A: Application> World<A> {
     pub(super) fn restart_misconfigured_member(&mut self, node: u64) {
         if self.initial_member_mismatch(node).is_some() {
             self.end_process(node, Cut::Killed);
-            self.start(node);
+            self.start_process(node);
         }
     }
 
@@ -125,12 +129,12 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
         self.host(node).disk.wipe();
         self.checkers.on_disk_wiped(node);
-        self.start(node);
+        self.start_process(node);
     }
 
     /// Checks that a state machine fails only at the poison command, which the fault makes fail, and that the halt tells the
     /// operator to correct the program.
-    pub(super) fn on_machine_failure(&mut self, node: u64, failure: &StateMachineFailure) {
+    pub(super) fn on_state_machine_failure(&mut self, node: u64, failure: &StateMachineFailure) {
         if self.has_state_on_disk && failure.message != INJECTED_FAULT_MESSAGE {
             return self.on_database_failure(node, &failure.to_string());
         }
@@ -146,7 +150,7 @@ impl<A: Application> World<A> {
     }
 
     /// Schedules a job that needs the state machine of a node, for the time at which its work would end.
-    pub(super) fn schedule_execution(&mut self, node: u64, job: NodeJob) {
+    pub(super) fn schedule_state_machine_job(&mut self, node: u64, job: NodeJob) {
         let slowdown = self.slowdown_of(node);
         let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
         let unapplied_count = process.queue_job(job);
@@ -157,12 +161,15 @@ impl<A: Application> World<A> {
             self.effects.count(fault_id, FaultKind::SlowMachine);
             let commands_per_slice = (BATCH_TIME_SLICE / command_time.max(1)).max(1);
             steps_max = unapplied_count.clamp(1, commands_per_slice);
-            let query_time = if stream.chance(1, SLOW_ONE_IN) { stream.below(query_time_max) } else { 0 };
+            let query_time =
+                if stream.chance(1, SLOW_QUERY_ONE_IN) { stream.below(query_time_max) } else { 0 };
             let extra_time = if unapplied_count > 0 { steps_max * command_time } else { query_time };
             duration += extra_time.min(ends_at - self.now);
         }
-        self.queue
-            .push(self.now + duration, Event::Executed { node, process_number: process.number, steps_max });
+        self.queue.push(
+            self.now + duration,
+            Event::RunStateMachineJob { node, process_number: process.number, steps_max },
+        );
     }
 
     /// Returns the fault that slows down the state machine of a node, if one is active.
@@ -190,7 +197,7 @@ impl<A: Application> World<A> {
     }
 
     /// Makes the calls of a task, for at most `steps_max` entries or queries, and passes the result to the node.
-    pub(super) fn execute(&mut self, node: u64, steps_max: u64) {
+    pub(super) fn run_state_machine_job(&mut self, node: u64, steps_max: u64) {
         let Some(process) = &mut self.host(node).process else { return };
         let Some(result) = process.run_job(steps_max) else { return };
         let host = self.host(node);

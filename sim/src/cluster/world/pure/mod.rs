@@ -124,17 +124,17 @@ fn index_of(number: u64) -> usize {
 }
 
 /// Returns the key of the random stream of a fault that is not tied to a path.
-fn fault_key(fault_id: u64) -> u64 {
+fn fault_stream_key(fault_id: u64) -> u64 {
     fault_id * 10_000
 }
 
 /// Returns the key of the random stream for the delays of a client. The key of a node is its number.
-fn client_key(client: u64) -> u64 {
+fn client_stream_key(client: u64) -> u64 {
     10_000 + client
 }
 
 /// Returns the key of the random stream for the delays of the link from one node to another.
-fn link_key(node: u64, peer: u64) -> u64 {
+fn link_stream_key(node: u64, peer: u64) -> u64 {
     // The key consists of the decimal digits of both numbers, in a range that no node or client uses.
     let have_one_digit = node.max(peer) < 10;
     if have_one_digit { 100 + node * 10 + peer } else { 100_000 + node * 100 + peer }
@@ -227,7 +227,7 @@ impl<A: Application> World<A> {
         if options.release.is_some() {
             checkers.exempt(Exemption::SoundReleases);
         }
-        let network_faults = network_faults.without_copies_for_clients();
+        let network_faults = network_faults.without_duplicates_for_clients();
         let mut world = World {
             clients: Vec::new(),
             roster: Roster::new(&scenario, &app),
@@ -252,7 +252,7 @@ impl<A: Application> World<A> {
             arrivals: Arrivals::default(),
             checkers,
             history: History::default(),
-            trace: Trace::new(options.trace, options.picture).off_if(options.is_untraced),
+            trace: Trace::new(options.trace, options.picture).disabled_if(options.is_untraced),
             effects: Effects::default(),
             coverage: Coverage::default(),
             forced_recoveries: BTreeSet::new(),
@@ -278,8 +278,11 @@ impl<A: Application> World<A> {
     /// down to each record of the trace. Returns the total length of the images in bytes.
     pub fn round_trip_nodes(&mut self) -> usize {
         let _knobs = self.knobs.enter();
-        let processes =
-            self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
+        let processes = self
+            .hosts
+            .iter_mut()
+            .filter(|host| !host.has_wrong_program)
+            .filter_map(|host| host.process.as_mut());
         processes.map(|process| process.round_trip_image(&self.app)).sum()
     }
 
@@ -287,8 +290,11 @@ impl<A: Application> World<A> {
     /// buffer from `new_ring`, and is recorded from now on.
     fn take_tapes(&mut self, new_ring: impl Fn() -> Ring) -> Vec<Tape> {
         let _knobs = self.knobs.enter();
-        let processes =
-            self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
+        let processes = self
+            .hosts
+            .iter_mut()
+            .filter(|host| !host.has_wrong_program)
+            .filter_map(|host| host.process.as_mut());
         processes.filter_map(|process| process.take_tape(&new_ring)).collect()
     }
 
@@ -394,7 +400,7 @@ impl<A: Application> World<A> {
     fn dispatch(&mut self, event: Event) {
         if let Some(Recipient { node, process_number }) = event.recipient() {
             let host = self.host(node);
-            let has_process_ended = process_number.is_some_and(|number| !host.runs(number));
+            let has_process_ended = process_number.is_some_and(|number| !host.runs_process(number));
             if has_process_ended {
                 return;
             }
@@ -405,11 +411,13 @@ impl<A: Application> World<A> {
         match event {
             Event::Message { envelope, to, message } => self.on_message(envelope, to, message),
             Event::LinkFree { path } => self.on_link_free(path),
-            Event::Dial { node, process_number, peer } => self.dial(node, process_number, peer),
-            Event::LinkLost { node, process_number, peer } => self.on_link_lost(node, process_number, peer),
+            Event::Dial { node, process_number, address } => self.dial(node, process_number, address),
+            Event::ConnectionLost { node, process_number, address } => {
+                self.on_connection_lost(node, process_number, address)
+            }
             Event::WriteDone { node, id, .. } => self.on_write_done(node, id),
             Event::Input { node, input, .. } => self.on_input(node, input),
-            Event::Read { node, task, .. } => {
+            Event::DelayedRead { node, task, .. } => {
                 let result = self.run_task(node, task);
                 self.deliver(node, result);
             }
@@ -430,17 +438,17 @@ impl<A: Application> World<A> {
             Event::Request { node, attempt, request } => self.on_request(node, attempt, request),
             Event::ClientOutcome { attempt, outcome } => self.on_client_outcome(attempt, outcome),
             Event::ClientTimer { client } => self.on_client_timer(client),
-            Event::StartProcess { node } => self.start(node),
-            Event::ToggleFault { fault_index, begins } => self.toggle_fault(fault_index, begins),
+            Event::StartProcess { node } => self.start_process(node),
+            Event::ToggleFault { fault_index, is_start } => self.toggle_fault(fault_index, is_start),
             Event::CopyDisk { fault_index } => self.copy_disk(fault_index),
-            Event::PowerCut { fault_index } => self.on_power_cut(fault_index),
-            Event::Outage { node, process_number } => self.on_outage(node, process_number),
+            Event::Crash { fault_index } => self.on_crash(fault_index),
+            Event::BriefPowerLoss { node, process_number } => self.on_brief_power_loss(node, process_number),
             Event::Forge { fault_index } => self.forge(fault_index),
-            Event::OperationStep { fault_index } => self.continue_operation(fault_index),
+            Event::FaultStep { fault_index } => self.on_fault_step(fault_index),
             Event::RunPrograms => self.run_programs(),
             Event::ChangeVersion { node } => self.change_version(node),
             Event::WorkDone { node, process_number } => self.on_work_done(node, process_number),
-            Event::Executed { node, steps_max, .. } => self.execute(node, steps_max),
+            Event::RunStateMachineJob { node, steps_max, .. } => self.run_state_machine_job(node, steps_max),
             Event::ProposeBacklog => self.propose_backlog(),
             Event::ReplayFlights => self.replay_flights(),
             Event::CheckPhase => self.end_phase(),
@@ -451,7 +459,7 @@ impl<A: Application> World<A> {
     /// Draws a delay from a range of milliseconds, and returns it in nanoseconds. `key` selects the random stream of
     /// the node, link or client that waits.
     fn random_delay(&mut self, key: u64, millis: Range<u64>) -> u64 {
-        let stream = self.choices.stream(Draw::Pause, key);
+        let stream = self.choices.stream(Draw::Wait, key);
         stream.between(millis.start * MILLISECOND, millis.end * MILLISECOND)
     }
 }

@@ -7,7 +7,7 @@ use rivven_cluster::wire::{self, Decoded, Frame};
 
 use super::event::{CLIENT_HOST, Envelope, Event, Path};
 use super::links::{Departure, LinkMessage, SendOutcome};
-use super::{World, link_key};
+use super::{World, link_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Rule, level_of};
 use crate::cluster::world::identities::node_id;
@@ -27,10 +27,10 @@ const REDIAL_DELAY_MILLIS: Range<u64> = 100..500;
 
 impl<A: Application> World<A> {
     /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
-    pub(super) fn send(&mut self, sender_host: u64, to: &Peer, message: Message) -> Option<u64> {
+    pub(super) fn send_message(&mut self, sender_host: u64, to: &Peer, message: Message) -> Option<u64> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
         let reports_unreachable = message.lane() != Lane::Records;
-        let sender = self.node_id_of(sender_host);
+        let sender = self.configured_id(sender_host);
         let lineage = self.host(sender_host).node().and_then(|node| node.lineage());
         let route = self.host(sender_host).process.as_ref().and_then(|process| process.route(to));
         // A message that a gray failure drops counts as sent, because the sender does not notice the loss.
@@ -55,7 +55,7 @@ impl<A: Application> World<A> {
         let kbits_per_second = self.scenario.shape.link_kbits;
         let is_unlimited = kbits_per_second == 0;
         if is_unlimited {
-            self.depart(path, self.now, link_message);
+            self.on_departure(path, self.now, link_message);
             return true;
         }
         let Path { from, to } = path;
@@ -63,10 +63,10 @@ impl<A: Application> World<A> {
         let runs_old_release = from != CLIENT_HOST && self.runs_old_release(from);
         let link = self.links.entry(path).or_default();
         match link.send(self.now, kbits_per_second, link_message) {
-            SendOutcome::Leaves(Departure { at, message }) => self.depart(path, at, message),
-            SendOutcome::Waits { window_at } => {
+            SendOutcome::Leaves(Departure { at, message }) => self.on_departure(path, at, message),
+            SendOutcome::Waits { slot_at } => {
                 reachable!(self.coverage, LinkQueued);
-                if let Some(at) = window_at {
+                if let Some(at) = slot_at {
                     self.queue.push(at, Event::LinkFree { path });
                 }
                 let causes_reordering = |window: &Window| {
@@ -96,11 +96,11 @@ impl<A: Application> World<A> {
 
     /// Sends the next messages that wait for a link.
     pub(super) fn on_link_free(&mut self, path: Path) {
-        let window = self.links.entry(path).or_default().fill_window(self.now);
-        for Departure { at, message } in window.departures {
-            self.depart(path, at, message);
+        let slot = self.links.entry(path).or_default().fill_slot(self.now);
+        for Departure { at, message } in slot.departures {
+            self.on_departure(path, at, message);
         }
-        if let Some(at) = window.next_window_at {
+        if let Some(at) = slot.next_slot_at {
             self.queue.push(at, Event::LinkFree { path });
         }
     }
@@ -114,7 +114,7 @@ impl<A: Application> World<A> {
         for path in [Path { from: node, to: CLIENT_HOST }, Path { from: CLIENT_HOST, to: node }] {
             let Some(link) = self.links.get_mut(&path) else { continue };
             for Departure { at, message } in link.flush(deadline) {
-                self.depart(path, at, message);
+                self.on_departure(path, at, message);
             }
         }
     }
@@ -135,13 +135,13 @@ impl<A: Application> World<A> {
     }
 
     /// Decides whether a message is delivered, lost, damaged or duplicated. Its last byte leaves at `at`.
-    fn depart(&mut self, path: Path, at: u64, link_message: LinkMessage) {
+    fn on_departure(&mut self, path: Path, at: u64, link_message: LinkMessage) {
         let Path { from, to } = path;
         let LinkMessage::Message(envelope, message) = link_message else {
             return self.deliver_client_message(path, at, link_message);
         };
-        let fate = self.decide_fate(from, to, || length_of(&message));
-        let Fate::Delivered { delay, overtakes, again: duplicate_delay, damage, misdelivered_to } = fate
+        let outcome = self.decide_outcome(from, to, || length_of(&message));
+        let Fate::Delivered { delay, overtakes, again: duplicate_delay, damage, misdelivered_to } = outcome
         else {
             return;
         };
@@ -150,7 +150,7 @@ impl<A: Application> World<A> {
         if let Some(Host(wrong_host)) = misdelivered_to
             && level_of(&message) <= self.host(wrong_host).feature_level
         {
-            let envelope = Envelope { receiver: self.node_id_of(wrong_host), ..envelope };
+            let envelope = Envelope { receiver: self.configured_id(wrong_host), ..envelope };
             let event = Event::Message { envelope, to: wrong_host, message: message.clone() };
             self.queue.push(at + delay * MICROSECOND, event);
         }
@@ -173,7 +173,7 @@ impl<A: Application> World<A> {
         leaves_at: u64,
         length: impl FnOnce() -> usize,
     ) -> Option<u64> {
-        match self.decide_fate(from, to, length) {
+        match self.decide_outcome(from, to, length) {
             Fate::Delivered { delay, overtakes, damage: None, .. } => Some(self.arrivals.schedule(
                 (Host(from), Host(to)),
                 leaves_at + delay * MICROSECOND,
@@ -184,7 +184,7 @@ impl<A: Application> World<A> {
     }
 
     /// Applies the faults of the network to a packet. `length` is expensive, so it is called only if a fault depends on it.
-    fn decide_fate(&mut self, from: u64, to: u64, length: impl FnOnce() -> usize) -> Fate {
+    fn decide_outcome(&mut self, from: u64, to: u64, length: impl FnOnce() -> usize) -> Fate {
         let needs_length = self
             .network_faults
             .active()
@@ -193,14 +193,14 @@ impl<A: Application> World<A> {
         let length = if needs_length { length() } else { 0 };
         let from = Host(from);
         let to = Host(to);
-        let fate = self.network_faults.fate(from, to, length, self.now, &mut self.effects);
-        self.trace.record(self.now, &Record::Message { from, to, fate });
-        fate
+        let outcome = self.network_faults.fate(from, to, length, self.now, &mut self.effects);
+        self.trace.record(self.now, &Record::Message { from, to, fate: outcome });
+        outcome
     }
 
     pub(super) fn on_message(&mut self, envelope: Envelope, receiving_host: u64, message: Message) {
         let Envelope { sender, receiver, lineage } = envelope;
-        if receiver != self.node_id_of(receiving_host) {
+        if receiver != self.configured_id(receiving_host) {
             // The connection was to the node that had this address before.
             return;
         }
@@ -220,7 +220,7 @@ impl<A: Application> World<A> {
             && process.announced_lineage != lineage
         {
             process.announced_lineage = lineage;
-            self.feed(receiving_host, Input::peer_lineage(node_id(receiver), lineage));
+            self.pass_input(receiving_host, Input::peer_lineage(node_id(receiver), lineage));
         }
         self.deliver(receiving_host, input);
     }
@@ -244,14 +244,14 @@ impl<A: Application> World<A> {
             self.arrival_time(Path { from: node, to: peer }, now, handshake_length).is_some()
                 && self.arrival_time(Path { from: peer, to: node }, now, handshake_length).is_some();
         if !is_listening || !works_both_ways || !self.names.resolves(address) {
-            let delay = self.random_delay(link_key(node, peer), REDIAL_DELAY_MILLIS);
-            return self.queue.push(now + delay, Event::Dial { node, process_number, peer: address });
+            let delay = self.random_delay(link_stream_key(node, peer), REDIAL_DELAY_MILLIS);
+            return self.queue.push(now + delay, Event::Dial { node, process_number, address });
         }
-        let peer_id = self.node_id_of(peer);
+        let peer_id = self.configured_id(peer);
         let previous_id =
-            self.host(node).process.as_mut().and_then(|process| process.links.insert(address, peer_id));
+            self.host(node).process.as_mut().and_then(|process| process.connections.insert(address, peer_id));
         if previous_id.is_some_and(|previous_id| previous_id != peer_id) {
-            self.feed(node, link_down(address));
+            self.pass_input(node, link_down(address));
         }
         if address.is_alias() {
             self.count_effect_of_kind(FaultKind::TwoNames);
@@ -267,30 +267,30 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.host(node).process else { return };
         process.dialed_addresses.insert(address);
         let process_number = process.number;
-        let delay = self.random_delay(link_key(node, address.node), DIAL_DELAY_MILLIS);
-        self.queue.push(self.now + delay, Event::Dial { node, process_number, peer: address });
+        let delay = self.random_delay(link_stream_key(node, address.node), DIAL_DELAY_MILLIS);
+        self.queue.push(self.now + delay, Event::Dial { node, process_number, address });
     }
 
     /// Closes the connection of a node to an address and stops dialling it.
     pub(super) fn hang_up(&mut self, node: u64, address: Address) {
         if let Some(process) = &mut self.host(node).process {
             process.dialed_addresses.remove(&address);
-            process.links.remove(&address);
+            process.connections.remove(&address);
         }
     }
 
-    pub(super) fn on_link_lost(&mut self, node: u64, process_number: u64, address: Address) {
+    pub(super) fn on_connection_lost(&mut self, node: u64, process_number: u64, address: Address) {
         let peer = address.node;
         if self.host(peer).process.is_some() && self.names.resolves(address) {
             // The peer has restarted, and the node has dialled it again since.
             return;
         }
         if let Some(process) = &mut self.host(node).process {
-            process.links.remove(&address);
+            process.connections.remove(&address);
         }
         self.deliver(node, link_down(address));
-        let delay = self.random_delay(link_key(node, peer), REDIAL_DELAY_MILLIS);
-        self.queue.push(self.now + delay, Event::Dial { node, process_number, peer: address });
+        let delay = self.random_delay(link_stream_key(node, peer), REDIAL_DELAY_MILLIS);
+        self.queue.push(self.now + delay, Event::Dial { node, process_number, address });
     }
 }
 

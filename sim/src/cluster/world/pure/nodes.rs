@@ -8,7 +8,7 @@ use rivven_cluster::swim;
 use super::checks::concerns_partitions;
 use super::event::Event;
 use super::host::Host;
-use super::interface::{Arrival, DriverAction};
+use super::interface::{DriverAction, DriverInput};
 use super::process::Process;
 use super::{World, index_of};
 use crate::cluster::app::Application;
@@ -28,8 +28,8 @@ impl<A: Application> World<A> {
     }
 
     /// Passes an input to a node, and completes its step.
-    pub(super) fn deliver(&mut self, node: u64, input: impl Into<Arrival>) {
-        self.feed(node, input);
+    pub(super) fn deliver(&mut self, node: u64, input: impl Into<DriverInput>) {
+        self.pass_input(node, input);
         self.complete_step(node);
     }
 
@@ -38,53 +38,53 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         if !host.is_receiving_batch && host.process.is_some() {
             self.fire_due_timers(node);
-            self.drain(node);
+            self.drain_outputs(node);
         }
     }
 
     /// Passes an input to a node, if it runs.
-    pub(super) fn feed(&mut self, node: u64, input: impl Into<Arrival>) {
-        self.pass_arrival(node, input.into());
+    pub(super) fn pass_input(&mut self, node: u64, input: impl Into<DriverInput>) {
+        self.pass_driver_input(node, input.into());
     }
 
-    fn pass_arrival(&mut self, node: u64, arrival: Arrival) {
-        let world_time = self.now;
+    fn pass_driver_input(&mut self, node: u64, driver_input: DriverInput) {
+        let world_now = self.now;
         let host = &mut self.hosts[index_of(node)];
-        let local_now = host.clock.local(world_time);
+        let local_now = host.clock.local(world_now);
         let Some(process) = &mut host.process else { return };
-        if let Some(input) = arrival.observed() {
+        if let Some(input) = driver_input.observed() {
             if matches!(
                 input,
                 Input::Request { from: Caller::Operator, request: Request::HandOver { .. }, .. }
             ) {
-                self.last_transfer_request_at = world_time;
+                self.last_transfer_request_at = world_now;
             }
             self.checkers.on_input(self.roster.id(node), input);
-            self.trace.record(world_time, &Record::Input { node, now: local_now.as_nanos(), input });
+            self.trace.record(world_now, &Record::Input { node, now: local_now.as_nanos(), input });
         }
-        process.handle(local_now, arrival);
+        process.handle(local_now, driver_input);
     }
 
     /// Calls `handle_timeout` if the deadline of the node has passed, as the production driver does.
     fn fire_due_timers(&mut self, node: u64) {
-        let world_time = self.now;
+        let world_now = self.now;
         let host = &mut self.hosts[index_of(node)];
-        let local_now = host.clock.local(world_time);
+        let local_now = host.clock.local(world_now);
         let Some(process) = &mut host.process else { return };
         let is_due = process.deadline().is_some_and(|deadline| deadline <= local_now);
         if !is_due {
             return;
         }
-        self.trace.record(world_time, &Record::Timeout { node, now: local_now.as_nanos() });
+        self.trace.record(world_now, &Record::Timeout { node, now: local_now.as_nanos() });
         process.handle_timeout(local_now);
-        if let Some(fault_index) = host.clock_drift_fault {
+        if let Some(fault_index) = host.clock_drift_fault_index {
             let window = &self.scenario.faults[fault_index];
             self.effects.count(window.id, window.fault.kind());
         }
     }
 
     /// Carries out all outputs of a node. Then charges its work, checks its state, and sets its timer.
-    pub(super) fn drain(&mut self, node: u64) {
+    pub(super) fn drain_outputs(&mut self, node: u64) {
         let mut unreachable_peers = Vec::new();
         let mut output_count = 0;
         loop {
@@ -92,7 +92,7 @@ impl<A: Application> World<A> {
                 if action.has_output() {
                     output_count += 1;
                 }
-                self.perform(node, action, &mut unreachable_peers);
+                self.carry_out_action(node, action, &mut unreachable_peers);
             }
             let has_minimal_driver =
                 self.host(node).process.as_ref().is_some_and(|process| process.has_minimal_driver);
@@ -103,10 +103,10 @@ impl<A: Application> World<A> {
             let Some(peer) = unreachable_peers.pop() else { break };
             // Report each peer once. The report may cause further outputs, which the next round carries out.
             unreachable_peers.retain(|other| *other != peer);
-            self.feed(node, Input::Unreachable(node_id(peer)));
+            self.pass_input(node, Input::Unreachable(node_id(peer)));
         }
         // A node of an earlier release has run its reads and jobs itself. The world only delays their results.
-        while let Some(result) = self.host(node).process.as_mut().and_then(Process::take_released_result) {
+        while let Some(result) = self.host(node).process.as_mut().and_then(Process::take_old_release_result) {
             if matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
                 self.deliver_after_disk_delay(node, result);
             } else {
@@ -121,10 +121,10 @@ impl<A: Application> World<A> {
         self.schedule_timer_or_stop(node);
     }
 
-    fn perform(&mut self, node: u64, action: DriverAction, unreachable_peers: &mut Vec<u64>) {
+    fn carry_out_action(&mut self, node: u64, action: DriverAction, unreachable_peers: &mut Vec<u64>) {
         match action {
             DriverAction::Output(output) => {
-                self.observe(node, &output);
+                self.observe_output(node, &output);
                 let is_lost = self.trigger_faults_at_output(node, &output);
                 if !is_lost {
                     self.carry_out_output(node, output, unreachable_peers);
@@ -143,7 +143,7 @@ impl<A: Application> World<A> {
                 if self.host(node).process.as_ref().is_some_and(|process| process.has_minimal_driver) {
                     self.deliver_after_disk_delay(node, input);
                 } else {
-                    self.feed(node, input);
+                    self.pass_input(node, input);
                 }
             }
             DriverAction::Settled => {
@@ -158,13 +158,13 @@ impl<A: Application> World<A> {
     /// get lost.
     fn observe_work(&mut self, node: u64, output: Option<&Output>) {
         if let Some(output) = output {
-            self.observe(node, output);
+            self.observe_output(node, output);
             self.trigger_faults_at_output(node, output);
         }
     }
 
     /// Passes an output to the checkers, the coverage marks and the trace.
-    fn observe(&mut self, node: u64, output: &Output) {
+    fn observe_output(&mut self, node: u64, output: &Output) {
         self.host(node).has_partition_output |= concerns_partitions(output);
         self.checkers.on_output(self.roster.id(node), output);
         self.coverage.observe(node, output);
@@ -177,7 +177,7 @@ impl<A: Application> World<A> {
             Output::Write(batch) => self.begin_write(node, &batch, None),
             Output::BuildSnapshot | Output::Read { .. } => {}
             Output::SaveSnapshot(_) => self.deliver_after_disk_delay(node, Input::SnapshotSaved),
-            Output::Send { to, message } => unreachable_peers.extend(self.send(node, &to, message)),
+            Output::Send { to, message } => unreachable_peers.extend(self.send_message(node, &to, message)),
             Output::Reply { id, reply } => self.send_reply(node, id, reply),
             Output::Dial(name) => self.schedule_dial(node, Address::of(&name)),
             Output::HangUp(name) => self.hang_up(node, Address::of(&name)),
@@ -230,7 +230,7 @@ impl<A: Application> World<A> {
         if let Some(halt) = self.host(node).process.as_ref().and_then(Process::halted).cloned() {
             return self.on_halted(node, &halt);
         }
-        let has_shut_down = self.finish_shutdown(node);
+        let has_shut_down = self.try_finish_shutdown(node);
         if has_shut_down {
             return;
         }

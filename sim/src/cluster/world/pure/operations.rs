@@ -15,7 +15,7 @@ use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::SurvivorState;
 use crate::cluster::world::database::Binary;
 use crate::cluster::world::hosts::clock::wall_at;
-use crate::cluster::world::identities::{node_id, owner};
+use crate::cluster::world::identities::{node_id, store_owner};
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
@@ -36,16 +36,16 @@ impl<A: Application> World<A> {
             Fault::Restore { node } if self.is_member(*node) => {
                 // The operator stops the node for the backup, in half of the cases gracefully.
                 let is_graceful =
-                    self.choices.choose(Draw::Fault, self.scenario.faults[fault_index].id, 2) == 1;
+                    self.choices.draw_below(Draw::Fault, self.scenario.faults[fault_index].id, 2) == 1;
                 if is_graceful {
                     let process_number = self.host(*node).last_process_number;
                     self.dispatch(Event::Input { node: *node, process_number, input: Input::Leave.into() });
                 }
                 let delay = if is_graceful { LEAVE_DURATION } else { 0 };
-                self.queue.push(self.now + delay, Event::OperationStep { fault_index });
+                self.queue.push(self.now + delay, Event::FaultStep { fault_index });
             }
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } | Fault::Decay => {
-                self.queue.push(self.now, Event::OperationStep { fault_index });
+                self.queue.push(self.now, Event::FaultStep { fault_index });
             }
             Fault::SplitBrain { node } if self.can_spare(*node) => {
                 let window = self.scenario.faults[fault_index].clone();
@@ -55,7 +55,7 @@ impl<A: Application> World<A> {
             Fault::WrongFounder { .. } => {
                 let midpoint_millis = self.scenario.faults[fault_index].ends / 2;
                 self.queue
-                    .push(self.now.max(midpoint_millis * MILLISECOND), Event::OperationStep { fault_index });
+                    .push(self.now.max(midpoint_millis * MILLISECOND), Event::FaultStep { fault_index });
             }
             Fault::Clone { node } => self.clone_host(*node),
             Fault::WrongDatabase { node, .. } => {
@@ -64,7 +64,7 @@ impl<A: Application> World<A> {
             Fault::TwoNames => self.names.use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
-                    self.host(node).is_kept_off = true;
+                    self.host(node).is_kept_down = true;
                     self.end_process(node, Cut::Killed);
                 }
             }
@@ -79,12 +79,12 @@ impl<A: Application> World<A> {
                 self.end_process(*node, Cut::Killed);
                 let wall_clock = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
-                if !self.hosts[super::index_of(*node)].disk.can_continue_alone(binary, &owner(*node)) {
+                if !self.hosts[super::index_of(*node)].disk.can_continue_alone(binary, &store_owner(*node)) {
                     self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
                     return;
                 }
-                let survivor_state = self.host(*node).disk.force_recovery(&owner(*node), wall_clock);
+                let survivor_state = self.host(*node).disk.force_recovery(&store_owner(*node), wall_clock);
                 self.continue_alone(*node, window, survivor_state);
             }
             Fault::Restore { node } => {
@@ -95,7 +95,7 @@ impl<A: Application> World<A> {
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 let survivor_state = self.hosts[super::index_of(*node)].disk.restore_with_binary(
                     binary,
-                    &owner(*node),
+                    &store_owner(*node),
                     &backup,
                     wall_clock,
                 );
@@ -103,7 +103,7 @@ impl<A: Application> World<A> {
             }
             Fault::Clone { .. } => {
                 self.end_process(self.roster.spare_host(), Cut::Killed);
-                self.roster.stop(self.roster.spare_host());
+                self.roster.disable(self.roster.spare_host());
             }
             Fault::WrongDatabase { node, by } => self.replace_database(*node, *by, window),
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
@@ -117,7 +117,7 @@ impl<A: Application> World<A> {
                 self.names.have_moved = true;
                 self.effects.count(window.id, FaultKind::Relocation);
                 for node in 1..=self.scenario.shape.nodes {
-                    self.host(node).is_kept_off = false;
+                    self.host(node).is_kept_down = false;
                     self.start_soon(node);
                 }
             }
@@ -127,7 +127,7 @@ impl<A: Application> World<A> {
 
     /// Carries out the next step of an operation that has several steps.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults have one step")]
-    pub(super) fn continue_operation(&mut self, fault_index: usize) {
+    pub(super) fn on_fault_step(&mut self, fault_index: usize) {
         let window = self.scenario.faults[fault_index].clone();
         if self.now >= window.ends * MILLISECOND {
             return;
@@ -137,7 +137,8 @@ impl<A: Application> World<A> {
                 self.end_process(*node, Cut::Killed);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 // The restore begins with a backup. The end of the fault restores it.
-                match self.hosts[super::index_of(*node)].disk.back_up_with_binary(binary, &owner(*node)) {
+                match self.hosts[super::index_of(*node)].disk.back_up_with_binary(binary, &store_owner(*node))
+                {
                     Some(Ok(backup)) => _ = self.backups.insert(fault_index, backup),
                     Some(Err(error)) => self.checkers.on_operation_failure(*node, &error),
                     None => self.checkers.exempt(Exemption::SurvivorLacksState),
@@ -147,14 +148,14 @@ impl<A: Application> World<A> {
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
                 self.wipe_initial_member(fault_index, *node, &window);
             }
-            Fault::Decay => self.decay(fault_index),
+            Fault::Decay => self.on_decay_step(fault_index),
             Fault::WrongFounder { node, .. } => self.restart_misconfigured_member(*node),
             _ => {}
         }
     }
 
     fn installed_release(&self, node: u64) -> u16 {
-        self.roster.release(node, self.now / MILLISECOND)
+        self.roster.app_release(node, self.now / MILLISECOND)
     }
 
     fn membership_of(&self, node: u64) -> Option<&Membership> {
@@ -195,14 +196,14 @@ impl<A: Application> World<A> {
         let disk = &mut self.hosts[super::index_of(node)].disk;
         let recovered = survivor_state.and_then(|survivor_state| {
             let rows = disk.rows_not_from_log(binary, &survivor_state)?;
-            let durable = disk.read_durable(&owner(node))?;
+            let durable = disk.read_durable(&store_owner(node))?;
             Ok((rows, survivor_state, durable))
         });
         match recovered {
             Ok((rows, survivor_state, durable)) => {
                 self.effects.count(window.id, window.fault.kind());
                 // Some of the lost nodes may run again beside the new cluster.
-                self.bring_back(node, &survivor_state.durable);
+                self.restart_lost_nodes(node, &survivor_state.durable);
                 self.checkers.adopt_rows(&self.app, rows, &durable);
                 self.checkers.on_recovery(node, &survivor_state, &durable);
                 self.start_soon(node);
@@ -246,7 +247,7 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the node ID that a host uses. The checkers know a clone by the number of its host instead.
-    pub(super) fn node_id_of(&self, host: u64) -> u64 {
+    pub(super) fn configured_id(&self, host: u64) -> u64 {
         self.roster.id(self.original_host(host))
     }
 
@@ -262,7 +263,7 @@ impl<A: Application> World<A> {
         host.disk.replace(image);
         host.disk.database.replace(database);
         host.last_process_number = last_process_number;
-        self.roster.start(spare_host);
+        self.roster.enable(spare_host);
         self.cloned_host = Some(node);
         self.checkers.ignore_node(spare_host);
         self.checkers.stop_checking(Exemption::ClonedHost);

@@ -22,7 +22,7 @@ use rivven_cluster::wire::codec;
 
 use super::claims::Claims;
 use super::event::{Attempt, Requester};
-use super::interface::{Arrival, DrivenNode, DriverAction};
+use super::interface::{DrivenNode, DriverAction, DriverInput};
 use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
 use crate::cluster::checkers::ReplicaState;
 use crate::cluster::releases::ReleasedNode;
@@ -79,7 +79,7 @@ pub(super) struct Process<M> {
     /// Addresses that the process wants to be connected to.
     pub(super) dialed_addresses: BTreeSet<Address>,
     /// Addresses that the process is connected to, with the ID of the node there.
-    pub(super) links: SortedMap<Address, u64>,
+    pub(super) connections: SortedMap<Address, u64>,
     /// Time of the next timer, in the world's time.
     pub(super) next_timer_at: Option<u64>,
     /// Whether a node of an earlier release waits for a write.
@@ -143,7 +143,7 @@ impl<M: StateMachine> Process<M> {
             gossip_requests: SortedMap::new(),
             last_call_id: 0,
             dialed_addresses: BTreeSet::new(),
-            links: SortedMap::new(),
+            connections: SortedMap::new(),
             next_timer_at: None,
             is_writing: false,
         }
@@ -203,7 +203,7 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
-    pub(super) fn standing(&self) -> Option<SoftState> {
+    pub(super) fn soft_state(&self) -> Option<SoftState> {
         match &self.program {
             Program::Current(driven) => driven.machine.standing(),
             Program::Released(released) => {
@@ -279,28 +279,28 @@ impl<M: StateMachine> Process<M> {
 
     /// Returns the host and the ID of a peer, if the process is connected to it. Any connection to it will do.
     pub(super) fn route(&self, to: &Peer) -> Option<(u64, u64)> {
-        let mut links = self.links.iter().map(|(address, id)| (address.node, *id));
+        let mut connections = self.connections.iter().map(|(address, id)| (address.node, *id));
         match to {
             // A minimal driver takes the last of several connections, and the others take the first.
-            Peer::Node(node) if self.has_minimal_driver => links.rfind(|(_, id)| *id == node.value()),
-            Peer::Node(node) => links.find(|(_, id)| *id == node.value()),
-            Peer::Address(name) => links.find(|(host, _)| *host == Address::of(name).node),
+            Peer::Node(node) if self.has_minimal_driver => connections.rfind(|(_, id)| *id == node.value()),
+            Peer::Node(node) => connections.find(|(_, id)| *id == node.value()),
+            Peer::Address(name) => connections.find(|(host, _)| *host == Address::of(name).node),
         }
     }
 
-    pub(super) fn handle(&mut self, now: Instant, arrival: Arrival) {
+    pub(super) fn handle(&mut self, now: Instant, driver_input: DriverInput) {
         if let Some(ring) = &mut self.ring
-            && let Some(input) = arrival.observed()
+            && let Some(input) = driver_input.observed()
         {
             ring.input(now, input);
         }
-        match (&mut self.program, arrival) {
-            (Program::Current(_), arrival) => self.with_node(|driven| driven.handle(now, arrival)),
-            (Program::Released(released), Arrival::Input(input)) => {
+        match (&mut self.program, driver_input) {
+            (Program::Current(_), driver_input) => self.with_node(|driven| driven.handle(now, driver_input)),
+            (Program::Released(released), DriverInput::Plain(input)) => {
                 let turn = released.node.handle(now, input);
                 released.turn.merge(turn);
             }
-            (Program::Released(_), Arrival::Result(_)) => {
+            (Program::Released(_), DriverInput::WorkResult(_)) => {
                 unreachable!("an earlier release runs its own tasks")
             }
         }
@@ -331,7 +331,7 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Takes the next result of a job that a node of an earlier release has run.
-    pub(super) fn take_released_result(&mut self) -> Option<Input> {
+    pub(super) fn take_old_release_result(&mut self) -> Option<Input> {
         let Program::Released(released) = &mut self.program else { return None };
         released.turn.results.pop_front()
     }

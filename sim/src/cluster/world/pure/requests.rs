@@ -11,7 +11,7 @@ use rivven_cluster::primitives::to_usize;
 
 use super::event::{Attempt, CLIENT_HOST, Event, Path};
 use super::links::LinkMessage;
-use super::{World, client_key};
+use super::{World, client_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::kit::faults::Transition;
@@ -117,7 +117,7 @@ impl<A: Application> World<A> {
             }
             LinkMessage::Request { .. } | LinkMessage::Reply(..) | LinkMessage::Message(..) => return 0,
         };
-        let stream_key = client_key(attempt.client);
+        let stream_key = client_stream_key(attempt.client);
         let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
             && !self.network_faults.active().is_empty()
             && self.choices.stream(Draw::Stall, stream_key).chance(1, STALL_ONE_IN);
@@ -133,13 +133,13 @@ impl<A: Application> World<A> {
 
     /// Lets a client learn that the node of its request has closed the connection.
     pub(super) fn break_connection_soon(&mut self, attempt: Attempt) {
-        let delay = self.random_delay(client_key(attempt.client), CLOSE_DETECTION_MILLIS);
+        let delay = self.random_delay(client_stream_key(attempt.client), CLOSE_DETECTION_MILLIS);
         self.break_connection(attempt, delay);
     }
 
     /// Lets a client learn that no process listens at the address of its request.
     fn refuse_connection(&mut self, attempt: Attempt) {
-        let delay = self.random_delay(client_key(attempt.client), REFUSAL_DETECTION_MILLIS);
+        let delay = self.random_delay(client_stream_key(attempt.client), REFUSAL_DETECTION_MILLIS);
         let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
         self.queue.push(self.now + delay, Event::ClientOutcome { attempt, outcome });
     }

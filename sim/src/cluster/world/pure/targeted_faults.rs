@@ -107,6 +107,6 @@ impl<A: Application> World<A> {
         let delay_millis = 0..3;
         let at = self.now + self.random_delay(node, delay_millis);
         let process_number = self.host(node).last_process_number;
-        self.queue.push(at, Event::Outage { node, process_number });
+        self.queue.push(at, Event::BriefPowerLoss { node, process_number });
     }
 }

@@ -5,14 +5,14 @@
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 
 use super::World;
-use super::addresses::address;
+use super::addresses::gossip_address_of;
 use super::process::Process;
 use crate::cluster::app::Application;
 use crate::cluster::releases::Release;
 use crate::cluster::releases::protocol::Refusal;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::decay::SEGMENT_BYTES;
-use crate::cluster::world::identities::owner;
+use crate::cluster::world::identities::store_owner;
 use crate::cluster::world::names::Address;
 use crate::cluster::world::roster::process_key;
 use crate::kit::runtime::MILLISECOND;
@@ -21,7 +21,7 @@ use crate::reachable;
 impl<A: Application> World<A> {
     /// Returns the release that a node runs if it starts now. `None` is the present one.
     pub(super) fn old_release_of(&self, node: u64) -> Option<Release> {
-        let is_old = self.roster.features(node, self.now / MILLISECOND) < FEATURE_LEVEL;
+        let is_old = self.roster.feature_level(node, self.now / MILLISECOND) < FEATURE_LEVEL;
         if is_old { self.old_release.clone() } else { None }
     }
 
@@ -34,7 +34,7 @@ impl<A: Application> World<A> {
     /// Starts a process of an earlier release on the disk of a node.
     pub(super) fn start_old_release(&mut self, node: u64, process_number: u64, release: &Release) {
         let now = self.now;
-        let config = self.roster.config(node, release.feature_level, self.names, address(node));
+        let config = self.roster.config(node, release.feature_level, self.names, gossip_address_of(node));
         let peers: Vec<Address> = config.peers.iter().map(Address::of).collect();
         let seed = self.seed.child("node", process_key(node, process_number)).stream("release", 0).draw();
         let host = self.host(node);
@@ -45,7 +45,7 @@ impl<A: Application> World<A> {
         // It gets only what is durable, as after a reboot. If it refuses to start, the next process must not find more.
         host.disk.replace_files(files.clone());
         // The present release must be able to read whatever the earlier one has written.
-        let durable = match host.disk.read_durable_from_copy(&owner(node)) {
+        let durable = match host.disk.read_durable_from_copy(&store_owner(node)) {
             Ok(durable) => durable,
             Err(error) => return self.on_start_refused(node, &error.to_string()),
         };
@@ -74,7 +74,7 @@ impl<A: Application> World<A> {
 
     /// Restarts a node with the other version, on the same disk.
     pub(super) fn change_version(&mut self, node: u64) {
-        if self.roster.is_enabled(node) && !self.host(node).is_kept_off {
+        if self.roster.is_enabled(node) && !self.host(node).is_kept_down {
             self.end_process(node, Cut::Killed);
             let delay_millis = 100..500;
             self.schedule_start(node, delay_millis);

@@ -41,7 +41,7 @@ impl<A: Application> World<A> {
         let mut busy_time = if work_time >= BUSY_TIME_MIN { work_time } else { 0 };
         let stall_micros_max = self.scenario.shape.stall_micros;
         if stall_micros_max > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_ONE_IN) {
-            busy_time += self.choices.choose(Draw::Stall, node, stall_micros_max * MICROSECOND);
+            busy_time += self.choices.draw_below(Draw::Stall, node, stall_micros_max * MICROSECOND);
         }
         // A stall in the middle of a backlog lets other inputs overtake the entries that wait to be applied.
         let indexes = self.host(node).process.as_ref().and_then(Process::indexes);
@@ -49,7 +49,7 @@ impl<A: Application> World<A> {
             indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
         let may_stall = stall_micros_max > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND;
         if has_unapplied_entries && may_stall && !self.is_leader(node) {
-            busy_time += self.choices.choose(Draw::Stall, node, stall_micros_max * MICROSECOND * 2);
+            busy_time += self.choices.draw_below(Draw::Stall, node, stall_micros_max * MICROSECOND * 2);
         }
         if busy_time == 0 {
             return;
@@ -64,7 +64,7 @@ impl<A: Application> World<A> {
 
     /// Resumes a node after its work, unless it has started more work since.
     pub(super) fn on_work_done(&mut self, node: u64, process_number: u64) {
-        if self.host(node).runs(process_number) {
+        if self.host(node).runs_process(process_number) {
             self.resume(node);
         }
     }
@@ -108,7 +108,7 @@ impl<A: Application> World<A> {
             let command = Command::DeleteTopic { topic: TopicId::new(u64::MAX) };
             let request = Request::Propose(Proposal::Metadata(Box::new(command)));
             let id = RequestId::new(FIRST_REQUEST_ID + number);
-            self.feed(node, Input::Request { id, from: Caller::Client, request });
+            self.pass_input(node, Input::Request { id, from: Caller::Client, request });
         }
         self.proposed_backlog_count += BURST_COMMANDS;
         self.complete_step(node);

@@ -56,7 +56,7 @@ pub(super) async fn run_node(
     installation: Installation,
 ) -> Result<(), Box<dyn Error>> {
     let hardware = &installation.hardware;
-    let arrival_delay_millis = lock(&shared.roster).arrival_time(host).saturating_sub(sim_millis());
+    let arrival_delay_millis = lock(&shared.roster).first_start_millis(host).saturating_sub(sim_millis());
     tokio::time::sleep(Duration::from_millis(arrival_delay_millis)).await;
     let mut rng = shared.site.seed.stream("supervisor", host);
     while lock(&shared.roster).is_enabled(host) {
@@ -93,7 +93,7 @@ pub(super) async fn run_node(
 fn config_of(shared: &Shared, host: u64) -> Config {
     let roster = lock(&shared.roster);
     let names = *lock(&shared.site.network.names);
-    let feature_level = roster.features(host, sim_millis());
+    let feature_level = roster.feature_level(host, sim_millis());
     lock(&shared.site.checkers).record_feature_level(roster.id(host), feature_level);
     let mut config = roster.config(
         host,
@@ -132,7 +132,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     if shared.site.shape.has_noisy_neighbor {
         builder.limits = super::neighbor::LIMITS;
     }
-    let release = lock(&shared.roster).release(host, sim_millis());
+    let release = lock(&shared.roster).app_release(host, sim_millis());
     let machine = open_machine(&shared, &hardware, host, release)?;
     let probe = Probe::new(host, id, shared.site.clone(), shared.app.clone());
     let observers = (probe, Recorder::new(id, shared.clone()));

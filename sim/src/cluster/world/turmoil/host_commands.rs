@@ -66,14 +66,14 @@ impl Run {
         match command {
             HostCommand::Stop => {
                 lock(&self.shared.site.checkers).on_operator_stop(id);
-                lock(&roster).stop(host);
+                lock(&roster).disable(host);
                 if let Some(stop) = lock(&self.installation(host).stop_signal).upgrade() {
                     stop.notify_one();
                 }
                 self.stopping_host = Some(host);
             }
             HostCommand::Start => {
-                lock(&roster).start(host);
+                lock(&roster).enable(host);
                 // A fault that keeps the host off starts it when it ends.
                 if sim.is_host_running(host_name(host)) {
                     self.crash(sim, host, Cut::Killed);
@@ -82,7 +82,7 @@ impl Run {
             }
             HostCommand::Upgrade => lock(&roster).upgrade(host),
             HostCommand::Wipe(is_planned) => {
-                lock(&roster).stop(host);
+                lock(&roster).disable(host);
                 self.crash(sim, host, Cut::Killed);
                 lock(&self.hardware(host).disk).wipe();
                 lock(&self.shared.site.checkers).on_operator_wipe(id, is_planned);

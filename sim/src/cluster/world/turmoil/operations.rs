@@ -11,7 +11,7 @@ use crate::cluster::storage::offline::SurvivorState;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::database::Binary;
 use crate::cluster::world::hosts::clock::wall_at;
-use crate::cluster::world::identities::owner;
+use crate::cluster::world::identities::store_owner;
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
 
@@ -37,8 +37,8 @@ impl Run {
             }
             Fault::Restore { node } if lock(&self.shared.site.checkers).is_member(*node) => {
                 self.crash(sim, *node, Cut::Killed);
-                let backup =
-                    lock(&self.hardware(*node).disk).back_up_with_binary(self.binary(*node), &owner(*node));
+                let backup = lock(&self.hardware(*node).disk)
+                    .back_up_with_binary(self.binary(*node), &store_owner(*node));
                 match backup {
                     Some(Ok(backup)) => self.operation.backup = Some(backup),
                     Some(Err(error)) => lock(&self.shared.site.checkers).on_operation_failure(*node, &error),
@@ -65,11 +65,13 @@ impl Run {
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_recovery_begun => {
                 self.crash(sim, *node, Cut::Killed);
-                if !lock(&self.hardware(*node).disk).can_continue_alone(self.binary(*node), &owner(*node)) {
+                if !lock(&self.hardware(*node).disk)
+                    .can_continue_alone(self.binary(*node), &store_owner(*node))
+                {
                     return lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
                 }
                 let survivor_state =
-                    lock(&self.hardware(*node).disk).force_recovery(&owner(*node), wall_clock);
+                    lock(&self.hardware(*node).disk).force_recovery(&store_owner(*node), wall_clock);
                 self.continue_alone(*node, window, survivor_state);
             }
             Fault::Restore { node } => {
@@ -78,7 +80,7 @@ impl Run {
                 self.crash(sim, *node, Cut::Killed);
                 let survivor_state = lock(&self.hardware(*node).disk).restore_with_binary(
                     self.binary(*node),
-                    &owner(*node),
+                    &store_owner(*node),
                     &backup,
                     wall_clock,
                 );
@@ -134,7 +136,7 @@ impl Run {
 
     /// Returns the application, and the release that is installed on a host.
     fn binary(&self, host: u64) -> Binary<'_, DefaultApp> {
-        Binary { app: &self.shared.app, release: lock(&self.shared.roster).release(host, self.now) }
+        Binary { app: &self.shared.app, release: lock(&self.shared.roster).app_release(host, self.now) }
     }
 
     /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
@@ -157,7 +159,7 @@ impl Run {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
             let rows = disk.rows_not_from_log(binary, &survivor_state)?;
-            let durable = disk.read_durable(&owner(node))?;
+            let durable = disk.read_durable(&store_owner(node))?;
             Ok((rows, survivor_state, durable))
         });
         match recovered {

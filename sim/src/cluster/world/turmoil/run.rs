@@ -115,7 +115,7 @@ impl Run {
         let app = DefaultApp::new(&scenario.shape);
         let seed = scenario.root();
         let shape = scenario.shape.clone();
-        let trace = Trace::new(options.trace, options.picture).off_if(options.is_untraced);
+        let trace = Trace::new(options.trace, options.picture).disabled_if(options.is_untraced);
         let checkers = Checkers::of(scenario, &app, options.ignored);
         let renewals = Renewals::of(&shape);
         // A disk of atomic batches would not test the production store.
