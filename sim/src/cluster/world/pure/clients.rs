@@ -96,7 +96,7 @@ impl<A: Application> World<A> {
     /// Handles the outcome of an attempt.
     pub(super) fn on_client_outcome(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
         let now = self.client_time();
-        let Attempt { client: client_number, request_number, number: attempt_number, .. } = attempt;
+        let Attempt { client: client_number, request_number, attempt_number, .. } = attempt;
         // The clients of programs, which use the library's async API, are not in `clients` and never pause.
         if let Some(client) = self.clients.get(index_of(client_number))
             && client.paused_until > self.now

@@ -154,7 +154,7 @@ impl<A: Application> World<A> {
     }
 
     /// Records the result of a scrub or repair task, and restores the batches that no host could repair.
-    pub(super) fn record_upkeep(&mut self, node: u64, task: &Upkeep, result: &UpkeepResult) {
+    pub(super) fn on_upkeep_done(&mut self, node: u64, task: &Upkeep, result: &UpkeepResult) {
         if matches!(result, UpkeepResult::Scrubbed(scrub) if !scrub.damaged.is_empty()) {
             reachable!(self.coverage, ScrubFoundDamage);
         }

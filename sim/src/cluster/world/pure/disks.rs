@@ -35,10 +35,10 @@ const MICROS_PER_MILLI: u64 = 1000;
 impl<A: Application> World<A> {
     /// Passes a task to the store of a node. Tasks run in their order, but their results arrive in any order.
     ///
-    /// `output` says what the task does: it is a write, a save or a read.
-    pub(super) fn start_task(&mut self, node: u64, task: StoreTask, output: Option<Output>) {
+    /// `observed_output` says what the task does: it is a write, a save or a read.
+    pub(super) fn start_task(&mut self, node: u64, task: StoreTask, observed_output: Option<Output>) {
         let process_number = self.host(node).last_process_number;
-        match output {
+        match observed_output {
             Some(Output::Write(batch)) => self.begin_write(node, &batch, Some(task)),
             Some(Output::SaveSnapshot(snapshot)) => {
                 self.begin_snapshot_save(node, &snapshot, |world| world.run_task(node, task))
@@ -81,8 +81,8 @@ impl<A: Application> World<A> {
     }
 
     /// Runs a job now and delivers its result later. A job that needs the state machine also runs later.
-    pub(super) fn start_job(&mut self, node: u64, job: NodeJob, output: Option<Output>) {
-        if let Some(Output::SaveSnapshot(snapshot)) = output {
+    pub(super) fn start_job(&mut self, node: u64, job: NodeJob, observed_output: Option<Output>) {
+        if let Some(Output::SaveSnapshot(snapshot)) = observed_output {
             self.begin_snapshot_save(node, &snapshot, |_| job.run());
         } else if job.uses_state_machine() {
             self.schedule_state_machine_job(node, job);
@@ -129,7 +129,7 @@ impl<A: Application> World<A> {
         }
         let completes_at = self.delay_write(node, self.now + micros * MICROSECOND);
         let host = &mut self.hosts[host_index];
-        let id = batch.id;
+        let write_id = batch.id;
         let process_number = host.last_process_number;
         // A write that a pending power loss is to interrupt must run at once.
         let is_deferred = is_deferred && host.pending_crash_fault_index.is_none();
@@ -146,10 +146,10 @@ impl<A: Application> World<A> {
         if let Some(task) = task {
             host.disk.submit_write(task, is_deferred);
         } else if let Some(released_process) = &mut host.process {
-            released_process.is_writing = true;
+            released_process.is_old_release_writing = true;
         }
         self.detect_misdirection(node, faults_before);
-        self.queue.push(completes_at, Event::WriteDone { node, process_number, id });
+        self.queue.push(completes_at, Event::WriteDone { node, process_number, id: write_id });
         // A power loss waits for any write, and a restart for one that renames files.
         if let Some(fault_index) = self.hosts[host_index].pending_crash_fault_index
             && (self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart
@@ -267,17 +267,17 @@ impl<A: Application> World<A> {
         }
     }
 
-    pub(super) fn on_write_done(&mut self, node: u64, id: WriteId) {
+    pub(super) fn on_write_done(&mut self, node: u64, write_id: WriteId) {
         let host = self.host(node);
         let faults_before = core::mem::take(&mut host.faults_during_write).or(host.disk.disk_faults());
         if let Some(process) = &mut host.process {
-            process.is_writing = false;
+            process.is_old_release_writing = false;
         }
         // A node of an earlier release has submitted no task, and its writes always succeed.
         let result = host
             .disk
             .complete_write()
-            .map_or(DriverInput::Plain(Input::Written(id)), DriverInput::WorkResult);
+            .map_or(DriverInput::Plain(Input::Written(write_id)), DriverInput::WorkResult);
         self.detect_misdirection(node, faults_before);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
             self.attribute_write_failure(node, faults_before, reason);

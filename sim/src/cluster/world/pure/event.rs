@@ -153,7 +153,7 @@ pub(super) struct Attempt {
     /// Number of the request at its client.
     pub(super) request_number: u64,
     /// Number of the attempt, from 1.
-    pub(super) number: u64,
+    pub(super) attempt_number: u64,
     /// Node that gets the request.
     pub(super) node: u64,
     pub(super) sender: Sender,
@@ -163,8 +163,15 @@ pub(super) struct Attempt {
 
 impl Attempt {
     /// Creates an attempt of an ordinary client, over the network.
-    pub(super) fn new(client: u64, request_number: u64, number: u64, node: u64) -> Attempt {
-        Attempt { client, request_number, number, node, sender: Caller::Client.into(), is_local: false }
+    pub(super) fn new(client: u64, request_number: u64, attempt_number: u64, node: u64) -> Attempt {
+        Attempt {
+            client,
+            request_number,
+            attempt_number,
+            node,
+            sender: Caller::Client.into(),
+            is_local: false,
+        }
     }
 
     /// Returns the lane of its client in the HTML timeline. All programs share one.
@@ -175,6 +182,6 @@ impl Attempt {
     /// Returns the ID of the attempt in the timeline: the number of the request, with that of the attempt in the low 16
     /// bits.
     pub(super) fn timeline_id(self) -> u64 {
-        self.request_number << 16 | self.number
+        self.request_number << 16 | self.attempt_number
     }
 }

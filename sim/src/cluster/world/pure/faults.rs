@@ -34,18 +34,18 @@ impl<A: Application> World<A> {
     }
 
     /// Starts or ends a fault of the plan.
-    pub(super) fn toggle_fault(&mut self, fault_index: usize, begins: bool) {
+    pub(super) fn toggle_fault(&mut self, fault_index: usize, is_start: bool) {
         let window = self.scenario.faults[fault_index].clone();
-        if !begins && self.now != window.ends * MILLISECOND {
+        if !is_start && self.now != window.ends * MILLISECOND {
             // This is the planned end of a fault that has already been ended early.
             return;
         }
-        let record = Record::Fault { id: window.id, fault: &window.fault, begins };
+        let record = Record::Fault { id: window.id, fault: &window.fault, begins: is_start };
         self.trace.record(self.now, &record);
-        self.network_faults.set(&window, begins);
-        self.gossip_faults.set(&window, begins);
+        self.network_faults.set(&window, is_start);
+        self.gossip_faults.set(&window, is_start);
         self.apply_state_machine_faults();
-        if begins { self.begin_fault(fault_index, &window) } else { self.end_fault(fault_index, &window) }
+        if is_start { self.begin_fault(fault_index, &window) } else { self.end_fault(fault_index, &window) }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`network_faults` has those of the network")]
@@ -62,7 +62,7 @@ impl<A: Application> World<A> {
                 self.queue.push(now + WRITE_WAIT_MAX, Event::Crash { fault_index });
             }
             Fault::Restart { node } => self.take_down(*node, window),
-            Fault::WrongProgram { node } => self.install_wrong_program(*node),
+            Fault::WrongProgram { node } => self.restart_with_wrong_program(*node),
             Fault::Divergence { node } => {
                 let silent_command =
                     if self.scenario.shape.diverges_silently { self.app.silent_command(*node) } else { None };
@@ -71,7 +71,7 @@ impl<A: Application> World<A> {
                     self.checkers.expect_divergence();
                 }
             }
-            Fault::DiskFills { node } => self.limit_disk(*node, window),
+            Fault::DiskFills { node } => self.limit_disk_space(*node, window),
             Fault::DiskWiped { node } => self.wipe_disk(*node, window),
             Fault::OldDisk { node, .. } => self.roll_back_disk(fault_index, *node, window),
             Fault::BitRot { node } => self.inject_bit_rot(*node, window),
@@ -132,7 +132,7 @@ impl<A: Application> World<A> {
         self.checkers.on_disk_wiped(node);
     }
 
-    fn limit_disk(&mut self, node: u64, window: &Window) {
+    fn limit_disk_space(&mut self, node: u64, window: &Window) {
         let free_space = self.choices.draw_below(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
         self.host(node).disk.limit_free_space(Some(free_space));
         self.checkers.on_out_of_space(self.roster.id(node));
@@ -222,7 +222,7 @@ impl<A: Application> World<A> {
 
     /// Restarts a node with the program of another application. Its log must have the rules of the right program,
     /// or the node could not detect the wrong one.
-    fn install_wrong_program(&mut self, node: u64) {
+    fn restart_with_wrong_program(&mut self, node: u64) {
         let has_rules =
             self.host(node).node().is_some_and(|running_node| running_node.rules_in_force().is_some());
         if has_rules && self.app.impostor().is_some() {
@@ -254,9 +254,9 @@ impl<A: Application> World<A> {
             self.host(node).may_have_unsynced_data = true;
             return self.take_down(node, &window);
         }
-        let cut = window.fault.power_cut();
+        let crash_mode = window.fault.power_cut();
         self.host(node).is_kept_down = true;
-        if let InterruptedWrite::Lost { is_typical: true } = self.end_process(node, cut) {
+        if let InterruptedWrite::Lost { is_typical: true } = self.end_process(node, crash_mode) {
             self.effects.count(window.id, window.fault.kind());
         }
     }

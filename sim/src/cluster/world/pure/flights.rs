@@ -14,7 +14,7 @@ impl<A: Application> World<A> {
         // A new node is recorded only after the next recording has begun.
         self.round_trip_nodes();
         let settings = RecorderSettings::from_seed(self.seed);
-        for tape in self.take_tapes(|| settings.new_ring()) {
+        for tape in self.take_flight_recordings(|| settings.new_ring()) {
             settings.check(tape, &mut self.checkers, &mut self.coverage);
         }
         let delay = self.random_delay(DELAY_KEY, 100..1000);

@@ -24,8 +24,8 @@ impl<A: Application> World<A> {
     /// Returns the window of this gray failure and its host, while it lasts.
     fn active_gray_failure(&self, wanted_failure: Ailment) -> Option<(&Window, u64)> {
         let window = &self.scenario.faults[self.gray_failure_index?];
-        let Fault::Ailment { node, what: failure } = window.fault else { return None };
-        (failure == wanted_failure).then_some((window, node))
+        let Fault::Ailment { node: host, what: failure } = window.fault else { return None };
+        (failure == wanted_failure).then_some((window, host))
     }
 
     fn has_gray_failure(&self, host: u64, failure: Ailment) -> bool {

@@ -20,7 +20,7 @@ impl<A: Application> World<A> {
     pub(super) fn run_host_command(&mut self, node: u64, command: HostCommand) {
         let id = self.roster.id(node);
         match command {
-            HostCommand::Stop => self.stop(node),
+            HostCommand::Stop => self.begin_shutdown(node),
             HostCommand::Start => {
                 self.roster.enable(node);
                 self.start_process(node);
@@ -39,7 +39,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn stop(&mut self, node: u64) {
+    fn begin_shutdown(&mut self, node: u64) {
         self.checkers.on_operator_stop(self.roster.id(node));
         self.roster.disable(node);
         let deadline = self.now + SHUTDOWN_TIMEOUT;
@@ -53,14 +53,14 @@ impl<A: Application> World<A> {
     /// Ends a process whose graceful shutdown is complete or overdue. Returns whether it has.
     pub(super) fn try_finish_shutdown(&mut self, node: u64) -> bool {
         let now = self.now;
-        let is_graceful = self.scenario.shape.trial == Some(Trial::Graceful);
+        let expects_no_failures = self.scenario.shape.trial == Some(Trial::Graceful);
         let Some(process) = &self.hosts[super::index_of(node)].process else { return false };
         if process.shutdown_deadline.is_none() || !process.has_stopped(now) {
             return false;
         }
         let has_left = process.node().is_some_and(|running_node| running_node.has_left());
         // A transfer that has begun may take longer than the driver waits.
-        if is_graceful
+        if expects_no_failures
             && let Some(soft_state) = process.soft_state()
             && soft_state.role == Role::Leader
             && (has_left || !self.checkers.has_transferred(soft_state.term))

@@ -76,24 +76,24 @@ impl<A: Application> World<A> {
             return self.start_old_release(node, process_number, &old_release);
         }
         let Some(durable) = self.open_disk(node) else { return };
-        let at_millis = self.now / MILLISECOND;
+        let now_millis = self.now / MILLISECOND;
         let now = self.now;
         let original_host = self.original_host(node);
-        let feature_level = self.roster.feature_level(original_host, at_millis);
-        let release = self.roster.app_release(original_host, at_millis);
+        let feature_level = self.roster.feature_level(original_host, now_millis);
+        let app_release = self.roster.app_release(original_host, now_millis);
         self.checkers.record_feature_level(self.roster.id(node), feature_level);
         let gossip_address =
             if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { gossip_address_of(node) };
         let config = self.roster.config(original_host, feature_level, self.names, gossip_address);
         let seed = self.seed.child("node", process_key(node, process_number));
-        self.check_database_allows_recovery(node, release, &durable);
-        let machine = match self.new_state_machine(node, release) {
-            Ok(machine) => machine,
+        self.check_database_allows_recovery(node, app_release, &durable);
+        let state_machine = match self.new_state_machine(node, app_release) {
+            Ok(state_machine) => state_machine,
             Err(error) => return self.on_database_open_error(node, &error),
         };
-        let contents = Contents::of(&machine);
+        let database_contents = Contents::of(&state_machine);
         let host = self.host(node);
-        let may_be_foreign = host.disk.database.may_be_foreign;
+        let may_have_foreign_database = host.disk.database.may_be_foreign;
         host.clock.restart(now);
         host.feature_level = feature_level;
         let may_predate_rules = host.has_wrong_program && !has_snapshot_with_rules(&durable);
@@ -108,11 +108,11 @@ impl<A: Application> World<A> {
             seed,
             durable,
             now: local_now,
-            app_release: release,
+            app_release,
             has_custom_driver,
             has_minimal_driver,
         };
-        match Process::start(process_number, start, machine) {
+        match Process::start(process_number, start, state_machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.on_execute(&self.app, self.roster.id(node), &process.take_executed());
@@ -123,8 +123,8 @@ impl<A: Application> World<A> {
                 self.host(node).process = Some(process);
                 self.host(node).disk.database.settle();
                 self.record_database_changes(node);
-                if !may_be_foreign && let Some(contents) = &contents {
-                    self.checkers.check_database(&self.app, self.roster.id(node), contents);
+                if !may_have_foreign_database && let Some(database_contents) = &database_contents {
+                    self.checkers.check_database(&self.app, self.roster.id(node), database_contents);
                 }
                 self.apply_state_machine_faults();
                 self.check_not_superseded(node);
@@ -201,9 +201,9 @@ impl<A: Application> World<A> {
         Some(durable)
     }
 
-    /// Connects a process that has started, and carries out its first outputs. The world dials `peers` for it, which
+    /// Connects a process that has started, and carries out its first outputs. The world dials `peers_to_dial` for it, which
     /// only a node of an earlier release needs.
-    pub(super) fn on_started(&mut self, node: u64, peers: Vec<Address>) {
+    pub(super) fn on_started(&mut self, node: u64, peers_to_dial: Vec<Address>) {
         let now = self.now;
         let process_number = self.host(node).last_process_number;
         self.coverage.started(node);
@@ -211,7 +211,7 @@ impl<A: Application> World<A> {
             self.restart_count += 1;
         }
         self.trace.record(now, &Record::Start { node, process: process_number, refused: None });
-        self.connect(node, peers);
+        self.connect(node, peers_to_dial);
         if self.runs_old_release(node) {
             self.update_wall_clock(node, process_number);
         }
@@ -230,8 +230,8 @@ impl<A: Application> World<A> {
     }
 
     /// Dials the peers of a node that has started. The peers that want a connection to the node dial it again.
-    fn connect(&mut self, node: u64, peers: Vec<Address>) {
-        for peer in peers {
+    fn connect(&mut self, node: u64, peers_to_dial: Vec<Address>) {
+        for peer in peers_to_dial {
             self.schedule_dial(node, peer);
         }
         for peer in (1..=self.roster.spare_host()).filter(|peer| *peer != node) {
@@ -305,13 +305,13 @@ impl<A: Application> World<A> {
     }
 
     /// Ends the process of a node. Returns what happened to the write in progress.
-    pub(super) fn end_process(&mut self, node: u64, cut: Cut) -> InterruptedWrite {
+    pub(super) fn end_process(&mut self, node: u64, crash_mode: Cut) -> InterruptedWrite {
         let stream_key = process_key(node, self.host(node).last_process_number);
         let mut rng = self.choices.stream(Draw::PowerLoss, stream_key).clone();
         let host = self.host(node);
         host.pending_crash_fault_index = None;
         let faults_before = host.disk.disk_faults();
-        let interrupted_write = host.disk.cut(cut, &mut rng);
+        let interrupted_write = host.disk.cut(crash_mode, &mut rng);
         self.detect_misdirection(node, faults_before);
         let has_changed_failed_store = core::mem::take(&mut self.host(node).disk.was_changed_after_failure);
         if has_changed_failed_store {
@@ -322,7 +322,7 @@ impl<A: Application> World<A> {
         }
         let Some(process) = self.remove_process(node) else { return interrupted_write };
         // A node of an earlier release keeps its own files while it runs. They go back to the disk of its host.
-        let is_write_lost = process.is_writing && rng.chance(1, 2);
+        let is_write_lost = process.is_old_release_writing && rng.chance(1, 2);
         if let Some(files) = process.into_files(is_write_lost) {
             self.host(node).disk.replace_files(files);
         }

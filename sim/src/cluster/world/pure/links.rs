@@ -35,7 +35,7 @@ const BATCH_COPIES_MAX: u64 = 2;
 #[derive(Debug)]
 pub(super) enum LinkMessage {
     /// A message between two node IDs.
-    Message(Envelope, Message),
+    BetweenNodes(Envelope, Message),
     /// A request of a client, which needs a connection for it by `connect_deadline`.
     Request {
         attempt: Attempt,
@@ -76,7 +76,7 @@ impl LinkMessage {
     pub(super) fn length(&self) -> u64 {
         OVERHEAD_BYTES
             + to_u64(match self {
-                LinkMessage::Message(_, message) => codec::encoded_length(message),
+                LinkMessage::BetweenNodes(_, message) => codec::encoded_length(message),
                 LinkMessage::Request { request, .. } => codec::encoded_length(request),
                 LinkMessage::Reply(_, reply) => codec::encoded_length(reply),
             })
@@ -84,7 +84,7 @@ impl LinkMessage {
 
     fn lane(&self) -> Lane {
         match self {
-            LinkMessage::Message(_, message) => message.lane(),
+            LinkMessage::BetweenNodes(_, message) => message.lane(),
             LinkMessage::Request { request, .. } if request.is_of_records() => Lane::Records,
             LinkMessage::Reply(_, reply) if reply.is_of_records() => Lane::Records,
             _ => Lane::Log,
@@ -95,7 +95,7 @@ impl LinkMessage {
     fn payload_chunks(&self) -> Vec<(ChunkId, usize)> {
         let mut chunks = Vec::new();
         match self {
-            LinkMessage::Message(
+            LinkMessage::BetweenNodes(
                 _,
                 Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. }),
             ) => {
@@ -104,11 +104,14 @@ impl LinkMessage {
                     chunks.push((id, entry.length()));
                 }
             }
-            LinkMessage::Message(_, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes })) => {
+            LinkMessage::BetweenNodes(
+                _,
+                Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes }),
+            ) => {
                 let id = ChunkId::SnapshotPart { index: parcel.at.index.value(), offset: *offset };
                 chunks.push((id, bytes.len()));
             }
-            LinkMessage::Message(_, Message::Records(io::Message::Fetched(deliveries))) => {
+            LinkMessage::BetweenNodes(_, Message::Records(io::Message::Fetched(deliveries))) => {
                 for delivery in deliveries.iter() {
                     for batch in delivery.records.iter() {
                         chunks.push((ChunkId::Batch(delivery.partition, batch.first), batch.records.len()));
@@ -217,9 +220,9 @@ impl Link {
             let copy_count = self.copy_counts.entry(chunk).or_default();
             *copy_count += 1;
             if *copy_count > BATCH_COPIES_MAX
-                && let ChunkId::Batch(partition, first) = chunk
+                && let ChunkId::Batch(partition, first_offset) = chunk
             {
-                self.repeated_batch = Some((partition, first));
+                self.repeated_batch = Some((partition, first_offset));
             }
             self.waiting_bytes += to_u64(length);
             if *copy_count == 1 {
@@ -312,9 +315,9 @@ impl Link {
     pub(super) fn describe_waste(&self, kbits_per_second: u64, is_reordered: bool) -> Option<String> {
         let reorder_note = if is_reordered { " while messages are out of order" } else { "" };
         let Link { waiting_bytes, distinct_bytes, .. } = self;
-        if let Some((partition, first)) = self.repeated_batch {
+        if let Some((partition, first_offset)) = self.repeated_batch {
             return Some(format!(
-                "the batch at {first} of {partition} waits for a follower {BATCH_COPIES_MAX} more times{reorder_note}"
+                "the batch at {first_offset} of {partition} waits for a follower {BATCH_COPIES_MAX} more times{reorder_note}"
             ));
         }
         let is_wasteful = *waiting_bytes > distinct_bytes * WASTE_FACTOR_MAX
@@ -346,7 +349,7 @@ mod tests {
 
     fn of_raft(body: Body) -> LinkMessage {
         let message = raft::Message { to: NodeId::new(2).unwrap(), term: Term::new(1), body };
-        LinkMessage::Message(Envelope { sender: 1, receiver: 2, lineage: None }, Message::Raft(message))
+        LinkMessage::BetweenNodes(Envelope { sender: 1, receiver: 2, lineage: None }, Message::Raft(message))
     }
 
     /// Returns a message that takes a little more than 400 ms at 1 Mbit/s.
@@ -362,18 +365,20 @@ mod tests {
     fn heartbeat_overtakes_a_long_message_which_takes_its_time() {
         let mut link = Link::default();
         assert!(matches!(link.send(0, 1000, append(1)), SendOutcome::Waits { slot_at: Some(0) }));
-        let FilledSlot { departures: mut left, next_slot_at: mut next } = link.fill_slot(0);
+        let FilledSlot { mut departures, mut next_slot_at } = link.fill_slot(0);
         let heartbeat =
             of_raft(Body::Heartbeat { commit: LogIndex::default(), context: bytes::Bytes::new() });
         assert!(matches!(link.send(1, 1000, heartbeat), SendOutcome::Waits { slot_at: None }));
-        while let Some(now) = next {
+        while let Some(now) = next_slot_at {
             let slot = link.fill_slot(now);
-            next = slot.next_slot_at;
-            left.extend(slot.departures);
+            next_slot_at = slot.next_slot_at;
+            departures.extend(slot.departures);
         }
-        let left: Vec<_> =
-            left.iter().map(|Departure { at, message }| (at / MILLISECOND / 10, message.lane())).collect();
-        assert_eq!(left, [(0, Lane::Control), (40, Lane::Log)]);
+        let departures: Vec<_> = departures
+            .iter()
+            .map(|Departure { at, message }| (at / MILLISECOND / 10, message.lane()))
+            .collect();
+        assert_eq!(departures, [(0, Lane::Control), (40, Lane::Log)]);
     }
 
     #[test]
@@ -404,9 +409,9 @@ mod tests {
         for index in [1, 2] {
             drop(link.send(0, 1000, append(index)));
         }
-        let left: Vec<u64> =
+        let departures: Vec<u64> =
             link.flush(500 * MILLISECOND).iter().map(|departure| departure.at / MILLISECOND).collect();
-        assert_eq!(left, [400]);
+        assert_eq!(departures, [400]);
         assert_eq!(link.clear().len(), 1);
     }
 

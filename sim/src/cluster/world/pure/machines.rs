@@ -70,26 +70,28 @@ impl<A: Application> World<A> {
     pub(super) fn new_state_machine(
         &mut self,
         node: u64,
-        release: u16,
+        app_release: u16,
     ) -> Result<Recorded<A::Machine>, String> {
         let mismatch = self.initial_member_mismatch(node);
         let has_wrong_program = self.host(node).has_wrong_program || mismatch == Some(Mismatch::Program);
-        let machine = if has_wrong_program && let Some(impostor) = self.app.impostor() {
+        let state_machine = if has_wrong_program && let Some(impostor) = self.app.impostor() {
             let is_recording = false;
             Recorded::new(impostor, is_recording)
         } else {
-            let mut machine = self.hosts[super::index_of(node)].disk.database.open(&self.app, release)?;
+            let mut state_machine =
+                self.hosts[super::index_of(node)].disk.database.open(&self.app, app_release)?;
             if mismatch.is_some() {
                 let import_command =
                     Command::Put { key: "imported".into(), value: "before the start".into() };
-                machine.apply_in(&Context::default(), &import_command.encode());
+                state_machine.apply_in(&Context::default(), &import_command.encode());
             }
             let is_recording = true;
-            let machine = Recorded::new(machine, is_recording).recording_changes(self.has_state_on_disk);
-            machine.with_default_methods(self.scenario.shape.has_default_methods)
+            let state_machine =
+                Recorded::new(state_machine, is_recording).recording_changes(self.has_state_on_disk);
+            state_machine.with_default_methods(self.scenario.shape.has_default_methods)
         };
-        machine.update(|condition| condition.is_offloaded = self.scenario.shape.offloads);
-        Ok(machine)
+        state_machine.update(|status| status.is_offloaded = self.scenario.shape.offloads);
+        Ok(state_machine)
     }
 
     /// Sets the faults of all state machines that run.
@@ -99,9 +101,9 @@ impl<A: Application> World<A> {
             let fails_to_restore =
                 self.active_faults().any(|window| window.fault == Fault::FailingRestore { node });
             if let Some(running_node) = host.node() {
-                running_node.state_machine().update(|condition| {
-                    condition.is_poisoned = is_poisoned;
-                    condition.fails_to_restore = fails_to_restore;
+                running_node.state_machine().update(|status| {
+                    status.is_poisoned = is_poisoned;
+                    status.fails_to_restore = fails_to_restore;
                 });
             }
         }
@@ -201,11 +203,11 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.host(node).process else { return };
         let Some(result) = process.run_job(steps_max) else { return };
         let host = self.host(node);
-        if let Some(machine) = host.process.as_ref().and_then(Process::node).map(Node::state_machine)
-            && let Some(stored) = machine.stored()
-            && machine.has_restored()
+        if let Some(state_machine) = host.process.as_ref().and_then(Process::node).map(Node::state_machine)
+            && let Some(database) = state_machine.stored()
+            && state_machine.has_restored()
         {
-            host.disk.database.on_restored(stored);
+            host.disk.database.on_restored(database);
         }
         self.record_database_changes(node);
         self.deliver(node, result);

@@ -288,7 +288,7 @@ impl<A: Application> World<A> {
 
     /// Returns the flight recording of each running node since the last call. A node that was not being recorded gets a ring
     /// buffer from `new_ring`, and is recorded from now on.
-    fn take_tapes(&mut self, new_ring: impl Fn() -> Ring) -> Vec<Tape> {
+    fn take_flight_recordings(&mut self, new_ring: impl Fn() -> Ring) -> Vec<Tape> {
         let _knobs = self.knobs.enter();
         let processes = self
             .hosts
@@ -423,7 +423,7 @@ impl<A: Application> World<A> {
             }
             Event::UpkeepDone { node, completed, .. } => {
                 let CompletedUpkeep { task, result, input } = *completed;
-                self.record_upkeep(node, &task, &result);
+                self.on_upkeep_done(node, &task, &result);
                 self.deliver(node, input);
             }
             Event::Datagram { from, to, bytes } => self.on_datagram(from, to, bytes),
@@ -451,7 +451,7 @@ impl<A: Application> World<A> {
             Event::RunStateMachineJob { node, steps_max, .. } => self.run_state_machine_job(node, steps_max),
             Event::ProposeBacklog => self.propose_backlog(),
             Event::ReplayFlights => self.replay_flights(),
-            Event::CheckPhase => self.end_phase(),
+            Event::CheckPhase => self.end_phase_if_done(),
             Event::CheckEnd => self.check_end(),
         }
     }

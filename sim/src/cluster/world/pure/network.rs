@@ -41,7 +41,7 @@ impl<A: Application> World<A> {
             let envelope = Envelope { sender, receiver: receiver_id, lineage };
             is_sent = self.transmit(
                 Path { from: sender_host, to: receiving_host },
-                LinkMessage::Message(envelope, message),
+                LinkMessage::BetweenNodes(envelope, message),
             );
         }
         match to {
@@ -137,7 +137,7 @@ impl<A: Application> World<A> {
     /// Decides whether a message is delivered, lost, damaged or duplicated. Its last byte leaves at `at`.
     fn on_departure(&mut self, path: Path, at: u64, link_message: LinkMessage) {
         let Path { from, to } = path;
-        let LinkMessage::Message(envelope, message) = link_message else {
+        let LinkMessage::BetweenNodes(envelope, message) = link_message else {
             return self.deliver_client_message(path, at, link_message);
         };
         let outcome = self.decide_outcome(from, to, || length_of(&message));

@@ -14,7 +14,7 @@ use crate::kit::runtime::MILLISECOND;
 
 impl<A: Application> World<A> {
     /// Ends the present quiet phase if its work is done. Checks again later if not.
-    pub(super) fn end_phase(&mut self) {
+    pub(super) fn end_phase_if_done(&mut self) {
         self.handle_awaited_state_transfer();
         self.unblock_bootstrap();
         let now_millis = self.now / MILLISECOND;
@@ -79,8 +79,8 @@ impl<A: Application> World<A> {
         let has_caught_up = is_work_done
             && are_all_running
             && !fetching_nodes.any(|node| present_nodes.contains(&node.status().node.value()));
-        let check_lost_nodes_stopped = self.check_lost_nodes_stopped();
-        let is_idle = check_lost_nodes_stopped && has_caught_up;
+        let have_lost_nodes_stopped = self.check_lost_nodes_stopped();
+        let is_idle = have_lost_nodes_stopped && has_caught_up;
         self.decay_after_workload();
         self.checkers.set_unrepaired(self.describe_unrepaired_store(&present_nodes));
         self.phases.try_end(

@@ -83,7 +83,7 @@ pub(super) struct Process<M> {
     /// Time of the next timer, in the world's time.
     pub(super) next_timer_at: Option<u64>,
     /// Whether a node of an earlier release waits for a write.
-    pub(super) is_writing: bool,
+    pub(super) is_old_release_writing: bool,
     /// Work of the present step, in units of [`effort::UNIT`].
     step_effort: u64,
 }
@@ -145,7 +145,7 @@ impl<M: StateMachine> Process<M> {
             dialed_addresses: BTreeSet::new(),
             connections: SortedMap::new(),
             next_timer_at: None,
-            is_writing: false,
+            is_old_release_writing: false,
         }
     }
 
@@ -401,9 +401,9 @@ impl<M: StateMachine> Process<M> {
         let Program::Current(driven) = &mut self.program else { return T::default() };
         // Discard the work that other nodes have counted on this thread.
         let _ = effort::take();
-        driven.machine.state_machine().update(|condition| condition.is_on_task = true);
+        driven.machine.state_machine().update(|status| status.is_on_task = true);
         let result = call(driven);
-        driven.machine.state_machine().update(|condition| condition.is_on_task = false);
+        driven.machine.state_machine().update(|status| status.is_on_task = false);
         self.step_effort += effort::take();
         result
     }

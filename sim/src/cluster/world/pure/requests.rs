@@ -91,7 +91,7 @@ impl<A: Application> World<A> {
             (LinkMessage::Request { attempt, .. } | LinkMessage::Reply(attempt, _), None) => {
                 self.break_connection(attempt, IDLE_TIMEOUT)
             }
-            (LinkMessage::Message(..), _) => unreachable!("messages between nodes are not sent again"),
+            (LinkMessage::BetweenNodes(..), _) => unreachable!("messages between nodes are not sent again"),
         }
     }
 
@@ -115,7 +115,7 @@ impl<A: Application> World<A> {
             {
                 attempt
             }
-            LinkMessage::Request { .. } | LinkMessage::Reply(..) | LinkMessage::Message(..) => return 0,
+            LinkMessage::Request { .. } | LinkMessage::Reply(..) | LinkMessage::BetweenNodes(..) => return 0,
         };
         let stream_key = client_stream_key(attempt.client);
         let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
