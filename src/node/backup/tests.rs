@@ -72,7 +72,7 @@ fn ask(node: &mut Node<KeyValue>, request: ExportRequest) {
 }
 
 fn run_job(node: &mut Node<KeyValue>) -> ExportResult {
-    let done = node.core_mut().take_work().unwrap().run(&mut || true);
+    let done = node.core_mut().take_background_work().unwrap().run(&mut || true);
     let JobResult::Exported { result, .. } = done else { panic!("{done:?}") };
     node.core_mut().handle_job_result(done);
     result

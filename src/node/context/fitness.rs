@@ -47,7 +47,7 @@ impl Context {
     }
 
     /// Returns whether a member lacks its state and must fetch it. It then votes, but acknowledges no entry and cannot lead.
-    pub(in crate::node) fn is_fetching(&self, node: NodeId) -> bool {
+    pub(in crate::node) fn is_fetching_state(&self, node: NodeId) -> bool {
         self.fitness_of(node).obstacle == Some(Unfitness::LacksState)
     }
 

@@ -230,7 +230,7 @@ impl Context {
     }
 
     /// Returns whether the name of a node is revoked, and the node is neither a member nor a removed one.
-    pub(super) fn is_revoked_outsider(&self, node: NodeId) -> bool {
+    pub(super) fn is_revoked_non_member(&self, node: NodeId) -> bool {
         !self.is_member(node) && !self.was_removed(node) && self.is_name_revoked(node)
     }
 

@@ -137,7 +137,7 @@ fn hanging() -> Cluster<Text> {
 /// Lets the executors of some nodes catch up.
 fn execute(cluster: &mut Cluster<Text>, nodes: &[u64]) {
     while let Some(node) = nodes.iter().find(|node| cluster.nodes[node].pending_task().is_some()) {
-        let result = cluster.nodes.get_mut(node).unwrap().execute(|| true).unwrap();
+        let result = cluster.nodes.get_mut(node).unwrap().run_pending_task(|| true).unwrap();
         cluster.input(*node, result);
         cluster.settle();
     }
@@ -368,7 +368,7 @@ fn execute_slow_alarms(cluster: &mut Cluster<Text>) {
     let results: Vec<_> = cluster
         .nodes
         .iter_mut()
-        .filter_map(|(number, node)| Some((*number, node.execute(|| true)?)))
+        .filter_map(|(number, node)| Some((*number, node.run_pending_task(|| true)?)))
         .collect();
     let calls = rings(cluster) - before;
     assert!(calls <= 1, "{calls} slow calls have shared a burst");

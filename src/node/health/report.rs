@@ -91,11 +91,14 @@ impl Core<'_> {
         let has_answered_all = proposals.in_flight() == 0 && forwards.waiting() == 0;
         let has_left_groups = has_left_partitions(cx) && has_left_gossip(cx);
         let must_hand_over = || cx.is_leader() && tracker.successor(cx, None).is_some();
-        has_answered_all && has_left_groups && self.state.lease_timer.is_durable(cx) && !must_hand_over()
+        has_answered_all
+            && has_left_groups
+            && self.state.lease_timer.is_cluster_time_durable(cx)
+            && !must_hand_over()
     }
 
     /// Returns whether callers wait for commands that are committed, but that the state machine has not applied yet.
-    pub(in crate::node) fn owes_answers(&self) -> bool {
+    pub(in crate::node) fn has_callers_awaiting_apply(&self) -> bool {
         self.cx.indexes().is_some_and(|indexes| self.state.proposals.has_caller_waiting_up_to(indexes.commit))
     }
 

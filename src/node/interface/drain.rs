@@ -14,7 +14,7 @@
 
 use core::time::Duration;
 
-use super::input::{Content, NodeInput};
+use super::input::{InputContent, NodeInput};
 use super::job::{JobWork, NodeJob};
 use super::maintenance::{MaintenanceSchedule, StoreMaintenance};
 use super::opaque::OpaqueMessage;
@@ -37,7 +37,7 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum duration of a graceful shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time by which a graceful shutdown is extended while callers wait for committed commands.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
+const SHUTDOWN_EXTENSION: Duration = Duration::from_secs(8);
 
 /// Translates the inputs and outputs of a node for its driver, and schedules the driver's other duties.
 #[derive(Debug)]
@@ -102,10 +102,10 @@ impl DriverAdapter {
             }
         }
         let incoming = match input.content {
-            Content::Authenticated(incoming) => incoming,
-            Content::Input(input) => compat::input::decode(input, node.cx.config.id),
+            InputContent::Authenticated(incoming) => incoming,
+            InputContent::Input(input) => compat::input::decode(input, node.cx.config.id),
             // The task has ended without a result for the node.
-            Content::None => return,
+            InputContent::None => return,
         };
         self.phase = Phase::Preamble;
         if let Incoming::Request { id, from: Requester::Named(_), .. } = &incoming {
@@ -118,7 +118,7 @@ impl DriverAdapter {
 
     pub(super) fn detach_maintenance(&mut self) -> StoreMaintenance {
         self.maintenance.is_detached = true;
-        StoreMaintenance(self.watchdog.origin())
+        StoreMaintenance(self.watchdog.issuer())
     }
 
     pub(super) fn has_issued(&self, job: &NodeJob) -> bool {
@@ -140,7 +140,7 @@ impl DriverAdapter {
         match input {
             LocalInput::Leave if self.shutdown_started_at.is_none() => self.shutdown_started_at = Some(now),
             LocalInput::Link { name, .. } => self.watchdog.check_link(name),
-            LocalInput::WallClock(_) => self.watchdog.on_wall_clock(),
+            LocalInput::WallClock(_) => self.watchdog.on_wall_clock_reported(),
             _ => {}
         }
     }
@@ -185,7 +185,7 @@ impl DriverAdapter {
                     self.phase = Phase::Work;
                 }
                 Phase::Work => {
-                    if let Some(work) = self.poll_work(node) {
+                    if let Some(work) = self.poll_background(node) {
                         return Some(work);
                     }
                     self.phase = Phase::End;
@@ -245,7 +245,7 @@ impl DriverAdapter {
         self.maintenance.on_task_started();
         let task = StoreTask {
             operation,
-            preceding_changes: self.issued_non_read_count,
+            preceding_non_read_count: self.issued_non_read_count,
             receipt: self.watchdog.issue(WorkKind::Task),
         };
         if !task.is_read() {
@@ -271,8 +271,12 @@ impl DriverAdapter {
             }
             Output::SaveSnapshot(snapshot) => self.store_output(StoreOperation::Save(snapshot)),
             Output::BuildSnapshot => {
-                let job =
-                    node.cx.jobs.waiting.take().expect("one snapshot job waits for each `BuildSnapshot`");
+                let job = node
+                    .cx
+                    .jobs
+                    .waiting_snapshot_job
+                    .take()
+                    .expect("one snapshot job waits for each `BuildSnapshot`");
                 NodeOutput::Job(self.issue_job(JobWork::BuildSnapshot(job)))
             }
             Output::Send { to, message } => {
@@ -293,13 +297,13 @@ impl DriverAdapter {
         }
     }
 
-    fn poll_work(&mut self, node: &mut Core<'_>) -> Option<NodeOutput> {
+    fn poll_background(&mut self, node: &mut Core<'_>) -> Option<NodeOutput> {
         let revision = node.cx.access.revision;
         if self.reported_policy_revision != Some(revision) {
             self.reported_policy_revision = Some(revision);
             return Some(NodeOutput::Policy(node.cx.cluster_state.policy().clone()));
         }
-        if let Some(work) = node.take_work() {
+        if let Some(work) = node.take_background_work() {
             return Some(NodeOutput::Job(self.issue_background_job(node, work)));
         }
         node.take_upkeep().map(|task| self.store_output(StoreOperation::Upkeep(task)))
@@ -329,7 +333,7 @@ impl DriverAdapter {
     /// Returns the time at which a graceful shutdown ends at the latest, if one has begun.
     fn shutdown_deadline(&self, node: &Core<'_>) -> Option<Instant> {
         let started_at = self.shutdown_started_at?;
-        let extension = if node.owes_answers() { APPLY_TIMEOUT } else { Duration::ZERO };
+        let extension = if node.has_callers_awaiting_apply() { SHUTDOWN_EXTENSION } else { Duration::ZERO };
         Some(started_at + SHUTDOWN_TIMEOUT + extension)
     }
 }

@@ -9,10 +9,10 @@ use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::Snapshot;
 
 /// A reference to a store that may be unsized, and so cannot be coerced itself.
-pub(super) struct Borrowed<'a, S: ?Sized>(pub(super) &'a mut S);
+pub(super) struct ErasedStore<'a, S: ?Sized>(pub(super) &'a mut S);
 
 #[deny(clippy::missing_trait_methods, reason = "a default would replace the method of the store")]
-impl<S: Storage + ?Sized> Storage for Borrowed<'_, S> {
+impl<S: Storage + ?Sized> Storage for ErasedStore<'_, S> {
     fn recover(&mut self) -> Result<Durable, StorageError> {
         self.0.recover()
     }

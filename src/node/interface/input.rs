@@ -16,13 +16,13 @@ use crate::swim;
 /// Besides these constructors, [`StoreTask::run`](crate::node::StoreTask::run) and [`NodeJob::run`](crate::node::NodeJob::run) return inputs.
 #[derive(Debug)]
 pub struct NodeInput {
-    pub(super) content: Content,
+    pub(super) content: InputContent,
     /// The task or job whose result this is.
     pub(super) receipt: Option<Receipt>,
 }
 
 #[derive(Debug)]
-pub(super) enum Content {
+pub(super) enum InputContent {
     /// A message with the lineage of its sender, or a request with the name of its caller.
     Authenticated(Incoming),
     Input(Input),
@@ -92,21 +92,21 @@ impl NodeInput {
     /// records its node creates those from an [`Input`]. It also excludes results that do not change the node.
     #[must_use]
     pub fn observed(&self) -> Option<&Input> {
-        if let Content::Input(input) = &self.content { Some(input) } else { None }
+        if let InputContent::Input(input) = &self.content { Some(input) } else { None }
     }
 
     fn authenticated(incoming: Incoming) -> NodeInput {
-        NodeInput { content: Content::Authenticated(incoming), receipt: None }
+        NodeInput { content: InputContent::Authenticated(incoming), receipt: None }
     }
 
-    pub(super) fn result(receipt: Receipt, input: Option<Input>) -> NodeInput {
-        NodeInput { content: input.map_or(Content::None, Content::Input), receipt: Some(receipt) }
+    pub(super) fn from_result(receipt: Receipt, input: Option<Input>) -> NodeInput {
+        NodeInput { content: input.map_or(InputContent::None, InputContent::Input), receipt: Some(receipt) }
     }
 }
 
 /// Converts an input of a transport that was written for [`Node`](crate::node::Node).
 impl From<Input> for NodeInput {
     fn from(input: Input) -> NodeInput {
-        NodeInput { content: Content::Input(input), receipt: None }
+        NodeInput { content: InputContent::Input(input), receipt: None }
     }
 }

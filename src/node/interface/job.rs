@@ -4,7 +4,7 @@ use core::fmt;
 
 use super::input::NodeInput;
 use super::receipt::Receipt;
-use super::store_task::input_of_save;
+use super::store_task::save_result_to_input;
 use crate::application::state_machine::{Frozen, catch_panic};
 use crate::node::{BackgroundJob, Input};
 use crate::raft::Snapshot;
@@ -44,7 +44,7 @@ impl NodeJob {
 
     /// Encodes the result here, because observers need it as an [`Input`], and a large one would delay the node.
     fn run_erased(self, should_continue: &mut dyn FnMut() -> bool) -> NodeInput {
-        let store = &self.receipt.origin.store;
+        let store_guard = &self.receipt.issuer.store_guard;
         let input = self.receipt.while_running(|| match self.work {
             JobWork::BuildSnapshot(frozen_copy) => match catch_panic(|| frozen_copy.write()) {
                 Ok(state) => Input::SnapshotBuilt(state),
@@ -54,12 +54,12 @@ impl NodeJob {
             },
             JobWork::SaveSnapshot(snapshot) => {
                 // The inner `Ok` keeps a failed save from counting as a final error of the store.
-                let result = store.perform(|| Ok(store.save_detached(&snapshot)));
-                input_of_save(result.flatten())
+                let result = store_guard.perform(|| Ok(store_guard.save_detached(&snapshot)));
+                save_result_to_input(result.flatten())
             }
             JobWork::Background(job) => job.run_or_fail(should_continue),
         });
-        NodeInput::result(self.receipt, Some(input))
+        NodeInput::from_result(self.receipt, Some(input))
     }
 
     /// Returns whether the job has the state machine. There is at most one such job at a time.
@@ -82,7 +82,7 @@ impl NodeJob {
     /// The returned input tells the node not to wait for another one.
     #[cfg(feature = "driver-core")]
     pub(crate) fn unpack_for_disk(self) -> (JobWork, NodeInput) {
-        (self.work, NodeInput::result(self.receipt, None))
+        (self.work, NodeInput::from_result(self.receipt, None))
     }
 }
 

@@ -151,7 +151,7 @@ impl<S: StateMachine> NodeMachine<S> {
     pub fn run_local(&mut self, job: NodeJob, mut should_continue: impl FnMut() -> bool) -> NodeInput {
         let is_local = job.uses_state_machine() && self.adapter.has_issued(&job);
         if is_local && let Some(result) = self.node.core_mut().run_local(&mut should_continue) {
-            return NodeInput::result(job.receipt, Some(result));
+            return NodeInput::from_result(job.receipt, Some(result));
         }
         job.run_while(should_continue)
     }
@@ -228,10 +228,10 @@ impl<S: StateMachine> NodeMachine<S> {
     ///
     /// No job may hold the state machine at this time.
     #[doc(hidden)]
-    pub fn replace_node(&mut self, mut copy: Node<S>) {
+    pub fn replace_node(&mut self, mut restored_node: Node<S>) {
         // Only jobs read the data of running exports, so an image does not contain it.
-        copy.core_mut().cx.jobs.exports = core::mem::take(&mut self.node.core_mut().cx.jobs.exports);
-        self.node = copy;
+        restored_node.core_mut().cx.jobs.exports = core::mem::take(&mut self.node.core_mut().cx.jobs.exports);
+        self.node = restored_node;
         self.node.offload_locally();
     }
 }

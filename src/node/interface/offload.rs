@@ -44,13 +44,13 @@ impl<S: StateMachine> Node<S> {
 /// Unit tests choose the moment at which a task of the executor runs.
 #[cfg(test)]
 impl<S: StateMachine> Node<S> {
-    /// Like [`offload`](Node::offload), but only [`execute`](Node::execute) carries out the tasks.
+    /// Like [`offload`](Node::offload), but only [`run_pending_task`](Node::run_pending_task) carries out the tasks.
     pub(crate) fn defer_calls(&mut self) {
         self.core_mut().defer_calls();
     }
 
     /// Carries out the pending task as its job would. The returned input must be the next one that the node gets.
-    pub(crate) fn execute(
+    pub(crate) fn run_pending_task(
         &mut self,
         mut should_continue: impl FnMut() -> bool,
     ) -> Option<crate::node::Input> {

@@ -8,13 +8,13 @@ use crate::base::id::NodeId;
 
 /// What one start of a node shares with its tasks and jobs.
 #[derive(Debug)]
-pub(super) struct Origin {
+pub(super) struct Issuer {
     pub(super) node: NodeId,
-    pub(super) store: StoreGuard,
+    pub(super) store_guard: StoreGuard,
     /// Number of tasks, apart from reads, up to the last one that has begun.
-    changes_begun: AtomicU64,
-    running_tasks: AtomicU64,
-    running_jobs: AtomicU64,
+    begun_non_read_count: AtomicU64,
+    running_task_count: AtomicU64,
+    running_job_count: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -26,7 +26,7 @@ pub(super) enum WorkKind {
 /// Identifies a task or a job, and its result.
 #[derive(Debug)]
 pub(super) struct Receipt {
-    pub(super) origin: Arc<Origin>,
+    pub(super) issuer: Arc<Issuer>,
     pub(super) number: u64,
     pub(super) kind: WorkKind,
     pub(super) task_report: TaskReport,
@@ -41,25 +41,26 @@ pub(super) struct TaskReport {
     pub(super) is_tidy: Option<bool>,
 }
 
-impl Origin {
-    pub(super) fn new(node: NodeId) -> Origin {
-        Origin {
+impl Issuer {
+    pub(super) fn new(node: NodeId) -> Issuer {
+        Issuer {
             node,
-            store: StoreGuard::default(),
-            changes_begun: AtomicU64::new(0),
-            running_tasks: AtomicU64::new(0),
-            running_jobs: AtomicU64::new(0),
+            store_guard: StoreGuard::default(),
+            begun_non_read_count: AtomicU64::new(0),
+            running_task_count: AtomicU64::new(0),
+            running_job_count: AtomicU64::new(0),
         }
     }
 
     /// Records that a task begins, which must follow this many tasks other than reads. Returns whether it runs in order.
-    pub(super) fn begin_task(&self, preceding_changes: u64, is_read: bool) -> bool {
+    pub(super) fn begin_task(&self, preceding_non_read_count: u64, is_read: bool) -> bool {
         if is_read {
             // Later tasks may overtake a read.
-            return self.changes_begun.load(Ordering::Relaxed) >= preceding_changes;
+            return self.begun_non_read_count.load(Ordering::Relaxed) >= preceding_non_read_count;
         }
-        let changes_begun = self.changes_begun.fetch_max(preceding_changes + 1, Ordering::Relaxed);
-        changes_begun == preceding_changes
+        let begun_non_read_count =
+            self.begun_non_read_count.fetch_max(preceding_non_read_count + 1, Ordering::Relaxed);
+        begun_non_read_count == preceding_non_read_count
     }
 
     /// Returns whether the driver is inside a task or a job.
@@ -69,8 +70,8 @@ impl Origin {
 
     fn running_count(&self, kind: WorkKind) -> &AtomicU64 {
         match kind {
-            WorkKind::Task => &self.running_tasks,
-            WorkKind::Job => &self.running_jobs,
+            WorkKind::Task => &self.running_task_count,
+            WorkKind::Job => &self.running_job_count,
         }
     }
 }
@@ -78,7 +79,7 @@ impl Origin {
 impl Receipt {
     /// Does the work, and counts it as running meanwhile. It must not panic.
     pub(super) fn while_running<T>(&self, work: impl FnOnce() -> T) -> T {
-        let running_count = self.origin.running_count(self.kind);
+        let running_count = self.issuer.running_count(self.kind);
         running_count.fetch_add(1, Ordering::Relaxed);
         let result = work();
         running_count.fetch_sub(1, Ordering::Relaxed);

@@ -48,7 +48,7 @@ impl<S: StateMachine> Node<S> {
             return Some(Job::Snapshot(job));
         }
         let core = self.core_mut();
-        let work = match core.take_work() {
+        let work = match core.take_background_work() {
             Some(work) => work,
             None if core.host.slot.allows_lending() => core.lend_state_machine()?,
             None => return None,
@@ -64,7 +64,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     pub(crate) fn take_snapshot_job(&mut self) -> Option<Frozen> {
-        self.core.cx.jobs.waiting.take()
+        self.core.cx.jobs.waiting_snapshot_job.take()
     }
 
     /// Like [`poll_job`](Node::poll_job), but returns only background jobs.
@@ -74,13 +74,13 @@ impl<S: StateMachine> Node<S> {
     #[doc(hidden)]
     #[deprecated(note = "use `poll_job`")]
     pub fn take_background_job(&mut self) -> Option<BackgroundJob> {
-        self.core_mut().take_work().map(|work| BackgroundJob::new(self.core.cx.config.id, work))
+        self.core_mut().take_background_work().map(|work| BackgroundJob::new(self.core.cx.config.id, work))
     }
 
     /// Takes the background jobs after a drain, if the recorded driver did. Their results are among the recorded inputs.
     pub(crate) fn discard_jobs(&mut self) {
         if self.core.cx.driver.runs_jobs {
-            while self.core_mut().take_work().is_some() {}
+            while self.core_mut().take_background_work().is_some() {}
         }
     }
 

@@ -18,7 +18,7 @@ pub(crate) struct StoreGuard {
     /// `None` again after the node has ended, because the saver may hold the lock of the store.
     saver: Mutex<Option<Box<dyn SnapshotSaver>>>,
     /// Whether the node has ended, so that the saver is to be dropped as soon as no save uses it.
-    is_released: AtomicBool,
+    is_saver_released: AtomicBool,
 }
 
 impl StoreGuard {
@@ -55,7 +55,7 @@ impl StoreGuard {
 
     fn with_saver<T>(&self, work: impl FnOnce(&mut Option<Box<dyn SnapshotSaver>>) -> T) -> T {
         let result = work(&mut lock(&self.saver));
-        if self.is_released.load(Ordering::SeqCst) {
+        if self.is_saver_released.load(Ordering::SeqCst) {
             self.release_saver();
         }
         result
@@ -63,7 +63,7 @@ impl StoreGuard {
 
     /// Drops the saver without waiting: now, or when its save ends.
     pub(super) fn release_saver(&self) {
-        self.is_released.store(true, Ordering::SeqCst);
+        self.is_saver_released.store(true, Ordering::SeqCst);
         match self.saver.try_lock() {
             Ok(mut saver) => *saver = None,
             Err(TryLockError::Poisoned(saver)) => *saver.into_inner() = None,

@@ -1,6 +1,6 @@
 //! The operations that a driver runs on its store.
 
-use super::erased_store::Borrowed;
+use super::erased_store::ErasedStore;
 use super::input::NodeInput;
 use super::receipt::Receipt;
 use super::storage::{Storage, StorageError};
@@ -19,7 +19,7 @@ use crate::raft::Snapshot;
 pub struct StoreTask {
     pub(super) operation: StoreOperation,
     /// Number of earlier tasks, apart from reads.
-    pub(super) preceding_changes: u64,
+    pub(super) preceding_non_read_count: u64,
     pub(super) receipt: Receipt,
 }
 
@@ -56,20 +56,21 @@ impl StoreTask {
     /// node halts and later tasks leave the store alone.
     #[must_use]
     pub fn run<S: Storage + ?Sized>(self, storage: &mut S) -> NodeInput {
-        self.run_erased(&mut Borrowed(storage))
+        self.run_erased(&mut ErasedStore(storage))
     }
 
     fn run_erased(mut self, storage: &mut dyn Storage) -> NodeInput {
         let mut task_report = self.receipt.task_report;
-        task_report.is_out_of_order = !self.receipt.origin.begin_task(self.preceding_changes, self.is_read());
-        let guard = &self.receipt.origin.store;
+        task_report.is_out_of_order =
+            !self.receipt.issuer.begin_task(self.preceding_non_read_count, self.is_read());
+        let store_guard = &self.receipt.issuer.store_guard;
         let result = self.receipt.while_running(|| {
             if matches!(self.operation, StoreOperation::Finish) {
-                guard.finish(storage);
+                store_guard.finish(storage);
                 return Ok(None);
             }
-            guard.perform(|| {
-                task_report.has_saver = guard.detach_saver(storage);
+            store_guard.perform(|| {
+                task_report.has_saver = store_guard.detach_saver(storage);
                 self.perform(storage, task_report.has_saver, &mut task_report.is_tidy)
             })
         });
@@ -83,7 +84,7 @@ impl StoreTask {
             Some(Input::WriteFailed { id, reason: error.to_string() })
         });
         self.receipt.task_report = task_report;
-        NodeInput::result(self.receipt, input)
+        NodeInput::from_result(self.receipt, input)
     }
 
     /// Calls the store, and returns the input for the node, if there is one. Only an error that halts the node is returned as `Err`.
@@ -95,7 +96,7 @@ impl StoreTask {
         has_saver: bool,
         is_tidy: &mut Option<bool>,
     ) -> Result<Option<Input>, StorageError> {
-        let origin = &self.receipt.origin;
+        let issuer = &self.receipt.issuer;
         Ok(match &self.operation {
             StoreOperation::Write(batch) => {
                 storage.write(batch)?;
@@ -107,19 +108,19 @@ impl StoreTask {
                 Err(error) => Input::ReadFailed { id: *id, reason: error.to_string() },
             }),
             StoreOperation::Save(snapshot) if has_saver => {
-                Some(input_of_save(origin.store.save_detached(snapshot)))
+                Some(save_result_to_input(issuer.store_guard.save_detached(snapshot)))
             }
-            StoreOperation::Save(snapshot) => Some(input_of_save(storage.save(snapshot))),
+            StoreOperation::Save(snapshot) => Some(save_result_to_input(storage.save(snapshot))),
             StoreOperation::Upkeep(task) => {
                 let result = storage.upkeep(task)?;
                 *is_tidy = Some(false);
-                Some(Input::upkeep_done(origin.node, result))
+                Some(Input::upkeep_done(issuer.node, result))
             }
             StoreOperation::CheckFreeSpace => {
                 let has_free_space = storage.regains_room();
                 // The time only goes into the request ID of the input, so any value will do.
                 let any_time = Instant::ORIGIN;
-                has_free_space.then(|| compat::input::room_is_back(origin.node, any_time))
+                has_free_space.then(|| compat::input::room_is_back(issuer.node, any_time))
             }
             StoreOperation::Tidy => {
                 let has_more_work = storage.tidy()?;
@@ -136,13 +137,13 @@ impl StoreTask {
     #[cfg(feature = "driver-core")]
     pub(crate) fn unpack_for_disk(mut self) -> (StoreOperation, NodeInput) {
         self.receipt.task_report.is_tidy = Some(true);
-        (self.operation, NodeInput::result(self.receipt, None))
+        (self.operation, NodeInput::from_result(self.receipt, None))
     }
 }
 
 /// Returns the input for the result of a save. The node decides whether an error is final, because the disk may have been full at
 /// startup.
-pub(super) fn input_of_save(result: Result<(), StorageError>) -> Input {
+pub(super) fn save_result_to_input(result: Result<(), StorageError>) -> Input {
     match result {
         Ok(()) => Input::SnapshotSaved,
         Err(error) => Input::SnapshotFailed { reason: error.to_string() },

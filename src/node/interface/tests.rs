@@ -588,7 +588,7 @@ fn slow_work_is_no_violation() {
     running.while_running(|| {
         for _ in 0..10 {
             watchdog.on_wall_clock_requested();
-            watchdog.on_wall_clock();
+            watchdog.on_wall_clock_reported();
         }
     });
     assert_eq!(watchdog.poll(), None);

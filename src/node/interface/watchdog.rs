@@ -5,7 +5,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::receipt::{Origin, Receipt, TaskReport, WorkKind};
+use super::receipt::{Issuer, Receipt, TaskReport, WorkKind};
 use crate::base::id::{NodeId, PeerName, RequestId};
 use crate::base::sorted_map::SortedMap;
 use crate::node::Event;
@@ -49,7 +49,7 @@ struct OutstandingWork {
 #[derive(Debug)]
 pub(super) struct Watchdog {
     /// Identifies this start of the node in each receipt.
-    origin: Arc<Origin>,
+    issuer: Arc<Issuer>,
     last_receipt_number: u64,
     /// The tasks and jobs without a result, in the order of their receipt numbers.
     outstanding_work: VecDeque<OutstandingWork>,
@@ -65,7 +65,7 @@ pub(super) struct Watchdog {
 impl Watchdog {
     pub(super) fn new(node: NodeId, peers: BTreeSet<PeerName>) -> Watchdog {
         Watchdog {
-            origin: Arc::new(Origin::new(node)),
+            issuer: Arc::new(Issuer::new(node)),
             last_receipt_number: 0,
             outstanding_work: VecDeque::new(),
             unanswered_clock_requests: 0,
@@ -85,22 +85,22 @@ impl Watchdog {
         self.last_receipt_number += 1;
         let number = self.last_receipt_number;
         self.outstanding_work.push_back(OutstandingWork { number, kind, idle_check_count: 0 });
-        Receipt { origin: Arc::clone(&self.origin), number, kind, task_report: TaskReport::default() }
+        Receipt { issuer: Arc::clone(&self.issuer), number, kind, task_report: TaskReport::default() }
     }
 
-    pub(super) fn origin(&self) -> Arc<Origin> {
-        Arc::clone(&self.origin)
+    pub(super) fn issuer(&self) -> Arc<Issuer> {
+        Arc::clone(&self.issuer)
     }
 
     pub(super) fn has_issued(&self, receipt: &Receipt) -> bool {
-        Arc::ptr_eq(&receipt.origin, &self.origin)
+        Arc::ptr_eq(&receipt.issuer, &self.issuer)
     }
 
     /// Records a result. Returns `false` if it belongs to another node, or to an earlier start of this node.
     pub(super) fn accept_result(&mut self, receipt: &Receipt) -> bool {
         if !self.has_issued(receipt) {
-            let node = receipt.origin.node;
-            self.report(
+            let node = receipt.issuer.node;
+            self.report_violation(
                 Duty::Results,
                 format!("it has passed a result that belongs to another start of node {node}"),
             );
@@ -111,7 +111,7 @@ impl Watchdog {
             self.outstanding_work.remove(position);
         }
         if receipt.task_report.is_out_of_order {
-            self.report(
+            self.report_violation(
                 Duty::OrderOfTasks,
                 "it has run a task of the store before an earlier one".to_owned(),
             );
@@ -127,7 +127,7 @@ impl Watchdog {
             overdue_description = Some("`ReadWallClock`");
         }
         for work in &mut self.outstanding_work {
-            let is_idle = !self.origin.is_running(work.kind);
+            let is_idle = !self.issuer.is_running(work.kind);
             work.idle_check_count = if is_idle { work.idle_check_count.saturating_add(1) } else { 0 };
             if work.idle_check_count >= OVERDUE_AFTER_CHECKS {
                 overdue_description = Some(match work.kind {
@@ -137,11 +137,14 @@ impl Watchdog {
             }
         }
         if let Some(work) = overdue_description {
-            self.report(Duty::Results, format!("{work} has had no result for 30 s, and is not running"));
+            self.report_violation(
+                Duty::Results,
+                format!("{work} has had no result for 30 s, and is not running"),
+            );
         }
     }
 
-    pub(super) fn on_wall_clock(&mut self) {
+    pub(super) fn on_wall_clock_reported(&mut self) {
         self.unanswered_clock_requests = 0;
     }
 
@@ -151,7 +154,7 @@ impl Watchdog {
 
     pub(super) fn check_link(&mut self, name: &PeerName) {
         if !self.dialed_addresses.contains(name) {
-            self.report(
+            self.report_violation(
                 Duty::DialedConnections,
                 format!("it has passed `link` for {name}, which the node has not dialed"),
             );
@@ -160,12 +163,18 @@ impl Watchdog {
 
     pub(super) fn record_request(&mut self, id: RequestId) {
         if is_reserved(id) {
-            self.report(Duty::RequestIds, format!("the request ID {} is not below 2^63", id.value()));
+            self.report_violation(
+                Duty::RequestIds,
+                format!("the request ID {} is not below 2^63", id.value()),
+            );
             return;
         }
         let is_duplicate = self.pending_requests.insert(id, ()).is_some();
         if is_duplicate {
-            self.report(Duty::RequestIds, format!("two pending requests have the ID {}", id.value()));
+            self.report_violation(
+                Duty::RequestIds,
+                format!("two pending requests have the ID {}", id.value()),
+            );
         }
     }
 
@@ -173,12 +182,13 @@ impl Watchdog {
         self.pending_requests.remove(&id);
     }
 
-    fn report(&mut self, duty: Duty, violation: String) {
+    fn report_violation(&mut self, duty: Duty, description: String) {
         if !self.violated_duties.contains(&duty) {
             self.violated_duties.push(duty);
             let duty = duty.number();
-            let reason =
-                format!("the driver has violated duty {duty} of docs/develop/custom-driver.md: {violation}");
+            let reason = format!(
+                "the driver has violated duty {duty} of docs/develop/custom-driver.md: {description}"
+            );
             self.violation_events.push_back(Event::DutyViolated { duty, reason });
         }
     }
@@ -187,6 +197,6 @@ impl Watchdog {
 /// The tasks and jobs of a node that has ended may stay in a queue, and must not keep its store locked.
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        self.origin.store.release_saver();
+        self.issuer.store_guard.release_saver();
     }
 }

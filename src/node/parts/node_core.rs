@@ -202,7 +202,7 @@ impl Core<'_> {
     }
 
     /// Takes the next background job that does not need the state machine. The first call shows that the driver runs such jobs.
-    pub(in crate::node) fn take_work(&mut self) -> Option<Work> {
+    pub(in crate::node) fn take_background_work(&mut self) -> Option<Work> {
         self.cx.driver.runs_jobs = true;
         self.cx
             .jobs

@@ -88,8 +88,8 @@ impl Durable {
     #[must_use]
     pub fn address_of(&self, node: NodeId) -> Option<PeerName> {
         let cluster_state = self.cluster_state().ok()?;
-        let member_record = cluster_state.directory().find(node)?;
-        Some(member_record.address.clone())
+        let listing = cluster_state.directory().find(node)?;
+        Some(listing.address.clone())
     }
 
     /// Returns the addresses of all members that have one.
@@ -101,8 +101,7 @@ impl Durable {
         let cluster_state = self.cluster_state()?;
         // An initial member that is still alone is not in the directory yet.
         let address_of = |node| {
-            let listed_address =
-                cluster_state.directory().find(node).map(|member_record| &member_record.address);
+            let listed_address = cluster_state.directory().find(node).map(|listing| &listing.address);
             let registered_address = || cluster_state.metadata().node(node).map(|record| &record.address);
             listed_address.or_else(registered_address).cloned()
         };

@@ -37,8 +37,9 @@ pub(in crate::node) fn databases_reject_growth(cx: &Context) -> bool {
     }
     let is_full =
         |node: &NodeId| *node != cx.config.id && cx.fitness_of(*node).obstacle == Some(Unfitness::DiskFull);
-    let has_space =
-        |node: &NodeId| !is_full(node) && !cx.is_fetching(*node) && !cx.links.has_lost_connection_to(*node);
+    let has_space = |node: &NodeId| {
+        !is_full(node) && !cx.is_fetching_state(*node) && !cx.links.has_lost_connection_to(*node)
+    };
     if !membership.voters().iter().any(is_full) {
         return false;
     }

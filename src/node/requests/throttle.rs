@@ -160,7 +160,8 @@ fn majority_keeps_up(cx: &Context) -> bool {
         return true;
     }
     let voters = membership.voters();
-    let lagging_voters =
-        voters.iter().filter(|node| cx.reports.throttles_commands(**node, cx.now) || cx.is_fetching(**node));
+    let lagging_voters = voters
+        .iter()
+        .filter(|node| cx.reports.throttles_commands(**node, cx.now) || cx.is_fetching_state(**node));
     lagging_voters.count() * 2 < voters.len()
 }

@@ -11,7 +11,7 @@ use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeReply};
 use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::permissions::grants_of;
 use crate::node::requests::replies::ReadRequest;
-use crate::node::upgrades::features::is_raising_first_level;
+use crate::node::upgrades::features::is_raising_initial_feature_level;
 use crate::node::{Rejection, Reply};
 use crate::raft::{self, Persist};
 
@@ -95,7 +95,8 @@ impl Core<'_> {
         } else {
             cx.metadata().feature_level() >= level
         };
-        let may_have_unapplied_level = !cx.has_applied_voting_decisions() || is_raising_first_level(cx);
+        let may_have_unapplied_level =
+            !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
         let is_busy = cx.access.in_flight() >= PENDING_CHANGES_MAX || self.state.leaving.is_closed();
         let may_reach_level_soon = may_have_unapplied_level && !has_level;
         if is_busy || may_reach_level_soon {

@@ -240,7 +240,7 @@ impl Core<'_> {
                 }
                 self.report_audit();
             }
-            ControlEntry::Enroll(_) => state.member_tracker.plan_review(cx),
+            ControlEntry::Enroll(_) => state.member_tracker.schedule_review(cx),
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
             ControlEntry::EndSessions(_) => cx.access.on_termination_applied(cx.applied),
             ControlEntry::SetFactor(change) => self.on_factor_change(change),

@@ -11,7 +11,7 @@ use crate::node::protocol::message::PeerMessage;
 impl Core<'_> {
     /// Executor, disk, throttle and readiness -> leadership: reviews the leadership, if that is due.
     pub(in crate::node) fn review_leadership(&mut self) {
-        if self.state.leadership.is_due(&self.cx) {
+        if self.state.leadership.is_review_due(&self.cx) {
             let fitness = self.measure_fitness();
             let queued_commands = self.state.proposals.throttle.len();
             self.state.leadership.review(&mut self.cx, &self.state.member_tracker, fitness, queued_commands);

@@ -6,7 +6,9 @@ use crate::cluster_state::directory::Listing;
 use crate::formation::{self, Addressee, FormationState};
 use crate::node::gate;
 use crate::node::membership::changes::suspend;
-use crate::node::membership::join::{JoinStep, append_member_record, handle_announce, next_join_step};
+use crate::node::membership::join::{
+    JoinStep, append_listing_if_changed, handle_announcement, next_join_step,
+};
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::authority::Rank;
@@ -102,16 +104,16 @@ impl Core<'_> {
     pub(super) fn take_join_step(
         &mut self,
         from: NodeId,
-        member_record: Listing,
+        listing: Listing,
         log_state: Life,
         answered_challenge: Option<CallId>,
     ) {
         let Core { cx, state, .. } = self;
-        let is_leader = handle_announce(cx, from, &member_record);
+        let is_leader = handle_announcement(cx, from, &listing);
         if !is_leader {
             return;
         }
-        let token = member_record.token;
+        let token = listing.token;
         if let Err(refusal) = state.other_clusters.check_joining(cx, from, token) {
             return cx.send_notice(from, token, Notice::Refused(refusal));
         }
@@ -121,15 +123,15 @@ impl Core<'_> {
         } else {
             state.binary_versions.check_joiner_binary(cx, from)
         };
-        match next_join_step(cx, &state.member_tracker, from, &member_record, log_state, compatibility) {
+        match next_join_step(cx, &state.member_tracker, from, &listing, log_state, compatibility) {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.send_notice(from, token, Notice::Refused(refusal)),
-            JoinStep::List(member_record) => append_member_record(cx, from, member_record),
+            JoinStep::AppendListing(listing) => append_listing_if_changed(cx, from, listing),
             // The leader suspends a damaged member only after a challenge has proved that the announcement is not a delayed duplicate.
             JoinStep::Suspend if state.join.has_answered_challenge(from, answered_challenge) => {
-                suspend(cx, from, member_record.address)
+                suspend(cx, from, listing.address)
             }
-            JoinStep::Suspend => return state.join.challenge(cx, from, token),
+            JoinStep::Suspend => return state.join.send_challenge(cx, from, token),
             JoinStep::Change(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
                 let has_begun = state.transfers.begin_first_transfer(cx, from);
@@ -137,7 +139,7 @@ impl Core<'_> {
                     self.want_snapshot();
                 }
             }
-            JoinStep::HandOver => state.member_tracker.hand_over_to_best(cx),
+            JoinStep::HandOver => state.member_tracker.hand_over_or_step_down(cx),
         }
         // A node whose disk was damaged again must not begin with a snapshot that was sent to its previous disk.
         let is_listed = self.cx.listing_of(from).is_some_and(|record| record.token == token);

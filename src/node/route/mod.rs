@@ -335,12 +335,12 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         match message {
             PeerMessage::Formation(message) => self.handle_formation_message(from, message),
-            PeerMessage::Raft(_) | PeerMessage::Announce { .. } if cx.is_revoked_outsider(from) => {
+            PeerMessage::Raft(_) | PeerMessage::Announce { .. } if cx.is_revoked_non_member(from) => {
                 cx.emit_event(Event::MessageDenied { from })
             }
             PeerMessage::Raft(message) => self.handle_raft_message(from, message),
-            PeerMessage::Announce { listing: member_record, life: log_state, proves: answered_challenge } => {
-                self.take_join_step(from, member_record, log_state, answered_challenge)
+            PeerMessage::Announce { listing, life: log_state, proves: answered_challenge } => {
+                self.take_join_step(from, listing, log_state, answered_challenge)
             }
             PeerMessage::Notice { to, token, notice } if is_addressed_to_this_node(cx, to, token) => {
                 self.handle_notice(from, notice)

@@ -6,7 +6,7 @@ use crate::cluster_state::session::ControlEntry;
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::permissions::{TopicAccess, check_records};
-use crate::node::upgrades::features::is_raising_first_level;
+use crate::node::upgrades::features::is_raising_initial_feature_level;
 use crate::node::{Event, Rejection};
 use crate::partition::controller::DiskQuery;
 use crate::partition::metadata::{Delta, FactorChange};
@@ -46,7 +46,7 @@ impl Core<'_> {
         if let Some(shortage) = space.and_then(|space| space.shortage) {
             state.replica_host.handle_full(shortage.missing_bytes);
             state.snapshots.handle_full(cx, shortage.space_for_entries);
-            state.leadership.review_soon(cx);
+            state.leadership.schedule_review_now(cx);
             self.consider_snapshot();
         }
         self.report_disk();
@@ -89,7 +89,8 @@ impl Core<'_> {
         if cx.leader() != Some(cx.config.id) {
             return cx.reject_request(id, cx.not_leader_rejection());
         }
-        let may_have_stale_metadata = !cx.has_applied_voting_decisions() || is_raising_first_level(cx);
+        let may_have_stale_metadata =
+            !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
         if may_have_stale_metadata
             || state.leaving.is_closed()
             || state.proposals.in_flight() >= cx.config.limits.proposals_max

@@ -110,7 +110,7 @@ impl Core<'_> {
             self.state.audits.record_row_bytes(&self.cx, report.size);
         }
         if self.obstacle() != obstacle_before || self.cx.database.resources.command_limit != limit_before {
-            self.state.leadership.review_soon(&self.cx);
+            self.state.leadership.schedule_review_now(&self.cx);
         }
         if report.wants_snapshot && self.state.snapshots.task.is_none() {
             self.want_snapshot();

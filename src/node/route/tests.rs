@@ -126,7 +126,7 @@ fn snapshot_that_is_restored_during_an_election_is_installed_under_the_next_lead
     settle(&mut node);
     hear(&mut node, 3, Body::TimeoutNow);
     settle(&mut node);
-    let restored = node.execute(|| true).unwrap();
+    let restored = node.run_pending_task(|| true).unwrap();
     node.handle(node.core.cx.now, restored);
     for _ in 0..100 {
         settle(&mut node);

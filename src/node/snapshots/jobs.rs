@@ -31,7 +31,7 @@ pub(in crate::node) type Restored = (ClusterState, Decoded);
 #[derive(Default)]
 pub(in crate::node) struct Jobs {
     /// The job of the snapshot in progress, until the driver takes it.
-    pub(in crate::node) waiting: Option<Frozen>,
+    pub(in crate::node) waiting_snapshot_job: Option<Frozen>,
     /// Jobs on copies of the state that wait for the driver.
     pub(in crate::node) background: VecDeque<Work>,
     /// The database of a state on disk.
@@ -52,12 +52,12 @@ pub(in crate::node) struct Jobs {
 
 impl Jobs {
     pub(in crate::node) fn has_waiting(&self) -> bool {
-        self.waiting.is_some() || !self.background.is_empty()
+        self.waiting_snapshot_job.is_some() || !self.background.is_empty()
     }
 
     pub(in crate::node) fn begin(&mut self, work: impl FnOnce() -> Bytes + Send + 'static) {
         let garbage = core::mem::take(&mut self.garbage);
-        self.waiting = Some(Frozen::new(move || {
+        self.waiting_snapshot_job = Some(Frozen::new(move || {
             drop(garbage);
             work()
         }));

@@ -238,7 +238,7 @@ fn snapshot_of_an_unsupported_version_is_joined_but_not_decoded() {
         let mut jobs = Jobs::default();
         let decoder = Decoder::new(|_, _| Ok(()));
         jobs.begin_to_join(vec![state.clone()], checksum, Some(decoder), Rules::new("store", versions));
-        assert_eq!(jobs.waiting.take().unwrap().write(), state);
+        assert_eq!(jobs.waiting_snapshot_job.take().unwrap().write(), state);
         assert_eq!(jobs.take_restored().is_some(), is_decoded);
     }
 }

@@ -46,7 +46,7 @@ use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 use crate::node::NotReady;
 use crate::node::context::Context;
-use crate::node::membership::changes::enrolling::has_replicas_to_hand_over;
+use crate::node::membership::changes::enrolling::has_replicas_to_move;
 use crate::node::parts::Part;
 use crate::node::protocol::message::{PeerMessage, Probe};
 use crate::partition::metadata::{FenceReason, NodeState, Partition};
@@ -233,7 +233,7 @@ impl Readiness {
         }
         check_replicas(cx, is_store_full)?;
         let mut former_members = predecessors().chain(removed_members_to_replace(cx));
-        match former_members.find(|former_member| has_replicas_to_hand_over(cx, *former_member, own_id)) {
+        match former_members.find(|former_member| has_replicas_to_move(cx, *former_member, own_id)) {
             Some(former_member) => {
                 Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::TakingOver(former_member)))
             }

@@ -34,7 +34,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use self::enrolling::{has_last_copy, is_enrolling, retirement_delay, review_enrollment};
+use self::enrolling::{has_last_copy, has_open_enrollment, retirement_delay, review_enrollment};
 use crate::base::id::{LogIndex, NodeId, PeerName, RequestId, Token};
 use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
@@ -49,7 +49,7 @@ use crate::raft::{self, Change, Membership, Progress, Raft, SoftState, Step};
 
 /// Time for which a silent member counts as active, and time limit of a leadership transfer, as a multiple of the
 /// longest election timeout.
-const ACTIVITY_TIMEOUT_FACTOR: u32 = 2;
+const ACTIVITY_ELECTION_TIMEOUTS: u32 = 2;
 
 /// State that a leader keeps about the members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -125,7 +125,7 @@ impl MemberTracker {
     }
 
     /// Returns the members that have been active throughout the last [`retirement_delay`].
-    fn steady_members(&self, cx: &Context) -> BTreeSet<NodeId> {
+    fn continuously_active_members(&self, cx: &Context) -> BTreeSet<NodeId> {
         let is_steady = |node: &NodeId| {
             self.activity(*node).is_some_and(|activity| activity.active_since + retirement_delay() <= cx.now)
         };
@@ -141,7 +141,7 @@ impl MemberTracker {
 
     /// Returns the active members that can acknowledge entries.
     pub(in crate::node) fn acknowledging_members(&self, cx: &Context) -> BTreeSet<NodeId> {
-        self.active_members(cx).into_iter().filter(|node| !cx.is_fetching(*node)).collect()
+        self.active_members(cx).into_iter().filter(|node| !cx.is_fetching_state(*node)).collect()
     }
 
     /// Returns a problem if this leader has no quorum of acknowledging voters while a voter is still fetching its state.
@@ -150,15 +150,16 @@ impl MemberTracker {
             return None;
         }
         let membership = cx.membership()?;
-        let node = membership.members().find(|node| membership.is_voter(*node) && cx.is_fetching(*node))?;
+        let node =
+            membership.members().find(|node| membership.is_voter(*node) && cx.is_fetching_state(*node))?;
         (!membership.is_quorum(&self.acknowledging_members(cx)))
             .then_some(Problem::QuorumAwaitsState { node })
     }
 
     /// Schedules the next review, which is needed only while there are learners.
-    pub(in crate::node) fn plan_review(&mut self, cx: &Context) {
+    pub(in crate::node) fn schedule_review(&mut self, cx: &Context) {
         let has_learners = cx.membership().is_some_and(|membership| !membership.learners().is_empty());
-        if cx.is_leader() && (has_learners || is_enrolling(cx)) {
+        if cx.is_leader() && (has_learners || has_open_enrollment(cx)) {
             self.next_review_at.get_or_insert(cx.now + cx.config.timing.election_timeout.start);
         } else {
             self.next_review_at = None;
@@ -196,7 +197,7 @@ impl MemberTracker {
 
     /// Returns a ready learner that is listed with this role. A learner that replaces a voter is skipped: it is promoted when
     /// that voter is retired.
-    fn ready_learner(&self, cx: &Context, role: ListedRole) -> Option<NodeId> {
+    fn promotable_learner(&self, cx: &Context, role: ListedRole) -> Option<NodeId> {
         if !cx.has_applied_voting_decisions() {
             return None;
         }
@@ -209,13 +210,13 @@ impl MemberTracker {
     }
 
     /// Returns the promotion of a learner that is configured to vote and has caught up.
-    fn promotion(&self, cx: &Context) -> Option<Change> {
-        let change = Change::one(Step::Promote(self.ready_learner(cx, ListedRole::Voter)?));
+    fn plan_promotion(&self, cx: &Context) -> Option<Change> {
+        let change = Change::one(Step::Promote(self.promotable_learner(cx, ListedRole::Voter)?));
         self.preserves_quorum(cx, &change).then_some(change)
     }
 
     /// Returns the replacement of a voter that was silent for too long by a standby, as one joint change.
-    fn replacement(&self, cx: &Context) -> Option<Change> {
+    fn plan_standby_replacement(&self, cx: &Context) -> Option<Change> {
         let raft = cx.raft.as_ref()?;
         let membership = raft.membership();
         let timeout = cx.config.limits.replace_after;
@@ -233,7 +234,7 @@ impl MemberTracker {
         };
         let failed_voter =
             membership.voters().iter().copied().find(is_silent).or_else(long_suspended_voter)?;
-        let standby = self.ready_learner(cx, ListedRole::Standby)?;
+        let standby = self.promotable_learner(cx, ListedRole::Standby)?;
         let keeps_membership = membership.is_voter(failed_voter) && has_last_copy(cx, failed_voter);
         let removal_or_demotion =
             if keeps_membership { Step::Demote(failed_voter) } else { Step::Remove(failed_voter) };
@@ -264,15 +265,15 @@ impl MemberTracker {
         &self,
         cx: &mut Context,
         proposals: &Proposals,
-        id: RequestId,
+        request_id: RequestId,
         node: NodeId,
         address: PeerName,
-        votes: bool,
+        should_vote: bool,
     ) {
-        if cx.is_revoked_outsider(node) {
+        if cx.is_revoked_non_member(node) {
             let reason =
                 format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
-            return cx.reject_request(id, Rejection::Denied(reason));
+            return cx.reject_request(request_id, Rejection::Denied(reason));
         }
         if cx.may_be_assigned_in_lost_log(node)
             && let Some(last_assigned_id) =
@@ -281,21 +282,21 @@ impl MemberTracker {
             let reason = format!(
                 "a node may have had the ID {node} before the recovery or restore; use `join`, or an ID above {last_assigned_id}"
             );
-            return cx.reject_request(id, Rejection::Denied(reason));
+            return cx.reject_request(request_id, Rejection::Denied(reason));
         }
         let change = Change::one(Step::AddLearner(node));
 
         let listing = match cx.listing_of(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
             Some(recorded_listing) if !is_suspended(cx, node) => {
-                Listing { votes: recorded_listing.votes && votes, ..recorded_listing.clone() }
+                Listing { votes: recorded_listing.votes && should_vote, ..recorded_listing.clone() }
             }
             // The listing of a suspended member is replaced, because it may name the disk that the member has lost.
-            Some(_) | None => Listing::unclaimed(address, votes),
+            Some(_) | None => Listing::unclaimed(address, should_vote),
         };
         match self.check_change(cx, proposals, &change).and_then(|()| append_listing(cx, node, listing)) {
-            Ok(()) => cx.handle_raft(raft::Input::Change { id: Some(id), change }),
-            Err(rejection) => cx.reject_request(id, rejection),
+            Ok(()) => cx.handle_raft(raft::Input::Change { id: Some(request_id), change }),
+            Err(rejection) => cx.reject_request(request_id, rejection),
         }
     }
 
@@ -304,18 +305,18 @@ impl MemberTracker {
         &self,
         cx: &mut Context,
         proposals: &Proposals,
-        id: RequestId,
-        from: Caller,
+        request_id: RequestId,
+        caller: Caller,
         steps: Vec<Step>,
     ) {
-        let is_authorized = match from {
+        let is_authorized = match caller {
             Caller::Operator => true,
             Caller::Node(node) => steps == [Step::Remove(node)],
             Caller::Client => false,
         };
         let may_be_requested = |step: &Step| !matches!(step, Step::AddLearner(_) | Step::Suspend(_));
         if !is_authorized || !steps.iter().all(may_be_requested) {
-            return cx.reject_request(id, Rejection::Forbidden);
+            return cx.reject_request(request_id, Rejection::Forbidden);
         }
         let change = Change::Steps(steps);
         let preparation_result = self
@@ -325,11 +326,11 @@ impl MemberTracker {
             if rejection == Rejection::HandingOver {
                 self.hand_over_before_change(cx, &change);
             }
-            return cx.reject_request(id, rejection);
+            return cx.reject_request(request_id, rejection);
         }
         let promoted: Vec<NodeId> = change.promoted().collect();
         let previous_last_index = cx.last_index();
-        cx.handle_raft(raft::Input::Change { id: Some(id), change });
+        cx.handle_raft(raft::Input::Change { id: Some(request_id), change });
         let is_appended = cx.last_index() > previous_last_index;
         if is_appended {
             // This write may be lost: a voter keeps its vote whatever the directory says.
@@ -354,11 +355,11 @@ impl MemberTracker {
         if !self.is_quorum_active_in_both(cx, raft.membership(), &next_membership) {
             return Err(Rejection::NoMajority);
         }
-        self.check_copies(cx, change, &next_membership)?;
+        self.check_no_partition_is_lost(cx, change, &next_membership)?;
         // If all remaining members are still learners, none of them could take over. Then the leader completes the
         // change itself, and steps down when it is removed (Raft thesis §4.2.2).
         if !next_membership.voters().contains(&cx.config.id)
-            && self.best_successor(cx, &next_membership).is_some()
+            && self.best_successor_in(cx, &next_membership).is_some()
         {
             return Err(Rejection::HandingOver);
         }
@@ -367,7 +368,7 @@ impl MemberTracker {
 
     /// Checks that a change loses no partition: for each partition of an active member that leaves, an active member of
     /// `next_membership` must have a complete copy.
-    fn check_copies(
+    fn check_no_partition_is_lost(
         &self,
         cx: &Context,
         change: &Change,
@@ -404,47 +405,53 @@ impl MemberTracker {
     }
 
     /// Transfers the leadership on request of an operator.
-    pub(in crate::node) fn request_hand_over(&mut self, cx: &mut Context, id: RequestId, to: Option<NodeId>) {
+    pub(in crate::node) fn request_hand_over(
+        &mut self,
+        cx: &mut Context,
+        request_id: RequestId,
+        requested_successor: Option<NodeId>,
+    ) {
         let rejection = if cx.raft.is_none() {
             Rejection::NotFormed
         } else if !cx.is_leader() {
             cx.not_leader_rejection()
         } else if self.hand_over.is_some() {
             Rejection::Busy
-        } else if to == Some(cx.config.id) {
-            return reply_handed_over(cx, id);
-        } else if let Some(to) = self.successor(cx, to) {
-            self.hand_over = Some(PendingHandOver { id, deadline: cx.now + activity_timeout(cx) });
-            return cx.handle_raft(raft::Input::HandOver(to));
+        } else if requested_successor == Some(cx.config.id) {
+            return reply_handed_over(cx, request_id);
+        } else if let Some(requested_successor) = self.successor(cx, requested_successor) {
+            self.hand_over =
+                Some(PendingHandOver { id: request_id, deadline: cx.now + activity_timeout(cx) });
+            return cx.handle_raft(raft::Input::HandOver(requested_successor));
         } else {
             Rejection::NoSuccessor
         };
-        cx.reject_request(id, rejection);
+        cx.reject_request(request_id, rejection);
     }
 
     /// Returns `requested_node` if it is an active voter that may take over. Without a request, returns the best successor.
     pub(in crate::node) fn successor(&self, cx: &Context, requested_node: Option<NodeId>) -> Option<NodeId> {
         let membership = cx.membership()?;
         match requested_node {
-            Some(node) if !may_take_over(cx, node) => None,
+            Some(node) if !is_eligible_to_lead(cx, node) => None,
             Some(node) => {
                 let is_active_voter =
                     membership.voters().contains(&node) && self.acknowledging_members(cx).contains(&node);
                 is_active_voter.then_some(node)
             }
-            None => self.best_successor(cx, membership),
+            None => self.best_successor_in(cx, membership),
         }
     }
 
     /// Returns the fittest of the active voters that are still voters in `next_membership`.
-    fn best_successor(&self, cx: &Context, next_membership: &Membership) -> Option<NodeId> {
-        self.successors(cx, next_membership).first().map(|progress| progress.node)
+    fn best_successor_in(&self, cx: &Context, next_membership: &Membership) -> Option<NodeId> {
+        self.ranked_successors(cx, next_membership).first().map(|progress| progress.node)
     }
 
     /// Returns the active voters whose logs are caught up, the fittest first.
     pub(in crate::node) fn caught_up_successors(&self, cx: &Context) -> Vec<NodeId> {
         let Some(membership) = cx.membership() else { return Vec::new() };
-        self.successors(cx, membership)
+        self.ranked_successors(cx, membership)
             .into_iter()
             .filter(|progress| progress.matched >= cx.reports.caught_up_index)
             .map(|progress| progress.node)
@@ -452,7 +459,7 @@ impl MemberTracker {
     }
 
     /// Returns the active voters that are still voters in `next_membership`, in the order in which they should take over.
-    fn successors(&self, cx: &Context, next_membership: &Membership) -> Vec<Progress> {
+    fn ranked_successors(&self, cx: &Context, next_membership: &Membership) -> Vec<Progress> {
         let raft = cx.raft.as_ref().expect("the membership comes from Raft");
         let acknowledging_members = self.acknowledging_members(cx);
         let mut successors = raft.progress();
@@ -462,7 +469,7 @@ impl MemberTracker {
             *node != cx.config.id
                 && stays_voter
                 && acknowledging_members.contains(node)
-                && may_take_over(cx, *node)
+                && is_eligible_to_lead(cx, *node)
         });
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);
@@ -483,14 +490,14 @@ impl MemberTracker {
     fn hand_over_before_change(&self, cx: &mut Context, change: &Change) {
         let next_membership = cx.raft.as_ref().and_then(|raft| raft.check_change(change).ok());
         if let Some(to) =
-            next_membership.and_then(|next_membership| self.best_successor(cx, &next_membership))
+            next_membership.and_then(|next_membership| self.best_successor_in(cx, &next_membership))
         {
             cx.handle_raft(raft::Input::HandOver(to));
         }
     }
 
     /// Moves the leadership to a later term: to another voter, or to this node again if it is the only voter.
-    pub(in crate::node) fn hand_over_to_best(&self, cx: &mut Context) {
+    pub(in crate::node) fn hand_over_or_step_down(&self, cx: &mut Context) {
         let is_alone = |raft: &Raft| raft.membership().voters().iter().eq([&cx.config.id]);
         if let Some(to) = self.successor(cx, None) {
             cx.handle_raft(raft::Input::HandOver(to));
@@ -501,11 +508,11 @@ impl MemberTracker {
 
     /// Replies to the request for a leadership transfer, after another leader is known or the time is up.
     fn end_hand_over(&mut self, cx: &mut Context) {
-        if let Some(PendingHandOver { id, .. }) = self.hand_over.take() {
+        if let Some(PendingHandOver { id: request_id, .. }) = self.hand_over.take() {
             if cx.is_leader() {
-                cx.reject_request(id, Rejection::StillLeads);
+                cx.reject_request(request_id, Rejection::StillLeads);
             } else {
-                reply_handed_over(cx, id);
+                reply_handed_over(cx, request_id);
             }
         }
     }
@@ -538,10 +545,10 @@ impl MemberTracker {
     }
 
     /// Begins to track new members and suspended nodes, and forgets what no longer applies to the role of a node.
-    fn track(&mut self, membership: &Membership, now: Instant) {
-        let previous_entries = core::mem::take(&mut self.progress);
+    fn sync_with_membership(&mut self, membership: &Membership, now: Instant) {
+        let previous_by_node = core::mem::take(&mut self.progress);
         for node in membership.members() {
-            let previous_progress = previous_entries.get(&node).copied().unwrap_or_default();
+            let previous_progress = previous_by_node.get(&node).copied().unwrap_or_default();
             let member_progress = self.progress.entry(node).or_default();
             member_progress.activity = Some(
                 previous_progress.activity.unwrap_or(Activity { last_message_at: now, active_since: now }),
@@ -552,7 +559,7 @@ impl MemberTracker {
             }
         }
         for node in membership.suspended().keys() {
-            let since = previous_entries
+            let since = previous_by_node
                 .get(node)
                 .and_then(|previous_progress| previous_progress.suspended_since)
                 .unwrap_or(now);
@@ -561,7 +568,7 @@ impl MemberTracker {
     }
 
     /// Returns the change that retires a member whose successor has caught up.
-    fn retirement(&self, cx: &Context) -> Option<Change> {
+    fn plan_retirement(&self, cx: &Context) -> Option<Change> {
         if !cx.has_applied_voting_decisions() {
             return None;
         }
@@ -572,9 +579,9 @@ impl MemberTracker {
             .admissions
             .keys()
             .filter(|node| membership.is_voter(**node) || ready_learners.contains(node));
-        for &successor in joined_nodes {
-            for predecessor in enrollment.predecessors(successor) {
-                if let Some(change) = self.retirement_of(cx, predecessor, successor) {
+        for &joiner_id in joined_nodes {
+            for predecessor in enrollment.predecessors(joiner_id) {
+                if let Some(change) = self.plan_retirement_of(cx, predecessor, joiner_id) {
                     return Some(change);
                 }
             }
@@ -583,7 +590,7 @@ impl MemberTracker {
     }
 
     /// Returns the change that retires a silent member, and passes its vote to its successor.
-    fn retirement_of(&self, cx: &Context, predecessor: NodeId, successor: NodeId) -> Option<Change> {
+    fn plan_retirement_of(&self, cx: &Context, predecessor: NodeId, joiner_id: NodeId) -> Option<Change> {
         let membership = cx.membership()?;
         if self.progress.get(&predecessor).is_some_and(|progress| progress.suspended_since.is_some()) {
             // The predecessor is suspended, so it has no data left.
@@ -605,10 +612,10 @@ impl MemberTracker {
             return None;
         };
         let inherits_vote = membership.is_voter(predecessor)
-            && !membership.is_voter(successor)
-            && is_listed_as(cx, successor, ListedRole::Voter);
+            && !membership.is_voter(joiner_id)
+            && is_listed_as(cx, joiner_id, ListedRole::Voter);
         let steps = if inherits_vote {
-            vec![Step::Promote(successor), removal_or_demotion]
+            vec![Step::Promote(joiner_id), removal_or_demotion]
         } else {
             vec![removal_or_demotion]
         };
@@ -631,13 +638,16 @@ impl Part for MemberTracker {
             self.next_review_at = None;
             self.update_catch_up_rounds(cx);
             invite_joiners(cx);
-            let change = self.promotion(cx).or_else(|| self.replacement(cx)).or_else(|| self.retirement(cx));
+            let change = self
+                .plan_promotion(cx)
+                .or_else(|| self.plan_standby_replacement(cx))
+                .or_else(|| self.plan_retirement(cx));
             if let Some(change) = change {
                 cx.handle_raft(raft::Input::Change { id: None, change });
             }
-            let steady_members = self.steady_members(cx);
-            review_enrollment(cx, &steady_members);
-            self.plan_review(cx);
+            let continuously_active_members = self.continuously_active_members(cx);
+            review_enrollment(cx, &continuously_active_members);
+            self.schedule_review(cx);
         }
     }
 
@@ -658,9 +668,9 @@ impl Part for MemberTracker {
         if cx.is_leader()
             && let Some(membership) = cx.membership()
         {
-            self.track(membership, cx.now);
+            self.sync_with_membership(membership, cx.now);
         }
-        self.plan_review(cx);
+        self.schedule_review(cx);
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
@@ -669,7 +679,7 @@ impl Part for MemberTracker {
 }
 
 fn activity_timeout(cx: &Context) -> Duration {
-    cx.election_timeout_max() * ACTIVITY_TIMEOUT_FACTOR
+    cx.election_timeout_max() * ACTIVITY_ELECTION_TIMEOUTS
 }
 
 /// Checks that a node is listed with this role, and has claimed its listing by announcing itself.
@@ -748,7 +758,7 @@ fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<()
 
 /// Returns the listing of a node that announces itself. It equals the announcement, except that operators decide
 /// whether a member votes.
-pub(super) fn member_record_for(cx: &Context, node: NodeId, announced_listing: &Listing) -> Listing {
+pub(super) fn listing_to_record(cx: &Context, node: NodeId, announced_listing: &Listing) -> Listing {
     let membership = cx.membership();
     let votes = match cx.listing_of(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
@@ -761,13 +771,13 @@ pub(super) fn member_record_for(cx: &Context, node: NodeId, announced_listing: &
     Listing { votes, ..announced_listing.clone() }
 }
 
-fn reply_handed_over(cx: &mut Context, id: RequestId) {
+fn reply_handed_over(cx: &mut Context, request_id: RequestId) {
     let leader = cx.leader();
-    cx.outputs.push_back(Output::Reply { id, reply: Reply::HandedOver { leader } });
+    cx.outputs.push_back(Output::Reply { id: request_id, reply: Reply::HandedOver { leader } });
 }
 
 /// Checks that the state of a voter has not diverged, and that no unapplied entry takes its vote away.
-fn may_take_over(cx: &Context, node: NodeId) -> bool {
+fn is_eligible_to_lead(cx: &Context, node: NodeId) -> bool {
     !cx.has_diverged(node) && !cx.raft.as_ref().is_some_and(|raft| raft.is_losing_vote(node))
 }
 

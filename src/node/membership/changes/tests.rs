@@ -470,7 +470,7 @@ fn leader_without_a_successor_stays_unless_it_is_the_only_voter() {
     let mut node = leader();
     catch_up(&mut node);
     node.core.cx.record_fetch(id(2));
-    node.core.state.member_tracker.hand_over_to_best(&mut node.core.cx);
+    node.core.state.member_tracker.hand_over_or_step_down(&mut node.core.cx);
     assert_eq!(successors(&settle(&mut node)), []);
     assert!(node.core.cx.is_leader());
 }
@@ -482,7 +482,7 @@ fn leader_never_retires_itself() {
     for member in [2, 3] {
         node.core.state.member_tracker.record_message(&node.core.cx, id(member));
     }
-    assert_eq!(node.core.state.member_tracker.retirement_of(&node.core.cx, id(1), id(3)), None);
+    assert_eq!(node.core.state.member_tracker.plan_retirement_of(&node.core.cx, id(1), id(3)), None);
 }
 
 #[test]
@@ -575,7 +575,7 @@ fn demotion_outlasts_a_suspension_from_level_6() {
         catch_up(&mut node);
         suspend_third(&mut node);
         assert_eq!(
-            member_record_for(&node.core.cx, id(3), &listing(3, 5)),
+            listing_to_record(&node.core.cx, id(3), &listing(3, 5)),
             Listing { votes, ..listing(3, 5) }
         );
     }

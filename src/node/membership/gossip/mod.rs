@@ -56,22 +56,22 @@ impl GossipState {
     pub(in crate::node) fn on_wall_clock(&mut self, cx: &mut Context, wall_clock: WallSeconds) {
         self.wall_clock = Some(wall_clock);
         self.handle(cx, swim::Input::WallClock(wall_clock));
-        self.begin_gossip(cx);
+        self.start_if_ready(cx);
     }
 
     /// Records that a batch is durable. The very first one holds the boot number.
     pub(in crate::node) fn on_batch_durable(&mut self, cx: &mut Context) {
         self.is_boot_durable = true;
-        self.begin_gossip(cx);
+        self.start_if_ready(cx);
     }
 
     /// Begins to gossip, once all preconditions are met.
-    fn begin_gossip(&mut self, cx: &mut Context) {
+    fn start_if_ready(&mut self, cx: &mut Context) {
         if cx.swim.is_some() || !self.is_boot_durable || self.is_leaving {
             return;
         }
         let Some(wall_clock) = self.wall_clock else { return };
-        let Some(address) = self.own_address.own_gossip_address(cx) else { return };
+        let Some(address) = self.own_address.address_or_start_search(cx) else { return };
         let gossip = cx.config.gossip.as_ref().expect("only a node that gossips has an address for it");
         let description = Description { address: cx.config.address.clone() };
         let config = gossip.swim_config(cx.config.id, cx.boot, description.encode());
@@ -116,7 +116,7 @@ impl GossipState {
                 swim.relocate(cx.now, address);
                 self.swim_deadline = swim.deadline();
             }
-            None => self.begin_gossip(cx),
+            None => self.start_if_ready(cx),
         }
     }
 }
@@ -147,7 +147,7 @@ impl Part for GossipState {
     /// Leaves the gossip group, because the node is about to stop.
     fn handle_leave(&mut self, cx: &mut Context) {
         self.is_leaving = true;
-        self.own_address.stop();
+        self.own_address.stop_search();
         self.handle(cx, swim::Input::Leave);
     }
 }

@@ -44,12 +44,12 @@ impl OwnAddress {
     }
 
     /// Stops the search. A node that leaves needs no address.
-    pub(super) fn stop(&mut self) {
+    pub(super) fn stop_search(&mut self) {
         self.next_lookup_at = None;
     }
 
     /// Returns the address to advertise. Starts the search for it if it is unknown.
-    pub(super) fn own_gossip_address(&mut self, cx: &mut Context) -> Option<SocketAddr> {
+    pub(super) fn address_or_start_search(&mut self, cx: &mut Context) -> Option<SocketAddr> {
         let configured_address = cx.config.gossip.as_ref()?.address;
         if !configured_address.ip().is_unspecified() {
             return Some(configured_address);
@@ -73,7 +73,7 @@ impl OwnAddress {
             // The transport has to know a peer to find the address from which this node reaches it.
             cx.outputs.extend(gossip.seeds.iter().cloned().map(resolve_request));
         }
-        cx.outputs.extend(gossip.own_name(&cx.config.address).map(resolve_request));
+        cx.outputs.extend(gossip.own_gossip_name(&cx.config.address).map(resolve_request));
     }
 
     /// Handles the addresses of a resolved name, which may be this node's own name. Returns the address to advertise.
@@ -87,10 +87,10 @@ impl OwnAddress {
         if !gossip.address.ip().is_unspecified() {
             return None;
         }
-        let wildcard = gossip.wildcard();
+        let wildcard = gossip.wildcard_name();
         let current_address = self.current_address;
         let is_wildcard = wildcard.as_ref() == Some(name);
-        if !is_wildcard && gossip.own_name(&cx.config.address).as_ref() != Some(name) {
+        if !is_wildcard && gossip.own_gossip_name(&cx.config.address).as_ref() != Some(name) {
             return None;
         }
         let is_usable = |address: &&SocketAddr| {
@@ -113,13 +113,13 @@ impl OwnAddress {
 
 impl Gossip {
     /// Returns the name of `node_address` with the port of gossip.
-    fn own_name(&self, node_address: &PeerName) -> Option<PeerName> {
+    fn own_gossip_name(&self, node_address: &PeerName) -> Option<PeerName> {
         let (host, _) = node_address.as_str().rsplit_once(':')?;
         format!("{host}:{}", self.address.port()).parse().ok()
     }
 
     /// Returns the configured address as a name.
-    fn wildcard(&self) -> Option<PeerName> {
+    fn wildcard_name(&self) -> Option<PeerName> {
         self.address.to_string().parse().ok()
     }
 

@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::changes::{MemberTracker, member_record_for};
+use super::changes::{MemberTracker, listing_to_record};
 use crate::application::state_machine::OtherRules;
 use crate::base::id::{LogIndex, NodeId, PeerName, Token};
 use crate::base::machine::Machine;
@@ -48,7 +48,7 @@ use crate::swim;
 /// Number of members that are dialled at a time to find the cluster.
 const DIALS_AT_ONCE: usize = 3;
 /// Interval between announcements, as a multiple of the longest election timeout.
-const ANNOUNCEMENT_INTERVAL_FACTOR: u32 = 2;
+const ANNOUNCEMENT_INTERVAL_ELECTION_TIMEOUTS: u32 = 2;
 
 /// Progress of this node in joining its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -82,7 +82,7 @@ struct SnapshotSource {
 pub(in crate::node) enum JoinStep {
     Nothing,
     /// Write this listing of the node to the directory.
-    List(Listing),
+    AppendListing(Listing),
     /// Add the node as a learner.
     Change(Change),
     /// Suspend the member, whose disk is damaged.
@@ -97,7 +97,7 @@ pub(in crate::node) enum JoinStep {
 type Compatibility = Option<Result<(), OtherRules>>;
 
 /// The address of `node`, which is to be sent to the member `to`.
-struct NewAddress {
+struct AddressUpdate {
     to: NodeId,
     node: NodeId,
     address: PeerName,
@@ -111,7 +111,7 @@ impl JoinState {
 
     /// Schedules the next announcement, or stops the announcements when the node no longer needs them.
     fn update_announcement_schedule(&mut self, cx: &Context) {
-        let interval = cx.election_timeout_max() * ANNOUNCEMENT_INTERVAL_FACTOR;
+        let interval = cx.election_timeout_max() * ANNOUNCEMENT_INTERVAL_ELECTION_TIMEOUTS;
         let announce_at = match cx.formation.standing() {
             FormationState::Joining { .. } => Some(cx.now),
             FormationState::Formed(_) | FormationState::Joined { .. } => {
@@ -140,7 +140,7 @@ impl JoinState {
         if self.next_announcement_at.is_none_or(|at| at > cx.now) {
             return;
         }
-        let interval = cx.election_timeout_max() * ANNOUNCEMENT_INTERVAL_FACTOR;
+        let interval = cx.election_timeout_max() * ANNOUNCEMENT_INTERVAL_ELECTION_TIMEOUTS;
         self.next_announcement_at = Some(cx.now + interval);
         let log_state = match cx.formation.standing() {
             FormationState::Joining { repairs: true, .. } => Life::Damaged,
@@ -157,9 +157,9 @@ impl JoinState {
             life: log_state,
             proves: self.challenge_to_answer,
         };
-        let leader = if cx.is_member(cx.config.id) { reached_leader(cx) } else { None };
+        let leader = if cx.is_member(cx.config.id) { connected_leader(cx) } else { None };
         match leader {
-            Some(leader) if leader == cx.config.id => append_member_record(cx, leader, cx.own_listing()),
+            Some(leader) if leader == cx.config.id => append_listing_if_changed(cx, leader, cx.own_listing()),
             Some(leader) => cx.send_to(leader, message),
             None => {
                 if cx.links.connected().next().is_none() {
@@ -181,7 +181,7 @@ impl JoinState {
 
     /// Asks a node to confirm its announcement. A message from an earlier start of the node may arrive late, and only
     /// a current one may lead to the suspension of a member.
-    pub(in crate::node) fn challenge(&mut self, cx: &mut Context, node: NodeId, token: Token) {
+    pub(in crate::node) fn send_challenge(&mut self, cx: &mut Context, node: NodeId, token: Token) {
         let next_challenge = cx.call_id(self.last_challenge_number + 1);
         // The same ID is sent until the node answers, because a new ID would invalidate an answer that is on its way.
         let challenge = *self.challenges.entry(node).or_insert(next_challenge);
@@ -303,17 +303,17 @@ fn needs_announcement(cx: &Context) -> bool {
     let is_member = cx.is_member(cx.config.id);
     let is_listed = cx.listing_of(cx.config.id) == Some(&cx.own_listing());
     let is_alone = raft.membership().members().eq([cx.config.id]);
-    !is_member || !is_listed || (reached_leader(cx).is_none() && !is_alone)
+    !is_member || !is_listed || (connected_leader(cx).is_none() && !is_alone)
 }
 
 /// Returns the leader, unless this node has no connection to it. A node may hear a leader whose new address it has missed.
-fn reached_leader(cx: &Context) -> Option<NodeId> {
+fn connected_leader(cx: &Context) -> Option<NodeId> {
     cx.leader().filter(|leader| *leader == cx.config.id || cx.links.connected_address_of(*leader).is_some())
 }
 
 /// Handles the announcement of a node. Returns whether the caller has to take the [next step](next_join_step), which is the
 /// case if this node leads and the sender was not removed. Otherwise this function responds itself.
-pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: &Listing) -> bool {
+pub(in crate::node) fn handle_announcement(cx: &mut Context, from: NodeId, listing: &Listing) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let is_removed = cx.was_removed(from);
     let leader = raft.standing().leader;
@@ -343,17 +343,17 @@ fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
         cx.listing_of(node).is_none_or(|listing| listing.address != *address)
     };
     let has_sender_moved = has_moved(from, &address);
-    let mut new_addresses = Vec::new();
+    let mut updates = Vec::new();
     for node in other_members {
         let Some(connected_address) = cx.links.connected_address_of(node) else { continue };
         if has_moved(node, connected_address) {
-            new_addresses.push(NewAddress { to: from, node, address: connected_address.clone() });
+            updates.push(AddressUpdate { to: from, node, address: connected_address.clone() });
         }
         if has_sender_moved {
-            new_addresses.push(NewAddress { to: node, node: from, address: address.clone() });
+            updates.push(AddressUpdate { to: node, node: from, address: address.clone() });
         }
     }
-    for NewAddress { to, node, address } in new_addresses {
+    for AddressUpdate { to, node, address } in updates {
         cx.send_address(to, node, address);
     }
 }
@@ -379,7 +379,7 @@ pub(in crate::node) fn next_join_step(
     let own_id = cx.config.id;
     let membership = raft.membership();
     let recorded_listing = cx.listing_of(from);
-    let listing = member_record_for(cx, from, listing);
+    let listing = listing_to_record(cx, from, listing);
     if !membership.contains(from) {
         let is_suspended = membership.suspended().contains_key(&from);
         if is_suspended && log_state != Life::Damaged {
@@ -401,7 +401,7 @@ pub(in crate::node) fn next_join_step(
         let add_learner = Change::one(Step::AddLearner(from));
         return match raft.check_change(&add_learner) {
             Ok(_) if recorded_listing == Some(&listing) => JoinStep::Change(add_learner),
-            Ok(_) => JoinStep::List(listing),
+            Ok(_) => JoinStep::AppendListing(listing),
             Err(ChangeError::UnderWay) => JoinStep::Nothing,
             Err(ChangeError::TooSoon(_)) => JoinStep::HandOver,
             Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() }),
@@ -417,7 +417,7 @@ pub(in crate::node) fn next_join_step(
         return join_step_for_other_disk(cx, raft, tracker, from, log_state);
     }
     if recorded_listing != Some(&listing) {
-        return JoinStep::List(listing);
+        return JoinStep::AppendListing(listing);
     }
     if log_state == Life::Member { JoinStep::Nothing } else { JoinStep::SendSnapshot }
 }
@@ -454,7 +454,7 @@ fn join_step_for_other_disk(
 }
 
 /// Writes the address, the disk token and the vote setting of a member to the directory, through the log.
-pub(in crate::node) fn append_member_record(cx: &mut Context, node: NodeId, listing: Listing) {
+pub(in crate::node) fn append_listing_if_changed(cx: &mut Context, node: NodeId, listing: Listing) {
     // Nothing would delete a listing that follows the removal of its member.
     let is_leaving =
         |raft: &raft::Raft| raft.has_pending_removal(node) || raft.membership().removed().contains(&node);

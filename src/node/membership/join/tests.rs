@@ -108,7 +108,7 @@ fn address_of_a_member_is_dialed_again_if_a_removed_node_that_is_still_listed_an
     let address = name("node2:9093");
     for listed in [2, 9] {
         let listing = Listing { address: address.clone(), token: Token::default(), votes: true };
-        append_member_record(&mut node.core.cx, id(listed), listing);
+        append_listing_if_changed(&mut node.core.cx, id(listed), listing);
     }
     settle(&mut node);
     catch_up(&mut node);
@@ -139,7 +139,7 @@ fn unchanged_listing_is_not_appended_again() {
     let before = node.core.cx.last_index();
     let listing = node.core.cx.own_listing();
     for _ in 0..2 {
-        append_member_record(&mut node.core.cx, id(1), listing.clone());
+        append_listing_if_changed(&mut node.core.cx, id(1), listing.clone());
         settle(&mut node);
         catch_up(&mut node);
         assert_eq!(node.core.cx.last_index(), before.next());

@@ -66,7 +66,7 @@ const REVIEWS_IF_CUT_OFF: u32 = 6;
 /// Consecutive reviews in which a voter must outrank a fit leader.
 const REVIEWS_IF_FIT: u32 = 10;
 /// Shortest probation, in longest election timeouts.
-const PROBATION_FACTOR: u32 = 20;
+const PROBATION_MIN_ELECTION_TIMEOUTS: u32 = 20;
 /// Number of times that a probation doubles, or the wait after a failed transfer.
 const DOUBLINGS_MAX: u32 = 5;
 
@@ -103,7 +103,7 @@ struct Probation {
 }
 
 impl Leadership {
-    pub(in crate::node) fn is_due(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn is_review_due(&self, cx: &Context) -> bool {
         self.deadline(cx).is_some_and(|due_at| due_at <= cx.now)
     }
 
@@ -113,7 +113,7 @@ impl Leadership {
     }
 
     /// Reports a change of the fitness without waiting for the next review.
-    pub(in crate::node) fn review_soon(&mut self, cx: &Context) {
+    pub(in crate::node) fn schedule_review_now(&mut self, cx: &Context) {
         self.next_review_at = cx.now;
     }
 
@@ -133,13 +133,13 @@ impl Leadership {
         self.next_review_at = cx.now.next_period(cx.config.timing.election_timeout.start);
         cx.reports.expire_fitness(cx.now);
         let is_on_probation = cx.now < self.probation.until && !cx.is_leader();
-        let may_take_over = !(is_on_probation && self.probation.was_cut_off);
+        let may_report_reach = !(is_on_probation && self.probation.was_cut_off);
         let has_priority = self.priority > 0;
-        self.reach.review(cx, has_priority, may_take_over);
+        self.reach.review(cx, has_priority, may_report_reach);
         // The priority is reported only in the last case.
         let own_fitness = if is_on_probation {
             Fitness { delay_min: self.probation.resignation_delay, ..measured_fitness }
-        } else if self.reach.is_below_leader(cx) {
+        } else if self.reach.reaches_fewer_than_leader(cx) {
             measured_fitness
         } else {
             Fitness { priority: self.priority, ..measured_fitness }
@@ -148,13 +148,13 @@ impl Leadership {
             cx.record_fitness(cx.config.id, own_fitness);
             self.consider_resigning(cx, tracker, own_fitness, queued_commands);
         } else {
-            self.report(cx, own_fitness);
+            self.report_fitness(cx, own_fitness);
         }
         cx.reports.caught_up_index = cx.indexes().map(|indexes| indexes.commit).unwrap_or_default();
     }
 
     /// Tells the leader, and all voters if they have to know of this node's priority.
-    fn report(&mut self, cx: &mut Context, own_fitness: Fitness) {
+    fn report_fitness(&mut self, cx: &mut Context, own_fitness: Fitness) {
         let other_voter_ids = other_voters(cx);
         let leader = cx.leader();
         let timing = &cx.config.timing;
@@ -238,7 +238,7 @@ impl Probation {
     fn begin(&mut self, cx: &Context) {
         self.doublings =
             if cx.now < self.remembered_until { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
-        let length = cx.election_timeout_max() * (PROBATION_FACTOR << self.doublings);
+        let length = cx.election_timeout_max() * (PROBATION_MIN_ELECTION_TIMEOUTS << self.doublings);
         self.until = cx.now + length;
         self.remembered_until = self.until + length;
     }
@@ -285,7 +285,7 @@ impl Part for Leadership {
 
     fn handle_restored(&mut self, cx: &mut Context) {
         if cx.lacks_state {
-            self.review_soon(cx);
+            self.schedule_review_now(cx);
         }
     }
 

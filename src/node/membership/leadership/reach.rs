@@ -80,7 +80,7 @@ impl Reach {
     }
 
     /// Returns whether this follower misses a member that its leader reaches.
-    pub(super) fn is_below_leader(&self, cx: &Context) -> bool {
+    pub(super) fn reaches_fewer_than_leader(&self, cx: &Context) -> bool {
         if cx.is_leader() {
             return false;
         }

@@ -213,7 +213,7 @@ fn speed(cx: &Context, node: NodeId) -> FitnessReport {
     let fitness = cx.fitness_of(node);
     let queued_commands = 0;
     FitnessReport {
-        lacks_state: cx.is_fetching(node),
+        lacks_state: cx.is_fetching_state(node),
         delay: fitness.delay(queued_commands),
         takeover_delay_max: fitness.takeover_delay_max(&cx.config.timing, queued_commands),
     }

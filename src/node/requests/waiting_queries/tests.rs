@@ -185,7 +185,7 @@ fn released_query_gets_its_turn_while_other_reads_fill_the_node() {
             world.names.insert(*id, "read");
             world.input(read);
         }
-        let result = world.cluster.nodes.get_mut(&1).unwrap().execute(|| true).unwrap();
+        let result = world.cluster.nodes.get_mut(&1).unwrap().run_pending_task(|| true).unwrap();
         world.input(result);
     }
     assert!(world.answers_after(0).iter().any(|(name, _)| *name == "watch"));

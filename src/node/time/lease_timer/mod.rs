@@ -83,7 +83,7 @@ impl LeaseTimer {
     }
 
     /// Returns whether the entries that this leader has appended for the time are on its disk.
-    pub(in crate::node) fn is_durable(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn is_cluster_time_durable(&self, cx: &Context) -> bool {
         !cx.is_leader() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited_index)
     }
 

@@ -158,7 +158,7 @@ impl Registrations {
 impl Part for Registrations {
     /// Returns the time at which the leader of a new cluster tries to raise its feature level.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        is_raising_first_level(cx).then_some(self.next_initial_raise_at)
+        is_raising_initial_feature_level(cx).then_some(self.next_initial_raise_at)
     }
 
     /// Raises the feature level of a new cluster as soon as all of its initial voters have registered.
@@ -215,13 +215,13 @@ pub(in crate::node) fn awaits_ring_size(cx: &Context) -> bool {
 }
 
 /// Returns whether the leader of a new cluster is about to raise its feature level.
-pub(in crate::node) fn is_raising_first_level(cx: &Context) -> bool {
+pub(in crate::node) fn is_raising_initial_feature_level(cx: &Context) -> bool {
     initial_feature_level(cx).is_some()
 }
 
 /// Returns the time until which the leader of a new cluster holds proposals back, because it has not raised the level yet.
 pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
-    if !is_raising_first_level(cx) {
+    if !is_raising_initial_feature_level(cx) {
         return None;
     }
     let until = cx.leadership_start?.at + cx.election_timeout_max() * REGISTRATION_TIMEOUT_FACTOR;

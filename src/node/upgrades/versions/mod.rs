@@ -22,7 +22,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::features::is_raising_first_level;
+use super::features::is_raising_initial_feature_level;
 use crate::application::rules::NextVersion;
 use crate::application::state_machine::{OtherRules, RestoreError, Rules, RulesInForce, StateMachine};
 use crate::base::features::MACHINE_VERSIONS;
@@ -420,7 +420,8 @@ impl BinaryVersions {
         let is_new_leader = cx
             .leadership_start
             .is_some_and(|start| cx.now < start.at + cx.election_timeout_max() * VERSION_WAIT_FACTOR);
-        let may_activate = cx.metadata().feature_level() >= MACHINE_VERSIONS || is_raising_first_level(cx);
+        let may_activate =
+            cx.metadata().feature_level() >= MACHINE_VERSIONS || is_raising_initial_feature_level(cx);
         has_next_version && may_activate && is_new_leader
     }
 

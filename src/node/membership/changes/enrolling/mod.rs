@@ -25,7 +25,7 @@ use crate::cluster_state::lineage::highest_id_of_lost_log;
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::protocol::request::NodeReply;
-use crate::node::upgrades::features::is_raising_first_level;
+use crate::node::upgrades::features::is_raising_initial_feature_level;
 use crate::node::{Rejection, Reply};
 use crate::raft::{self, MEMBERS_MAX};
 
@@ -57,7 +57,7 @@ pub(in crate::node) fn answer_enrollment(
         EnrollmentRequest::Uncertified => {
             let admissions = cx.cluster_state.enrollment().admissions.iter();
             let uncertified = admissions.filter(|(node, admission)| {
-                admission.certificate.is_none() && !cx.is_revoked_outsider(**node)
+                admission.certificate.is_none() && !cx.is_revoked_non_member(**node)
             });
             Ok(EnrollmentResponse::Uncertified(
                 uncertified.map(|(node, admission)| (*node, admission.clone())).collect(),
@@ -66,7 +66,7 @@ pub(in crate::node) fn answer_enrollment(
         EnrollmentRequest::Preview(joiner) if cx.leader().is_some() => preview(cx, &joiner),
         EnrollmentRequest::Preview(_) => return cx.rejection_reply(cx.not_leader_rejection()),
         _ if !cx.is_leader() => return cx.rejection_reply(cx.not_leader_rejection()),
-        _ if !cx.has_applied_voting_decisions() || is_raising_first_level(cx) => {
+        _ if !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx) => {
             Ok(EnrollmentResponse::Pending)
         }
         _ if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
@@ -74,7 +74,7 @@ pub(in crate::node) fn answer_enrollment(
             let now = cx.cluster_time().elapsed();
             Ok(EnrollmentResponse::Tokens(cx.cluster_state.enrollment().status(now)))
         }
-        EnrollmentRequest::Change(change) => append_change(cx, change),
+        EnrollmentRequest::Change(change) => append_enrollment_change(cx, change),
         EnrollmentRequest::Admit(_) if cx.has_access_control() => Ok(EnrollmentResponse::NeedsProof),
         EnrollmentRequest::AdmitProved(joiner, proof) if !joiner.is_proved_by(&proof) => {
             Err(JoinRefusal::Forged)
@@ -102,9 +102,9 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
     let with_predecessors = |node: NodeId| enrollment.predecessors(node).chain([node]);
     // The ID that the joiner was given if it has applied before.
-    let earlier_id = enrollment.admission_of(joiner).map(|(node, _)| *node);
+    let assigned_id = enrollment.admission_of(joiner).map(|(node, _)| *node);
     let requested_members: BTreeSet<NodeId> = match joiner.replaces {
-        Some(requested_predecessor) if Some(requested_predecessor) != earlier_id => {
+        Some(requested_predecessor) if Some(requested_predecessor) != assigned_id => {
             with_predecessors(requested_predecessor).collect()
         }
         Some(_) | None => BTreeSet::new(),
@@ -123,13 +123,13 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let Some(membership) = cx.membership() else { return BTreeSet::new() };
     let members_and_suspended = || membership.members().chain(membership.suspended().keys().copied());
     // The predecessors of a node have lower IDs.
-    let precedes_joiner = |member: NodeId| earlier_id.is_none_or(|joiner_id| member < joiner_id);
+    let precedes_joiner = |member: NodeId| assigned_id.is_none_or(|joiner_id| member < joiner_id);
     let replaced_ids: BTreeSet<NodeId> =
         members_and_suspended().filter(|member| is_replaced(member) && precedes_joiner(*member)).collect();
-    match earlier_id {
+    match assigned_id {
         Some(joiner_id) if replaced_ids.is_empty() || cx.metadata().feature_level() < ADMISSION_UPDATES => {
             members_and_suspended()
-                .filter(|member| with_predecessors(joiner_id).any(|former_member| former_member == *member))
+                .filter(|member| with_predecessors(joiner_id).any(|predecessor| predecessor == *member))
                 .collect()
         }
         Some(_) | None => replaced_ids,
@@ -137,11 +137,11 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
 }
 
 fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, JoinRefusal> {
-    let earlier_id = check_joiner(cx, joiner)?;
+    let assigned_id = check_joiner(cx, joiner)?;
     let enrollment = cx.cluster_state.enrollment();
     let replaced_members = replaced_members(cx, joiner);
     // A node that applies again may name its own ID.
-    let requested_predecessor = if joiner.replaces == earlier_id { None } else { joiner.replaces };
+    let requested_predecessor = if joiner.replaces == assigned_id { None } else { joiner.replaces };
     if let Some(requested_predecessor) = requested_predecessor
         && !cx.was_ever_member(requested_predecessor)
         && enrollment.last.is_none_or(|last_assigned_id| requested_predecessor > last_assigned_id)
@@ -160,7 +160,7 @@ fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, Joi
     // The listing alone does not show who votes: a standby that has replaced a voter is still listed as a standby.
     let replaced_member = replaced_members.last().map(|node| ReplacedMember {
         node: *node,
-        votes: cx.is_voter(*node) || cx.listing_of(*node).is_none_or(|member_record| member_record.votes),
+        votes: cx.is_voter(*node) || cx.listing_of(*node).is_none_or(|listing| listing.votes),
         rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
     });
     Ok(EnrollmentResponse::Preview(replaced_member))
@@ -196,7 +196,7 @@ fn admit_joiner(
         return Err(JoinRefusal::StillAnswers(*active_member));
     }
     if let Some((node, _)) = earlier_admission {
-        return append_change(cx, Change::Amend(node, joiner));
+        return append_enrollment_change(cx, Change::Amend(node, joiner));
     }
     let departed_ids = membership.removed().iter().chain(membership.suspended().keys()).copied();
     let known_ids = membership
@@ -211,8 +211,8 @@ fn admit_joiner(
     if membership.members().count() >= MEMBERS_MAX {
         return Err(JoinRefusal::Full);
     }
-    let node = unused_ids.find(|node| !cx.is_revoked_outsider(*node)).ok_or(JoinRefusal::Full)?;
-    append_change(cx, Change::Admit(node, joiner))
+    let node = unused_ids.find(|node| !cx.is_revoked_non_member(*node)).ok_or(JoinRefusal::Full)?;
+    append_enrollment_change(cx, Change::Admit(node, joiner))
 }
 
 /// Returns the open admissions that are neither complete nor cancelled.
@@ -229,7 +229,7 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
             if admission.certificate.is_none() { JoinStage::Certificate } else { JoinStage::Start }
         } else if replaces.is_empty() {
             continue;
-        } else if replaces.iter().any(|former_member| membership.is_member_or_suspended(*former_member)) {
+        } else if replaces.iter().any(|predecessor| membership.is_member_or_suspended(*predecessor)) {
             JoinStage::Retirement
         } else {
             JoinStage::Replicas
@@ -240,7 +240,7 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
 }
 
 /// Appends a change, unless the applied log has its effect already.
-fn append_change(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRefusal> {
+fn append_enrollment_change(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRefusal> {
     let now = cx.cluster_time();
     if !cx.cluster_state.enrollment().would_have_effect(now.elapsed(), &change)? {
         return Ok(EnrollmentResponse::Done);
@@ -252,34 +252,32 @@ fn append_change(cx: &mut Context, change: Change) -> Result<EnrollmentResponse,
 
 /// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time.
 ///
-/// `steady_members` has the members that have answered throughout the last [`retirement_delay`].
-pub(super) fn review_enrollment(cx: &mut Context, steady_members: &BTreeSet<NodeId>) {
-    if !is_enrolling(cx) || !cx.has_applied_voting_decisions() {
+/// `continuously_active_members` has the members that have answered throughout the last [`retirement_delay`].
+pub(super) fn review_enrollment(cx: &mut Context, continuously_active_members: &BTreeSet<NodeId>) {
+    if !has_open_enrollment(cx) || !cx.has_applied_voting_decisions() {
         return;
     }
     let now = cx.cluster_time().elapsed();
     let logged_time = cx.cluster_state.time().elapsed();
     let membership = cx.membership().expect("only a leader plans a review");
     let enrollment = cx.cluster_state.enrollment();
-    let is_replacement_settled = |node: NodeId, former_member: NodeId| {
-        if membership.is_member_or_suspended(former_member) {
-            steady_members.contains(&former_member)
+    let is_replacement_settled = |node: NodeId, predecessor: NodeId| {
+        if membership.is_member_or_suspended(predecessor) {
+            continuously_active_members.contains(&predecessor)
         } else {
-            !has_replicas_to_hand_over(cx, former_member, node)
+            !has_replicas_to_move(cx, predecessor, node)
         }
     };
     let completed_node = enrollment.admissions.keys().find(|node| {
         membership.has_known(**node)
-            && enrollment
-                .predecessors(**node)
-                .all(|former_member| is_replacement_settled(**node, former_member))
+            && enrollment.predecessors(**node).all(|predecessor| is_replacement_settled(**node, predecessor))
     });
     // The time is logged at the first expiry, and at least once in each interval.
     let next_tick_at = enrollment
         .valid_token_expiries(logged_time)
         .fold(logged_time.saturating_add(TICK_INTERVAL), Duration::min);
-    let is_unresponsive_member = |former_member: NodeId| {
-        membership.is_member_or_suspended(former_member) && !steady_members.contains(&former_member)
+    let is_unresponsive_member = |predecessor: NodeId| {
+        membership.is_member_or_suspended(predecessor) && !continuously_active_members.contains(&predecessor)
     };
     // The admission of a removed node still links its successor to its predecessors.
     let joining_nodes = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
@@ -300,7 +298,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady_members: &BTreeSet<Node
         return;
     };
     // None of these three changes is ever refused.
-    let _ = append_change(cx, change);
+    let _ = append_enrollment_change(cx, change);
 }
 
 /// Returns whether a node has a partition of which no other one is in sync.
@@ -311,14 +309,10 @@ pub(super) fn has_last_copy(cx: &Context, node: NodeId) -> bool {
 }
 
 /// Returns whether a former member has a replica that its successor can still take over.
-pub(in crate::node) fn has_replicas_to_hand_over(
-    cx: &Context,
-    former_member: NodeId,
-    successor: NodeId,
-) -> bool {
+pub(in crate::node) fn has_replicas_to_move(cx: &Context, predecessor: NodeId, joiner_id: NodeId) -> bool {
     let mut hosted_partitions =
-        cx.metadata().partitions_of(former_member).filter_map(|id| cx.metadata().partition(id));
-    hosted_partitions.any(|partition| partition.leader.is_some() && !partition.in_sync.contains(&successor))
+        cx.metadata().partitions_of(predecessor).filter_map(|id| cx.metadata().partition(id));
+    hosted_partitions.any(|partition| partition.leader.is_some() && !partition.in_sync.contains(&joiner_id))
 }
 
 /// Returns the members without a vote whose successors are members. Their replicas need not wait for their removal.
@@ -327,11 +321,11 @@ pub(in crate::node) fn superseded_learners(cx: &Context) -> BTreeSet<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
     let joined_nodes = enrollment.admissions.keys().filter(|node| membership.contains(**node));
     let replaced_members = joined_nodes.flat_map(|node| enrollment.predecessors(*node));
-    replaced_members.filter(|former_member| membership.learners().contains(former_member)).collect()
+    replaced_members.filter(|predecessor| membership.learners().contains(predecessor)).collect()
 }
 
 /// Returns whether the log has a valid token or an open admission.
-pub(super) fn is_enrolling(cx: &Context) -> bool {
+pub(super) fn has_open_enrollment(cx: &Context) -> bool {
     let enrollment = cx.cluster_state.enrollment();
     !enrollment.admissions.is_empty()
         || enrollment.valid_token_expiries(cx.cluster_state.time().elapsed()).next().is_some()

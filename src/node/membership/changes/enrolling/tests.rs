@@ -474,7 +474,7 @@ fn successor_inherits_the_vote_of_a_promoted_standby() {
     let mut node = leader_with_admission(ADMISSION_UPDATES);
     let mut listing = node.core.cx.own_listing();
     listing.votes = false;
-    crate::node::membership::join::append_member_record(&mut node.core.cx, id(2), listing);
+    crate::node::membership::join::append_listing_if_changed(&mut node.core.cx, id(2), listing);
     commit(&mut node);
     let former = ReplacedMember { node: id(2), votes: true, rack: None };
     assert_eq!(preview(&node.core.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
