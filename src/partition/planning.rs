@@ -71,7 +71,7 @@ pub fn placements(metadata: &Metadata) -> Vec<Placement> {
                 partition: PartitionId { topic, number },
                 key: hash::key(&topic_record.spec.name, number),
                 factor: topic_record.spec.replicas,
-                replicas: partition.target().to_vec(),
+                replicas: partition.target_replicas().to_vec(),
             });
         }
     }
@@ -124,7 +124,7 @@ pub fn assign(
     }
     let mut leadership_counts = SortedMap::new();
     for (_, partition) in metadata.all_partitions() {
-        let preferred_leader = partition.target()[0];
+        let preferred_leader = partition.target_replicas()[0];
         *leadership_counts.entry(preferred_leader).or_default() += 1;
     }
     let placement_of = |number| Placement {
@@ -146,7 +146,7 @@ fn recipient_nodes(metadata: &Metadata, replicas: u16) -> Result<Vec<PlanNode>, 
     let mut inactive_nodes: Vec<PlanNode> =
         recipients.extract_if(.., |node| node.standing == PlanNodeState::Keeps).collect();
     let missing_count = usize::from(replicas).saturating_sub(recipients.len());
-    if missing_count > inactive_nodes.len().min(metadata.inactive_max(replicas)) {
+    if missing_count > inactive_nodes.len().min(metadata.inactive_replicas_max(replicas)) {
         return Err(AssignError::TooFewNodes { replicas, nodes: recipients.len() });
     }
     // The nodes whose records changed last were active most recently, and are the most likely to return.

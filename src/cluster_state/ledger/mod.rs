@@ -261,7 +261,7 @@ impl ClusterState {
         let applied =
             self.sessions.apply_with_callback(feature_level, at, entry, handle_call, apply_metadata);
         if let Some(change) = replication_factor_change {
-            self.metadata.set_factor(change);
+            self.metadata.apply_factor_change(change);
         }
         if let Applied::Listed(node, listing) = &applied {
             self.directory.list(*node, listing.clone());

@@ -51,7 +51,7 @@ impl Comparison<'_> {
         if !has_leader {
             return None;
         }
-        if let Some(reason) = self.reason_to_move_from(id, partition.target()) {
+        if let Some(reason) = self.reason_to_move_from(id, partition.target_replicas()) {
             return Some(reason);
         }
         // A reassignment that is stuck will not reach its target, so the original replicas count, too.

@@ -312,7 +312,8 @@ fn cancel_command(id: PartitionId, metadata: &Metadata) -> Option<Command> {
 /// Returns the command that ends the copy to `failed_node`, but keeps the ISR and the other copies, if that is safe.
 fn drop_replica_command(id: PartitionId, failed_node: NodeId, metadata: &Metadata) -> Option<Command> {
     let partition = metadata.partition(id)?;
-    let is_needed = |node: &NodeId| partition.target().contains(node) || partition.in_sync.contains(node);
+    let is_needed =
+        |node: &NodeId| partition.target_replicas().contains(node) || partition.in_sync.contains(node);
     let mut target = partition.replicas.clone();
     target.retain(|node| *node != failed_node && is_needed(node));
     let adds_inactive_node =

@@ -151,7 +151,7 @@ fn planner_input(
             }
             placements.push(placement);
         } else {
-            for node in active_plan_target.unwrap_or(partition.target()) {
+            for node in active_plan_target.unwrap_or(partition.target_replicas()) {
                 *replica_counts.entry(*node).or_default() += 1;
             }
         }
@@ -191,7 +191,7 @@ fn compute_safe_changes(
 fn safe_change(id: PartitionId, mut to: Vec<NodeId>, metadata: &Metadata) -> Option<Change> {
     let partition = metadata.partition(id)?;
     let spec = &metadata.topic(id.topic)?.spec;
-    let from = partition.target().to_vec();
+    let from = partition.target_replicas().to_vec();
     // A repair may remove replicas only down to the replication factor. So an in-sync replica for which the planner has found no
     // replacement stays, even on a draining node.
     let kept_count_min = from.len().min(usize::from(spec.replicas));

@@ -90,7 +90,8 @@ pub(super) fn reassignment_obstacle(
     if partition.leader.is_none() {
         return Some(MoveObstacle::NoLeader);
     }
-    let mut lagging_replicas = partition.target().iter().filter(|node| !partition.in_sync.contains(node));
+    let mut lagging_replicas =
+        partition.target_replicas().iter().filter(|node| !partition.in_sync.contains(node));
     lagging_replicas.find_map(|node| node_obstacle(*node, metadata, disks))
 }
 

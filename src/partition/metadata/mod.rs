@@ -122,7 +122,7 @@ pub struct Metadata {
     leaderless: BTreeSet<PartitionId>,
     /// Partitions that are being reassigned; derived.
     reassigning: BTreeSet<PartitionId>,
-    /// Number of [out-of-sync](Partition::lagging) replicas on each node that has any; derived.
+    /// Number of [out-of-sync](Partition::lagging_replicas) replicas on each node that has any; derived.
     lagging_counts: SortedMap<NodeId, usize>,
     /// Number of partitions; derived.
     partition_count: usize,
@@ -249,8 +249,8 @@ impl Metadata {
             Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention } => {
                 self.configure_topic(*topic, *version, *min_in_sync, *recovery, *retention)
             }
-            Command::AlterPartition(alteration) => self.alter(alteration),
-            Command::AlterPartitions(alterations) => Ok(self.alter_all(alterations)),
+            Command::AlterPartition(alteration) => self.alter_isr(alteration),
+            Command::AlterPartitions(alterations) => Ok(self.alter_isrs(alterations)),
             Command::ElectLeader { partition, epoch, election } => self.elect(*partition, *epoch, *election),
             Command::StartReassignment { partition, epoch, target } => {
                 self.start_reassignment(*partition, *epoch, target)
@@ -428,7 +428,7 @@ impl Metadata {
         self.leaderless.len()
     }
 
-    /// Returns the number of [out-of-sync](Partition::lagging) replicas on a node.
+    /// Returns the number of [out-of-sync](Partition::lagging_replicas) replicas on a node.
     pub(crate) fn lagging_count(&self, node: NodeId) -> usize {
         self.lagging_counts.get(&node).copied().unwrap_or_default()
     }
@@ -526,7 +526,7 @@ impl Metadata {
                 if partition.leader.is_none() {
                     metadata.leaderless.insert(id);
                 }
-                partition.count_lagging(&mut metadata.lagging_counts);
+                partition.add_to_lagging_counts(&mut metadata.lagging_counts);
                 if partition.reassignment.is_some() {
                     metadata.reassigning.insert(id);
                 }

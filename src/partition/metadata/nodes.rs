@@ -24,10 +24,12 @@ impl Metadata {
         index: LogIndex,
         registration: &Registration,
     ) -> Result<Outcome, Refusal> {
-        let Registration { node, token, boot, known: expected_epoch, features, weight, .. } = *registration;
-        let feature_level = self.state.feature_level;
-        if features < feature_level {
-            return Err(Refusal::NodeLacksFeatures { node, features, level: feature_level });
+        let Registration {
+            node, token, boot, known: expected_epoch, features: supported_level, weight, ..
+        } = *registration;
+        let cluster_level = self.state.feature_level;
+        if supported_level < cluster_level {
+            return Err(Refusal::NodeLacksFeatures { node, features: supported_level, level: cluster_level });
         }
         if weight == 0 {
             return Err(Refusal::Weightless);
@@ -68,7 +70,7 @@ impl Metadata {
             is_draining: old_record.is_some_and(|old_record| old_record.is_draining),
             weight: old_record.map_or(weight, |old_record| old_record.weight),
             rack: registration.rack.clone(),
-            features,
+            features: supported_level,
         };
         self.state.nodes.insert(node, record);
         self.deltas.push(Delta::Node(node));
@@ -116,7 +118,7 @@ impl Metadata {
         node: NodeId,
         epoch: NodeEpoch,
         expected_version: LogIndex,
-        applied: LogIndex,
+        applied_index: LogIndex,
     ) -> Result<Outcome, Refusal> {
         let record = self.record_at_epoch(node, epoch)?;
         match record.state {
@@ -124,9 +126,9 @@ impl Metadata {
             NodeState::ShuttingDown => return Err(Refusal::NodeIsNotFenced(node)),
             NodeState::Fenced => {}
         }
-        let has_applied_registration = applied.value() >= epoch.value();
+        let has_applied_registration = applied_index.value() >= epoch.value();
         if !has_applied_registration {
-            return Err(Refusal::NodeIsBehind { node, applied, registered: epoch });
+            return Err(Refusal::NodeIsBehind { node, applied: applied_index, registered: epoch });
         }
         record.check_version(node, expected_version)?;
         record.state = NodeState::Active;

@@ -1,6 +1,6 @@
 //! The state of a partition, and the steps that complete every change to it.
 //!
-//! A command changes only the fields that it targets. [`Partition::complete_change`] then updates the others, in this order
+//! A command changes only the fields that it targets. [`Partition::finalize_change`] then updates the others, in this order
 //! (KIP-966, KIP-455):
 //!
 //! 1. Reassignment: it is complete when all target replicas are in the ISR.
@@ -89,7 +89,7 @@ pub enum Why {
     Unclean,
 }
 
-/// What [`Partition::complete_change`] needs to know of the topic and the nodes.
+/// What [`Partition::finalize_change`] needs to know of the topic and the nodes.
 pub(super) struct TopicRules<'a> {
     pub(super) min_in_sync: u16,
     pub(super) recovery: Recovery,
@@ -131,7 +131,7 @@ impl Partition {
 
     /// Iterates over the replicas that are out of sync although the partition has a leader. Replicas that a reassignment is
     /// adding do not count: the partition has never relied on them.
-    pub(super) fn lagging(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn lagging_replicas(&self) -> impl Iterator<Item = NodeId> {
         let original_replicas =
             self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.original);
         let has_leader = self.leader.is_some();
@@ -139,15 +139,15 @@ impl Partition {
     }
 
     /// Adds this partition to the number of partitions for which each node lags.
-    pub(super) fn count_lagging(&self, counts: &mut SortedMap<NodeId, usize>) {
-        for node in self.lagging() {
+    pub(super) fn add_to_lagging_counts(&self, counts: &mut SortedMap<NodeId, usize>) {
+        for node in self.lagging_replicas() {
             *counts.entry(node).or_default() += 1;
         }
     }
 
-    /// Undoes [`count_lagging`](Partition::count_lagging).
-    pub(super) fn uncount_lagging(&self, counts: &mut SortedMap<NodeId, usize>) {
-        for node in self.lagging() {
+    /// Undoes [`add_to_lagging_counts`](Partition::add_to_lagging_counts).
+    pub(super) fn remove_from_lagging_counts(&self, counts: &mut SortedMap<NodeId, usize>) {
+        for node in self.lagging_replicas() {
             let remaining_count = counts.remove(&node).unwrap_or_default().saturating_sub(1);
             if remaining_count > 0 {
                 counts.insert(node, remaining_count);
@@ -160,8 +160,8 @@ impl Partition {
     /// A replica that is being added counts only once it has caught up, so that its copy blocks no writes.
     #[must_use]
     pub fn min_in_sync(&self, topic_min_in_sync: u16) -> usize {
-        let is_incomplete = |node: &NodeId| !self.in_sync.contains(node) && !self.eligible.contains(node);
-        let catching_up_count = self.adding().filter(is_incomplete).count();
+        let is_catching_up = |node: &NodeId| !self.in_sync.contains(node) && !self.eligible.contains(node);
+        let catching_up_count = self.adding().filter(is_catching_up).count();
         usize::from(topic_min_in_sync).min(self.replicas.len() - catching_up_count)
     }
 
@@ -170,12 +170,12 @@ impl Partition {
     /// Unlike [`min_in_sync`](Partition::min_in_sync), the threshold here counts replicas that are still being added, because all
     /// releases must compute the same state. A smaller ISR can commit only if no replica is eligible, so no eligible replica
     /// misses a commit.
-    fn has_full_isr(&self, topic_min_in_sync: u16) -> bool {
+    fn isr_meets_minimum(&self, topic_min_in_sync: u16) -> bool {
         self.in_sync.len() >= usize::from(topic_min_in_sync).min(self.replicas.len())
     }
 
     /// Returns the replicas that the partition has after its reassignment, or else its replicas.
-    pub(crate) fn target(&self) -> &[NodeId] {
+    pub(crate) fn target_replicas(&self) -> &[NodeId] {
         self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.target)
     }
 
@@ -216,17 +216,17 @@ impl Partition {
     }
 
     /// Completes a change of this partition, whose state before the change is `previous`.
-    pub(super) fn complete_change(
+    pub(super) fn finalize_change(
         &mut self,
         previous: &Partition,
         rules: &TopicRules<'_>,
         cause: Why,
     ) -> ElectionSafety {
-        self.complete_reassignment();
+        self.finish_reassignment_if_done();
         self.update_eligible(previous, rules);
-        let election_safety = self.elect(rules);
-        if self.has_full_isr(rules.min_in_sync) {
-            self.clear_eligible();
+        let election_safety = self.elect_if_needed(rules);
+        if self.isr_meets_minimum(rules.min_in_sync) {
+            self.clear_eligible_and_doubted();
         }
         let has_removed_replica = previous.replicas.iter().any(|node| !self.replicas.contains(node));
         if self.leader != previous.leader {
@@ -239,7 +239,7 @@ impl Partition {
         election_safety
     }
 
-    fn complete_reassignment(&mut self) {
+    fn finish_reassignment_if_done(&mut self) {
         let is_done =
             |reassignment: &Reassignment| reassignment.target.iter().all(|node| self.in_sync.contains(node));
         if let Some(reassignment) = self.reassignment.take_if(|reassignment| is_done(reassignment)) {
@@ -251,8 +251,8 @@ impl Partition {
     /// Updates the eligible replicas. Those that were in sync when too few were left stay eligible, since nothing is
     /// acknowledged from then on.
     fn update_eligible(&mut self, previous: &Partition, rules: &TopicRules<'_>) {
-        if self.has_full_isr(rules.min_in_sync) {
-            self.clear_eligible();
+        if self.isr_meets_minimum(rules.min_in_sync) {
+            self.clear_eligible_and_doubted();
             return;
         }
         for node in &previous.in_sync {
@@ -267,14 +267,14 @@ impl Partition {
     }
 
     /// Forgets the eligible and the doubted replicas, which matter only while the ISR is below its minimum size.
-    fn clear_eligible(&mut self) {
+    fn clear_eligible_and_doubted(&mut self) {
         self.eligible.clear();
         self.doubted.clear();
     }
 
     /// Elects a leader if the current one cannot lead. Only a topic with [`Recovery::Unclean`] elects a replica that is
     /// not eligible.
-    fn elect(&mut self, rules: &TopicRules<'_>) -> ElectionSafety {
+    fn elect_if_needed(&mut self, rules: &TopicRules<'_>) -> ElectionSafety {
         let can_lead = |node: &NodeId| (rules.is_active)(*node);
         let is_active_isr_member = |node: &&NodeId| self.in_sync.contains(*node) && can_lead(node);
         if self.leader.as_ref().is_some_and(|leader| is_active_isr_member(&leader)) {
@@ -319,7 +319,7 @@ impl Partition {
     /// Checks the invariants of the partition. Returns a description of the first violation, if any.
     pub(super) fn check(
         &self,
-        min_in_sync: u16,
+        topic_min_in_sync: u16,
         is_active: impl Fn(NodeId) -> bool,
     ) -> Result<(), &'static str> {
         let is_ascending = |nodes: &[NodeId]| nodes.windows(2).all(|pair| pair[0] < pair[1]);
@@ -352,7 +352,7 @@ impl Partition {
         if self.in_sync.iter().any(|node| !is_active(*node)) {
             return Err("a replica in sync is on a node that is not active");
         }
-        if self.has_full_isr(min_in_sync) && !self.eligible.is_empty() {
+        if self.isr_meets_minimum(topic_min_in_sync) && !self.eligible.is_empty() {
             return Err("a replica is listed as eligible although enough are in sync");
         }
         if self.epoch.value().max(self.leader_epoch.value()) > EPOCH_MAX {

@@ -31,11 +31,11 @@ impl Metadata {
             recovery: topic.spec.recovery,
             is_active: &is_active,
         };
-        let number = to_usize(id.number);
-        let Some(partition) = topic.partitions.get_mut(number) else { return };
+        let partition_number = to_usize(id.number);
+        let Some(partition) = topic.partitions.get_mut(partition_number) else { return };
         let previous = partition.clone();
         edit(partition);
-        let election_safety = partition.complete_change(&previous, &rules, cause);
+        let election_safety = partition.finalize_change(&previous, &rules, cause);
         for node in previous.replicas.iter().filter(|node| !partition.replicas.contains(node)) {
             if let Some(partitions) = partitions_by_node.get_mut(node) {
                 partitions.remove(&id);
@@ -47,8 +47,8 @@ impl Metadata {
         for node in partition.replicas.iter().filter(|node| !previous.replicas.contains(node)) {
             partitions_by_node.entry(*node).or_default().insert(id);
         }
-        previous.uncount_lagging(lagging_counts);
-        partition.count_lagging(lagging_counts);
+        previous.remove_from_lagging_counts(lagging_counts);
+        partition.add_to_lagging_counts(lagging_counts);
         match partition.reassignment {
             Some(_) => reassigning.insert(id),
             None => reassigning.remove(&id),
@@ -69,9 +69,13 @@ impl Metadata {
     }
 
     /// Returns a partition if it has this partition epoch.
-    fn partition_at_epoch(&self, id: PartitionId, epoch: PartitionEpoch) -> Result<&Partition, Refusal> {
+    fn partition_at_epoch(
+        &self,
+        id: PartitionId,
+        expected_epoch: PartitionEpoch,
+    ) -> Result<&Partition, Refusal> {
         let partition = self.partition(id).ok_or(Refusal::PartitionUnknown(id))?;
-        if partition.epoch != epoch {
+        if partition.epoch != expected_epoch {
             return Err(Refusal::PartitionEpochStale { current: partition.epoch });
         }
         Ok(partition)
@@ -91,14 +95,16 @@ impl Metadata {
     ///   This can also mean that the log is ahead of this state.
     /// * [`Refusal::TooManyPartitions`] if the cluster would exceed [`PARTITIONS_ACCEPTED`].
     pub fn judge(&self, command: &Command) -> Result<(), Refusal> {
-        let (id, epoch) = match command {
+        let (id, expected_epoch) = match command {
             Command::CreateTopic { assignments, .. } | Command::AddPartitions { assignments, .. } => {
                 let partition_count = self.partition_count.saturating_add(assignments.len());
                 let refusal = Refusal::TooManyPartitions(to_u64(partition_count));
                 return if partition_count <= PARTITIONS_ACCEPTED { Ok(()) } else { Err(refusal) };
             }
-            Command::CancelReassignment { partition, epoch }
-            | Command::StartReassignment { partition, epoch, .. } => (*partition, *epoch),
+            Command::CancelReassignment { partition, epoch: expected_epoch }
+            | Command::StartReassignment { partition, epoch: expected_epoch, .. } => {
+                (*partition, *expected_epoch)
+            }
             Command::RegisterNode(_)
             | Command::FenceNode { .. }
             | Command::UnfenceNode { .. }
@@ -116,7 +122,7 @@ impl Metadata {
             | Command::FinishPlan { .. }
             | Command::SetFeatureLevel { .. } => return Ok(()),
         };
-        let partition = self.partition_at_epoch(id, epoch)?;
+        let partition = self.partition_at_epoch(id, expected_epoch)?;
         let Some(reassignment) = partition.reassignment.as_deref() else { return Ok(()) };
         // A cancellation keeps only the original replicas. A new reassignment keeps those and its own target.
         let target = if let Command::StartReassignment { target, .. } = command { &target[..] } else { &[] };
@@ -127,12 +133,12 @@ impl Metadata {
         if keeps_enough_copies { Ok(()) } else { Err(Refusal::NoneInSync) }
     }
 
-    pub(super) fn alter_all(&mut self, alterations: &[Alteration]) -> Outcome {
-        Outcome::Each(alterations.iter().map(|alteration| self.alter(alteration)).collect())
+    pub(super) fn alter_isrs(&mut self, alterations: &[Alteration]) -> Outcome {
+        Outcome::Each(alterations.iter().map(|alteration| self.alter_isr(alteration)).collect())
     }
 
     /// Applies an ISR change that the leader of the partition has proposed.
-    pub(super) fn alter(&mut self, alteration: &Alteration) -> Result<Outcome, Refusal> {
+    pub(super) fn alter_isr(&mut self, alteration: &Alteration) -> Result<Outcome, Refusal> {
         effort::spend(1);
         let Alteration { partition: id, leader, node_epoch, leader_epoch, epoch, .. } = *alteration;
         let node_record = self.node(leader).ok_or(Refusal::NodeUnknown(leader))?;
@@ -151,11 +157,11 @@ impl Metadata {
             return Err(Refusal::NotInSync(leader));
         }
         let is_still_recovering = partition.is_recovering && !alteration.is_recovered;
-        for (node, known_epoch) in &alteration.in_sync {
+        for (node, proposed_epoch) in &alteration.in_sync {
             let current_epoch = self.node(*node).map(|node_record| node_record.epoch);
             let is_valid_member = partition.replicas.contains(node)
                 && self.is_active(*node)
-                && current_epoch == Some(*known_epoch);
+                && current_epoch == Some(*proposed_epoch);
             if !is_valid_member || (is_still_recovering && *node != leader) {
                 return Err(Refusal::NotInSync(*node));
             }
@@ -177,10 +183,10 @@ impl Metadata {
     pub(super) fn elect(
         &mut self,
         id: PartitionId,
-        epoch: PartitionEpoch,
+        expected_epoch: PartitionEpoch,
         election: Election,
     ) -> Result<Outcome, Refusal> {
-        let partition = self.partition_at_epoch(id, epoch)?;
+        let partition = self.partition_at_epoch(id, expected_epoch)?;
         let node = match election {
             // The preferred leader is the first replica.
             Election::Preferred => partition.replicas[0],
@@ -222,16 +228,16 @@ impl Metadata {
     pub(super) fn start_reassignment(
         &mut self,
         id: PartitionId,
-        epoch: PartitionEpoch,
+        expected_epoch: PartitionEpoch,
         target: &[NodeId],
     ) -> Result<Outcome, Refusal> {
-        let partition = self.partition_at_epoch(id, epoch)?;
+        let partition = self.partition_at_epoch(id, expected_epoch)?;
         let min_in_sync = self.topic(id.topic).map_or(1, |topic| topic.spec.min_in_sync);
         let distinct_nodes: BTreeSet<&NodeId> = target.iter().collect();
         if distinct_nodes.len() != target.len() || target.len() < usize::from(min_in_sync) {
             return Err(Refusal::Target(min_in_sync));
         }
-        let original = match partition.reassignment.as_deref() {
+        let original_replicas = match partition.reassignment.as_deref() {
             Some(reassignment) => reassignment.original.clone(),
             None => partition.replicas.clone(),
         };
@@ -239,7 +245,7 @@ impl Metadata {
             if self.node(*node).is_none() {
                 return Err(Refusal::NodeUnknown(*node));
             }
-            if !original.contains(node) && !self.is_active(*node) {
+            if !original_replicas.contains(node) && !self.is_active(*node) {
                 return Err(Refusal::NodeIsNotActive(*node));
             }
             if !partition.replicas.contains(node) && self.refuses_replicas(*node) {
@@ -249,7 +255,7 @@ impl Metadata {
         if partition.reassignment.is_none() && partition.replicas == target {
             return Ok(Outcome::Same);
         }
-        let outgoing_replicas = original.iter().filter(|node| !target.contains(node));
+        let outgoing_replicas = original_replicas.iter().filter(|node| !target.contains(node));
         let replicas: Vec<NodeId> = target.iter().chain(outgoing_replicas).copied().collect();
         if !partition.keeps_everything(&replicas) {
             return Err(Refusal::NoneInSync);
@@ -257,11 +263,14 @@ impl Metadata {
         let target = target.to_vec();
         self.change_partition(id, Why::Reassigned, |partition| {
             partition.replicas = replicas;
-            let is_same_set =
-                target.len() == original.len() && target.iter().all(|node| original.contains(node));
+            let is_same_set = target.len() == original_replicas.len()
+                && target.iter().all(|node| original_replicas.contains(node));
             // A new order of the same replicas takes effect at once.
-            partition.reassignment =
-                if is_same_set { None } else { Some(Box::new(Reassignment { original, target })) };
+            partition.reassignment = if is_same_set {
+                None
+            } else {
+                Some(Box::new(Reassignment { original: original_replicas, target }))
+            };
         });
         Ok(Outcome::Changed)
     }
@@ -269,17 +278,17 @@ impl Metadata {
     pub(super) fn cancel_reassignment(
         &mut self,
         id: PartitionId,
-        epoch: PartitionEpoch,
+        expected_epoch: PartitionEpoch,
     ) -> Result<Outcome, Refusal> {
-        let partition = self.partition_at_epoch(id, epoch)?;
+        let partition = self.partition_at_epoch(id, expected_epoch)?;
         let reassignment = partition.reassignment.as_deref().ok_or(Refusal::NotReassigning)?;
         if !partition.keeps_everything(&reassignment.original) {
             return Err(Refusal::NoneInSync);
         }
-        let original = reassignment.original.clone();
+        let original_replicas = reassignment.original.clone();
         self.change_partition(id, Why::Reassigned, |partition| {
             partition.reassignment = None;
-            partition.replicas = original;
+            partition.replicas = original_replicas;
         });
         Ok(Outcome::Changed)
     }

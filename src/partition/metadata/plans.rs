@@ -31,13 +31,13 @@ impl Metadata {
                 }
                 None
             }
-            PlanPart::Further { plan, from: expected_count } => {
+            PlanPart::Further { plan, from: expected_change_count } => {
                 let active_plan = self.active_plan_mut(plan)?;
                 if active_plan.is_complete || active_plan.is_cancelled {
                     return Err(Refusal::PlanUnknown(plan));
                 }
                 let submitted_count = u32::try_from(active_plan.changes.len()).expect("changes are bounded");
-                if submitted_count != expected_count {
+                if submitted_count != expected_change_count {
                     return Err(Refusal::PlanPartStale(submitted_count));
                 }
                 Some(active_plan)

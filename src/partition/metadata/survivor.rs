@@ -36,7 +36,7 @@ impl Partition {
     ///
     /// The epochs continue at the log index `recovery_index`. Each earlier epoch took a log entry, so none of them is higher. A
     /// client that knows one of them therefore accepts the new ones, even if a backup is restored twice.
-    fn keep_only(&mut self, recovery_index: LogIndex, survivor: NodeId) {
+    fn keep_only_survivor(&mut self, recovery_index: LogIndex, survivor: NodeId) {
         let holding = self.holding(survivor);
         let has_replica = holding != Holding::Nothing;
         *self = Partition {
@@ -122,7 +122,7 @@ impl Metadata {
         }
         for topic in state.topics.values_mut() {
             for partition in &mut Arc::make_mut(topic).partitions {
-                partition.keep_only(recovery_index, survivor);
+                partition.keep_only_survivor(recovery_index, survivor);
             }
         }
         state.plan = None;

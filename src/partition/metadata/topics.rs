@@ -18,9 +18,9 @@ const NAME_BYTES_MAX: usize = 249;
 impl TopicSpec {
     pub(super) fn check(&self) -> Result<(), Refusal> {
         let is_allowed_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        let is_dots = self.name == "." || self.name == "..";
+        let is_dot_or_dot_dot = self.name == "." || self.name == "..";
         let has_valid_length = (1..=NAME_BYTES_MAX).contains(&self.name.len());
-        if !has_valid_length || is_dots || !self.name.bytes().all(is_allowed_byte) {
+        if !has_valid_length || is_dot_or_dot_dot || !self.name.bytes().all(is_allowed_byte) {
             return Err(Refusal::TopicName(self.name.clone()));
         }
         if self.min_in_sync == 0 || self.min_in_sync > self.replicas {
@@ -38,45 +38,49 @@ impl Metadata {
         assignments: &[Vec<NodeId>],
     ) -> Result<Outcome, Refusal> {
         spec.check()?;
-        if let Some((id, topic)) = self.topic_named(&spec.name) {
-            let is_same = topic.spec == *spec && topic.partitions.len() == assignments.len();
-            return if is_same { Ok(Outcome::Created(id)) } else { Err(Refusal::TopicExists(id)) };
+        if let Some((topic_id, topic)) = self.topic_named(&spec.name) {
+            let is_duplicate = topic.spec == *spec && topic.partitions.len() == assignments.len();
+            return if is_duplicate {
+                Ok(Outcome::Created(topic_id))
+            } else {
+                Err(Refusal::TopicExists(topic_id))
+            };
         }
         self.check_assignments(spec.replicas, assignments)?;
-        let id = TopicId::new(index.value());
+        let topic_id = TopicId::new(index.value());
         let topic = Topic { spec: spec.clone(), version: 1, partitions: Vec::new() };
-        self.state.topics.insert(id, Arc::new(topic));
-        self.state.names.insert(spec.name.clone(), id);
-        self.append_partitions(id, assignments);
-        Ok(Outcome::Created(id))
+        self.state.topics.insert(topic_id, Arc::new(topic));
+        self.state.names.insert(spec.name.clone(), topic_id);
+        self.append_partitions(topic_id, assignments);
+        Ok(Outcome::Created(topic_id))
     }
 
     pub(super) fn add_partitions(
         &mut self,
-        id: TopicId,
+        topic_id: TopicId,
         expected_count: u32,
         assignments: &[Vec<NodeId>],
     ) -> Result<Outcome, Refusal> {
-        let topic = self.topic(id).ok_or(Refusal::TopicUnknown(id))?;
+        let topic = self.topic(topic_id).ok_or(Refusal::TopicUnknown(topic_id))?;
         let partition_count = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
         if partition_count != expected_count {
             return Err(Refusal::PartitionCountStale { current: partition_count });
         }
         self.check_assignments(topic.spec.replicas, assignments)?;
-        self.append_partitions(id, assignments);
+        self.append_partitions(topic_id, assignments);
         Ok(Outcome::Changed)
     }
 
-    pub(super) fn delete_topic(&mut self, id: TopicId) -> Result<Outcome, Refusal> {
-        let topic = self.state.topics.remove(&id).ok_or(Refusal::TopicUnknown(id))?;
+    pub(super) fn delete_topic(&mut self, topic_id: TopicId) -> Result<Outcome, Refusal> {
+        let topic = self.state.topics.remove(&topic_id).ok_or(Refusal::TopicUnknown(topic_id))?;
         self.state.names.remove(&topic.spec.name);
         self.partition_count -= topic.partitions.len();
         for (number, partition) in (0..).zip(&topic.partitions) {
             effort::spend(10);
-            let partition_id = PartitionId { topic: id, number };
+            let partition_id = PartitionId { topic: topic_id, number };
             self.leaderless.remove(&partition_id);
             self.reassigning.remove(&partition_id);
-            partition.uncount_lagging(&mut self.lagging_counts);
+            partition.remove_from_lagging_counts(&mut self.lagging_counts);
             for node in &partition.replicas {
                 let partitions = self.partitions_by_node.entry(*node).or_default();
                 partitions.remove(&partition_id);
@@ -85,20 +89,20 @@ impl Metadata {
                 }
             }
         }
-        self.deltas.push(Delta::TopicGone(id));
+        self.deltas.push(Delta::TopicGone(topic_id));
         Ok(Outcome::Changed)
     }
 
     /// Changes the configuration of a topic, and updates the partitions that depend on it.
     pub(super) fn configure_topic(
         &mut self,
-        id: TopicId,
+        topic_id: TopicId,
         expected_version: u32,
         min_in_sync: Option<u16>,
         recovery: Option<Recovery>,
         retention: Option<Retention>,
     ) -> Result<Outcome, Refusal> {
-        let topic = self.state.topics.get_mut(&id).ok_or(Refusal::TopicUnknown(id))?;
+        let topic = self.state.topics.get_mut(&topic_id).ok_or(Refusal::TopicUnknown(topic_id))?;
         if topic.version != expected_version {
             return Err(Refusal::TopicVersionStale { current: topic.version });
         }
@@ -115,9 +119,9 @@ impl Metadata {
         let topic = Arc::make_mut(topic);
         topic.spec = spec;
         topic.version = topic.version.wrapping_add(1);
-        self.deltas.push(Delta::Topic(id));
+        self.deltas.push(Delta::Topic(topic_id));
         for number in 0..partition_count {
-            let partition_id = PartitionId { topic: id, number };
+            let partition_id = PartitionId { topic: topic_id, number };
             if has_min_in_sync_changed || self.leaderless.contains(&partition_id) {
                 // While the ISR is below the new minimum, eligible replicas stay eligible, because nothing was committed
                 // without them. (KIP-966 clears them instead, since in Kafka the minimum is not in the metadata log.)
@@ -147,7 +151,7 @@ impl Metadata {
     }
 
     /// Changes a replication factor, unless the change is invalid. The controller then adds or removes the replicas.
-    pub(crate) fn set_factor(&mut self, change: FactorChange) {
+    pub(crate) fn apply_factor_change(&mut self, change: FactorChange) {
         if self.check_factor(change).is_ok()
             && let Some(topic) = self.state.topics.get_mut(&change.topic)
         {
@@ -167,7 +171,7 @@ impl Metadata {
     }
 
     /// Returns how many of the replicas of a new partition may be on inactive nodes: a minority.
-    pub(crate) fn inactive_max(&self, replication_factor: u16) -> usize {
+    pub(crate) fn inactive_replicas_max(&self, replication_factor: u16) -> usize {
         let largest_minority = usize::from(replication_factor.saturating_sub(1) / 2);
         if self.feature_level() < INACTIVE_REPLICAS { 0 } else { largest_minority }
     }
@@ -199,7 +203,9 @@ impl Metadata {
                 if !self.is_active(*node) {
                     inactive_count += 1;
                 }
-                if self.refuses_replicas(*node) || inactive_count > self.inactive_max(replication_factor) {
+                if self.refuses_replicas(*node)
+                    || inactive_count > self.inactive_replicas_max(replication_factor)
+                {
                     return Err(Refusal::NodeIsNotActive(*node));
                 }
             }
@@ -208,7 +214,7 @@ impl Metadata {
     }
 
     /// Appends one partition for each assignment. Only replicas on active nodes begin in the ISR.
-    fn append_partitions(&mut self, id: TopicId, assignments: &[Vec<NodeId>]) {
+    fn append_partitions(&mut self, topic_id: TopicId, assignments: &[Vec<NodeId>]) {
         let new_partition = |assignment: &Vec<NodeId>| {
             let mut partition = Partition::new(assignment);
             partition.in_sync.retain(|node| self.is_active(*node));
@@ -216,18 +222,21 @@ impl Metadata {
             partition
         };
         let partitions: Vec<Partition> = assignments.iter().map(new_partition).collect();
-        let topic = self.state.topics.get_mut(&id).expect("the caller has found or created the topic");
+        let topic = self.state.topics.get_mut(&topic_id).expect("the caller has found or created the topic");
         let topic = Arc::make_mut(topic);
         let first_number = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
         for (number, partition) in (first_number..).zip(partitions) {
             effort::spend(10);
             for node in &partition.replicas {
-                self.partitions_by_node.entry(*node).or_default().insert(PartitionId { topic: id, number });
+                self.partitions_by_node
+                    .entry(*node)
+                    .or_default()
+                    .insert(PartitionId { topic: topic_id, number });
             }
-            partition.count_lagging(&mut self.lagging_counts);
+            partition.add_to_lagging_counts(&mut self.lagging_counts);
             topic.partitions.push(partition);
         }
         self.partition_count += assignments.len();
-        self.deltas.push(Delta::Topic(id));
+        self.deltas.push(Delta::Topic(topic_id));
     }
 }

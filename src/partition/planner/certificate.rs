@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::board::{Board, NO_NODE};
 use super::leaders;
 use super::quota::Quotas;
+use super::table::{NO_NODE, PlacementTable};
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::primitives::{saturating_u64, to_u64, to_usize};
 
@@ -87,10 +87,10 @@ pub(super) struct InitialBalance {
 
 impl InitialBalance {
     /// Rates a board that has not been changed yet. Replicas that cannot stay do not count.
-    pub(super) fn of(board: &Board<'_>) -> InitialBalance {
+    pub(super) fn of(table: &PlacementTable<'_>) -> InitialBalance {
         InitialBalance {
-            replicas: highest_load(board, &board.load),
-            leaders: highest_load(board, &leaders::leadership_counts(board)),
+            replicas: highest_load_in_millionths(table, &table.load),
+            leaders: highest_load_in_millionths(table, &leaders::leadership_counts(table)),
         }
     }
 }
@@ -99,64 +99,68 @@ impl InitialBalance {
 ///
 /// The latter do not count if replicas were dropped where there was a choice. With another choice, their nodes might
 /// not be above their quotas.
-pub(super) fn required_moves(board: &Board<'_>, quotas: &Quotas) -> u64 {
-    let vacancy_count = to_u64(board.slots.iter().filter(|node| **node == NO_NODE).count());
-    if !board.dropped_by_choice.is_empty() {
+pub(super) fn outstanding_moves(table: &PlacementTable<'_>, quotas: &Quotas) -> u64 {
+    let vacancy_count = to_u64(table.slots.iter().filter(|node| **node == NO_NODE).count());
+    if !table.tentative_drops.is_empty() {
         return vacancy_count;
     }
     let excess_by_node =
-        quotas.amount.iter().zip(&quotas.quota).map(|(amount, quota)| amount.saturating_sub(*quota));
+        quotas.load.iter().zip(&quotas.quota).map(|(load, quota)| load.saturating_sub(*quota));
     vacancy_count + excess_by_node.sum::<u64>()
 }
 
 /// Returns a lower bound on the moves of any plan that achieves as much. Each required move that was made has cost one,
 /// unless it put a replica back on its node.
-pub(super) fn lower_bound(board: &Board<'_>, quotas: &Quotas, required_moves_before: u64) -> u64 {
-    let restored_count = to_u64(board.restored_count());
-    required_moves_before.saturating_sub(required_moves(board, quotas) + restored_count)
+pub(super) fn moves_lower_bound(
+    table: &PlacementTable<'_>,
+    quotas: &Quotas,
+    initial_outstanding_moves: u64,
+) -> u64 {
+    let undone_drop_count = to_u64(table.undone_drop_count());
+    initial_outstanding_moves.saturating_sub(outstanding_moves(table, quotas) + undone_drop_count)
 }
 
 impl Certificate {
     pub(super) fn of(
-        board: &Board<'_>,
+        table: &PlacementTable<'_>,
         quotas: &Quotas,
         initial_balance: &InitialBalance,
         moves_bound: u64,
         is_minimal: bool,
     ) -> Certificate {
         Certificate {
-            moves: board.move_count(),
+            moves: table.move_count(),
             moves_bound,
             proof: if is_minimal { Proof::Minimal } else { Proof::Bounded },
             replicas_before: initial_balance.replicas,
-            replicas_after: highest_load(board, &board.load),
+            replicas_after: highest_load_in_millionths(table, &table.load),
             leaders_before: initial_balance.leaders,
-            leaders_after: highest_load(board, &leaders::leadership_counts(board)),
-            unsatisfied: unsatisfied(board, quotas),
+            leaders_after: highest_load_in_millionths(table, &leaders::leadership_counts(table)),
+            unsatisfied: unsatisfied(table, quotas),
         }
     }
 }
 
 /// Returns the largest amount, in millionths of the node's share, among the nodes that take replicas.
-fn highest_load(board: &Board<'_>, amounts: &[u64]) -> u64 {
+fn highest_load_in_millionths(table: &PlacementTable<'_>, amounts: &[u64]) -> u64 {
     let recipients =
-        || board.racks.iter().flat_map(|rack| rack.recipients.iter().map(|node| to_usize(*node)));
+        || table.racks.iter().flat_map(|rack| rack.recipients.iter().map(|node| to_usize(*node)));
     let total_amount: u128 = recipients().map(|node| u128::from(amounts[node])).sum();
-    let total_weight: u128 = recipients().map(|node| u128::from(board.node_entries[node].weight)).sum();
+    let total_weight: u128 = recipients().map(|node| u128::from(table.nodes[node].weight)).sum();
     let load_in_millionths = |node: usize| {
         // The node's share is `total_amount * weight / total_weight`. Both sides of the ratio are multiplied by `total_weight`.
-        let scaled_share = total_amount * u128::from(board.node_entries[node].weight);
+        let scaled_share = total_amount * u128::from(table.nodes[node].weight);
         let scaled_amount = u128::from(amounts[node]) * total_weight;
         scaled_amount * 1_000_000 / scaled_share.max(1)
     };
     saturating_u64(recipients().map(load_in_millionths).max().unwrap_or(0))
 }
 
-fn unsatisfied(board: &Board<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
+fn unsatisfied(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
     let mut violations = Vec::new();
-    for row in &board.rows {
-        let partition = board.partition(row);
-        let slots = board.slots_of(row);
+    for row in &table.rows {
+        let partition = table.partition(row);
+        let slots = table.slots_of(row);
         let vacancy_count = slots.iter().filter(|node| **node == NO_NODE).count();
         let missing = row.shortfall + u32::try_from(vacancy_count).expect("at most the factor");
         if missing > 0 {
@@ -167,21 +171,21 @@ fn unsatisfied(board: &Board<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
             continue;
         }
         for (position, node) in slots.iter().enumerate().filter(|(_, node)| **node != NO_NODE) {
-            let rack = board.rack_of(*node);
-            let replicas = board.count_in_rack(slots, rack);
-            let allowed = board.cap_in(row, rack);
+            let rack = table.rack_of(*node);
+            let replicas = table.count_in_rack(slots, rack);
+            let allowed = table.rack_cap_for(row, rack);
             // Report each rack once, at its first node.
-            if replicas > allowed && board.count_in_rack(&slots[..position], rack) == 0 {
-                let node = board.node_entries[to_usize(*node)].id;
+            if replicas > allowed && table.count_in_rack(&slots[..position], rack) == 0 {
+                let node = table.nodes[to_usize(*node)].id;
                 violations.push(Unsatisfied::Rack { partition, node, replicas, allowed });
             }
         }
     }
-    for (node, node_entry) in board.node_entries.iter().enumerate() {
-        let replicas = board.load[node];
-        let share = quotas.ceil[node];
+    for (node, node_info) in table.nodes.iter().enumerate() {
+        let replicas = table.load[node];
+        let share = quotas.share_ceil[node];
         if replicas > share {
-            violations.push(Unsatisfied::Balance { node: node_entry.id, replicas, share });
+            violations.push(Unsatisfied::Balance { node: node_info.id, replicas, share });
         }
     }
     violations

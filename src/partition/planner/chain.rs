@@ -16,9 +16,9 @@ use core::cmp::Reverse;
 use std::collections::VecDeque;
 
 use super::super::hash;
-use super::board::{Board, NO_NODE, fixed_point_ratio};
-use super::fill::{Unplaced, Vacancy};
+use super::fill::{Unresolved, Vacancy};
 use super::quota::Quotas;
+use super::table::{NO_NODE, PlacementTable, fixed_point_ratio};
 use crate::base::primitives::to_usize;
 
 /// The step by which the search reached a node.
@@ -57,7 +57,7 @@ impl AugmentingPath {
 }
 
 /// State of a search: the nodes that were reached so far.
-pub(super) struct Frontier<'a> {
+pub(super) struct PathSearch<'a> {
     quotas: &'a Quotas,
     /// The step by which each node was reached, or `None` if it was not.
     steps: Vec<Option<Step>>,
@@ -69,7 +69,7 @@ pub(super) struct Frontier<'a> {
     end: Option<u32>,
 }
 
-impl Frontier<'_> {
+impl PathSearch<'_> {
     /// Returns whether a path was found, so that the search can stop.
     pub(super) fn has_found_path(&self) -> bool {
         self.end.is_some()
@@ -81,7 +81,7 @@ impl Frontier<'_> {
 
     fn reach(&mut self, node: u32, step: Step) {
         self.steps[to_usize(node)] = Some(step);
-        if self.end.is_none() && self.quotas.missing(node) > 0 {
+        if self.end.is_none() && self.quotas.deficit(node) > 0 {
             self.end = Some(node);
         }
     }
@@ -92,8 +92,8 @@ impl Frontier<'_> {
     /// that node has one too many if it was at its quota.
     fn reach_by_rounding(&mut self, rounded_up_node: u32) {
         let quotas = self.quotas;
-        for (other_node, (quota, floor)) in (0..).zip(quotas.quota.iter().zip(&quotas.floor)) {
-            if quota > floor && self.is_unreached(other_node) {
+        for (other_node, (quota, share_floor)) in (0..).zip(quotas.quota.iter().zip(&quotas.share_floor)) {
+            if quota > share_floor && self.is_unreached(other_node) {
                 self.reach(other_node, Step::Round { rounded_up: rounded_up_node });
                 // Rounding costs no move, so this node is expanded before those that moves have reached.
                 self.queue.push_front(other_node);
@@ -117,26 +117,26 @@ impl Frontier<'_> {
 pub(super) fn search(
     quotas: &Quotas,
     start: u32,
-    seed: impl FnOnce(&mut Frontier<'_>),
-    mut expand: impl FnMut(u32, &mut Frontier<'_>),
+    seed: impl FnOnce(&mut PathSearch<'_>),
+    mut expand: impl FnMut(u32, &mut PathSearch<'_>),
 ) -> Option<AugmentingPath> {
-    let steps = vec![None; quotas.amount.len()];
-    let mut frontier = Frontier { quotas, steps, queue: VecDeque::new(), start, end: None };
+    let steps = vec![None; quotas.load.len()];
+    let mut search = PathSearch { quotas, steps, queue: VecDeque::new(), start, end: None };
     // One rounding step reaches every node that rounding can reach, so a second one is useless.
     let mut has_rounded = false;
     if start != NO_NODE {
-        frontier.queue.push_back(start);
+        search.queue.push_back(start);
     }
-    seed(&mut frontier);
-    while frontier.end.is_none() {
-        let node = frontier.queue.pop_front()?;
+    seed(&mut search);
+    while search.end.is_none() {
+        let node = search.queue.pop_front()?;
         if !has_rounded && quotas.can_round_up(node) {
             has_rounded = true;
-            frontier.reach_by_rounding(node);
+            search.reach_by_rounding(node);
         }
-        expand(node, &mut frontier);
+        expand(node, &mut search);
     }
-    frontier.end.map(|end| AugmentingPath { end, steps: frontier.steps })
+    search.end.map(|end| AugmentingPath { end, steps: search.steps })
 }
 
 /// Updates the quotas and amounts along a path. The caller moves the replicas or leaderships.
@@ -149,9 +149,9 @@ pub(super) fn update_quotas(quotas: &mut Quotas, path: &AugmentingPath) {
     }
     for (node, step) in path.backwards() {
         if let Step::Move { from, .. } = step {
-            quotas.amount[to_usize(node)] += 1;
+            quotas.load[to_usize(node)] += 1;
             if from != NO_NODE {
-                quotas.amount[to_usize(from)] -= 1;
+                quotas.load[to_usize(from)] -= 1;
             }
         }
     }
@@ -159,33 +159,33 @@ pub(super) fn update_quotas(quotas: &mut Quotas, path: &AugmentingPath) {
 
 /// Places by chains the replicas that no single move could place, as far as possible. The remaining missing replicas go
 /// to any node that may take them at all.
-pub(super) fn place_by_chains(board: &mut Board<'_>, quotas: &mut Quotas, unplaced: Unplaced) {
-    if unplaced.vacancies.is_empty() && unplaced.overloaded.is_empty() {
+pub(super) fn place_by_chains(table: &mut PlacementTable<'_>, quotas: &mut Quotas, unresolved: Unresolved) {
+    if unresolved.vacancies.is_empty() && unresolved.overloaded_nodes.is_empty() {
         return;
     }
-    let mut rows_by_node = RowsByNode::of(board);
+    let mut rows_by_node = RowsByNode::of(table);
     let mut unfilled_vacancies = Vec::new();
-    for vacancy in unplaced.vacancies {
-        match find_replica_path(board, quotas, &rows_by_node, PathStart::VacancyInRow(vacancy.row)) {
-            Some(path) => apply_path(board, quotas, &mut rows_by_node, &path),
+    for vacancy in unresolved.vacancies {
+        match find_replica_path(table, quotas, &rows_by_node, PathStart::VacancyInRow(vacancy.row_index)) {
+            Some(path) => apply_path(table, quotas, &mut rows_by_node, &path),
             None => unfilled_vacancies.push(vacancy),
         }
     }
-    for node in unplaced.overloaded {
+    for node in unresolved.overloaded_nodes {
         while quotas.is_overloaded(node) {
-            let Some(path) = find_replica_path(board, quotas, &rows_by_node, PathStart::OverloadedNode(node))
+            let Some(path) = find_replica_path(table, quotas, &rows_by_node, PathStart::OverloadedNode(node))
             else {
                 break;
             };
-            apply_path(board, quotas, &mut rows_by_node, &path);
+            apply_path(table, quotas, &mut rows_by_node, &path);
         }
     }
     // Rows with a dropped replica go first: it may be put back on its node, and copying another one instead is useless.
-    unfilled_vacancies.sort_by_key(|vacancy| Reverse(board.has_dropped(vacancy.row)));
-    for Vacancy { row, slot } in unfilled_vacancies {
-        if let Some(node) = fallback_node(board, quotas, row) {
-            board.put(slot, node);
-            quotas.amount[to_usize(node)] += 1;
+    unfilled_vacancies.sort_by_key(|vacancy| Reverse(table.has_tentative_drop(vacancy.row_index)));
+    for Vacancy { row_index: row, slot } in unfilled_vacancies {
+        if let Some(node) = fallback_node(table, quotas, row) {
+            table.set_slot(slot, node);
+            quotas.load[to_usize(node)] += 1;
         }
     }
 }
@@ -194,10 +194,10 @@ pub(super) fn place_by_chains(board: &mut Board<'_>, quotas: &mut Quotas, unplac
 struct RowsByNode(Vec<Vec<usize>>);
 
 impl RowsByNode {
-    fn of(board: &Board<'_>) -> RowsByNode {
-        let mut rows_by_node = vec![Vec::new(); board.node_entries.len()];
-        for (row_index, row) in board.rows.iter().enumerate() {
-            for node in board.slots_of(row).iter().filter(|node| **node != NO_NODE) {
+    fn of(table: &PlacementTable<'_>) -> RowsByNode {
+        let mut rows_by_node = vec![Vec::new(); table.nodes.len()];
+        for (row_index, row) in table.rows.iter().enumerate() {
+            for node in table.slots_of(row).iter().filter(|node| **node != NO_NODE) {
                 rows_by_node[to_usize(*node)].push(row_index);
             }
         }
@@ -214,24 +214,24 @@ enum PathStart {
 
 /// Finds a shortest chain of replica moves that ends at a node below its quota.
 fn find_replica_path(
-    board: &Board<'_>,
+    table: &PlacementTable<'_>,
     quotas: &Quotas,
     rows_by_node: &RowsByNode,
     start: PathStart,
 ) -> Option<AugmentingPath> {
     // Nodes that were not reached yet, by rack, so that none is examined repeatedly.
     let unreached_by_rack: RefCell<Vec<Vec<u32>>> =
-        RefCell::new(board.racks.iter().map(|rack| rack.recipients.clone()).collect());
+        RefCell::new(table.racks.iter().map(|rack| rack.recipients.clone()).collect());
     // Reaches each node to which the replica of `row` on node `from` may move.
-    let reach_by_moving = |row: usize, from: u32, frontier: &mut Frontier<'_>| {
-        let slots = board.slots_of(&board.rows[row]);
+    let reach_by_moving = |row: usize, from: u32, search: &mut PathSearch<'_>| {
+        let slots = table.slots_of(&table.rows[row]);
         for (rack, unreached_nodes) in unreached_by_rack.borrow_mut().iter_mut().enumerate() {
-            if !unreached_nodes.is_empty() && board.rack_has_capacity(&board.rows[row], rack, from) {
+            if !unreached_nodes.is_empty() && table.rack_has_room(&table.rows[row], rack, from) {
                 // Only the nodes that have a replica of this row already stay unreached.
                 unreached_nodes.retain(|node| {
                     let has_replica = slots.contains(node);
                     if !has_replica {
-                        frontier.reach_by_move(*node, row, from);
+                        search.reach_by_move(*node, row, from);
                     }
                     has_replica
                 });
@@ -239,34 +239,34 @@ fn find_replica_path(
         }
     };
 
-    let expand = |node: u32, frontier: &mut Frontier<'_>| {
+    let expand = |node: u32, search: &mut PathSearch<'_>| {
         for row in &rows_by_node.0[to_usize(node)] {
-            if frontier.has_found_path() {
+            if search.has_found_path() {
                 return;
             }
-            reach_by_moving(*row, node, frontier);
+            reach_by_moving(*row, node, search);
         }
     };
     match start {
         PathStart::VacancyInRow(row) => {
-            search(quotas, NO_NODE, |frontier| reach_by_moving(row, NO_NODE, frontier), expand)
+            search(quotas, NO_NODE, |search| reach_by_moving(row, NO_NODE, search), expand)
         }
         PathStart::OverloadedNode(node) => {
-            let no_seed = |_: &mut Frontier<'_>| ();
+            let no_seed = |_: &mut PathSearch<'_>| ();
             search(quotas, node, no_seed, expand)
         }
     }
 }
 
 fn apply_path(
-    board: &mut Board<'_>,
+    table: &mut PlacementTable<'_>,
     quotas: &mut Quotas,
     rows_by_node: &mut RowsByNode,
     path: &AugmentingPath,
 ) {
     for (node, step) in path.backwards() {
         let Step::Move { row, from } = step else { continue };
-        board.replace(row, from, node);
+        table.replace_node(row, from, node);
         rows_by_node.0[to_usize(node)].push(row);
         if from != NO_NODE {
             rows_by_node.0[to_usize(from)].retain(|other_row| *other_row != row);
@@ -279,21 +279,21 @@ fn apply_path(
 ///
 /// It prefers a rack that has room for the replica, then a node that has the replica already, then the node whose quota
 /// is exceeded least.
-fn fallback_node(board: &Board<'_>, quotas: &Quotas, row: usize) -> Option<u32> {
-    let row = &board.rows[row];
-    let slots = board.slots_of(row);
-    let recipients = board.racks.iter().flat_map(|rack| rack.recipients.iter().copied());
+fn fallback_node(table: &PlacementTable<'_>, quotas: &Quotas, row: usize) -> Option<u32> {
+    let row = &table.rows[row];
+    let slots = table.slots_of(row);
+    let recipients = table.racks.iter().flat_map(|rack| rack.recipients.iter().copied());
     let can_take_replica = |node: &u32| {
-        !slots.contains(node) && board.load[to_usize(*node)] < board.node_entries[to_usize(*node)].capacity
+        !slots.contains(node) && table.load[to_usize(*node)] < table.nodes[to_usize(*node)].capacity
     };
     recipients.filter(can_take_replica).min_by_key(|node| {
-        let node_entry = &board.node_entries[to_usize(*node)];
-        let excess = (quotas.amount[to_usize(*node)] + 1).saturating_sub(quotas.quota[to_usize(*node)]);
+        let node_info = &table.nodes[to_usize(*node)];
+        let excess = (quotas.load[to_usize(*node)] + 1).saturating_sub(quotas.quota[to_usize(*node)]);
         FallbackRank {
-            exceeds_rack_cap: !board.rack_has_capacity(row, node_entry.rack, NO_NODE),
-            needs_copy: !board.had_replica(row, *node),
-            excess_per_weight: fixed_point_ratio(excess, node_entry.weight),
-            tie_breaker: Reverse(hash::score(row.key, node_entry.hash)),
+            exceeds_rack_cap: !table.rack_has_room(row, node_info.rack, NO_NODE),
+            needs_copy: !table.had_replica(row, *node),
+            excess_per_weight: fixed_point_ratio(excess, node_info.weight),
+            tie_breaker: Reverse(hash::score(row.partition_hash, node_info.hash)),
             node: *node,
         }
     })

@@ -23,7 +23,7 @@
 //! plan with the fewest moves is therefore a flow of minimum cost. The planner starts from the current placement as a
 //! partial flow, and extends it at the lowest cost:
 //!
-//! 1. `board` drops the replicas that cannot stay: those on departing nodes, and surplus replicas in a rack.
+//! 1. `table` drops the replicas that cannot stay: those on departing nodes, and surplus replicas in a rack.
 //! 2. `quota` computes each node's share from its weight, and redistributes what a full rack or node cannot take.
 //! 3. `fill` places missing replicas on nodes below their quota, and moves replicas directly from nodes above their
 //!    quota to nodes below it. Each costs one move, which is the minimum.
@@ -47,7 +47,6 @@
 //! The planner proves that a plan has the fewest possible moves only for up to a few thousand pairs of partition and
 //! node. For larger clusters, it reports how far the plan can be from the minimum.
 
-mod board;
 mod certificate;
 mod chain;
 mod change;
@@ -59,6 +58,7 @@ mod leaders;
 mod quota;
 mod repair;
 pub mod steps;
+mod table;
 
 use core::ops::RangeInclusive;
 
@@ -116,13 +116,13 @@ pub struct Plan {
 /// Returns a [`PlanError`] if the input is invalid. Unsatisfiable constraints, such as more replicas than nodes, are
 /// not an error: the planner meets them as far as possible, and lists the rest in [`Certificate::unsatisfied`].
 pub fn plan(nodes: &[PlanNode], placements: &[Placement]) -> Result<Plan, PlanError> {
-    let mut board = board::Board::new(nodes, placements)?;
-    let initial_balance = certificate::InitialBalance::of(&board);
-    let ReplicaBalance { quotas, moves_bound, is_minimal } = balance_replicas(&mut board);
-    let leader_quotas = quota::leaders(&board, &leaders::leadership_counts(&board));
-    leaders::balance(&mut board, leader_quotas);
-    let certificate = Certificate::of(&board, &quotas, &initial_balance, moves_bound, is_minimal);
-    Ok(Plan { changes: board.changes(), certificate })
+    let mut table = table::PlacementTable::new(nodes, placements)?;
+    let initial_balance = certificate::InitialBalance::of(&table);
+    let ReplicaBalance { quotas, moves_bound, is_minimal } = balance_replicas(&mut table);
+    let leader_quotas = quota::for_leaderships(&table, &leaders::leadership_counts(&table));
+    leaders::balance(&mut table, leader_quotas);
+    let certificate = Certificate::of(&table, &quotas, &initial_balance, moves_bound, is_minimal);
+    Ok(Plan { changes: table.changes(), certificate })
 }
 
 /// Places new partitions. `existing_leaderships` is the number of other partitions of which each node is the preferred leader.
@@ -131,15 +131,16 @@ pub(crate) fn place(
     placements: &[Placement],
     existing_leaderships: &SortedMap<NodeId, u64>,
 ) -> Result<Vec<Change>, PlanError> {
-    let mut board = board::Board::new(nodes, placements)?;
-    balance_replicas(&mut board);
+    let mut table = table::PlacementTable::new(nodes, placements)?;
+    balance_replicas(&mut table);
     let admit_all = &mut |_, _| true;
-    for row in 0..board.rows.len() {
-        repair::spread(&mut board, row, admit_all);
+    for row_index in 0..table.rows.len() {
+        repair::spread_over_racks(&mut table, row_index, admit_all);
     }
-    let leader_quotas = quota::new_leaders(&board, &leaders::leadership_counts(&board), existing_leaderships);
-    leaders::balance(&mut board, leader_quotas);
-    Ok(board.changes())
+    let leader_quotas =
+        quota::for_new_leaderships(&table, &leaders::leadership_counts(&table), existing_leaderships);
+    leaders::balance(&mut table, leader_quotas);
+    Ok(table.changes())
 }
 
 /// Returns the changes that give partitions their replication factor and their best spread, and no others.
@@ -148,13 +149,13 @@ pub(crate) fn repair(
     placements: &[Placement],
     admit: repair::Admit<'_>,
 ) -> Result<Vec<Change>, PlanError> {
-    let mut board = board::Board::new(nodes, placements)?;
-    for row in 0..board.rows.len() {
-        repair::fill(&mut board, row, admit);
-        repair::spread(&mut board, row, admit);
+    let mut table = table::PlacementTable::new(nodes, placements)?;
+    for row_index in 0..table.rows.len() {
+        repair::fill_vacancies(&mut table, row_index, admit);
+        repair::spread_over_racks(&mut table, row_index, admit);
     }
-    board.restore_order();
-    Ok(board.changes())
+    table.restore_order();
+    Ok(table.changes())
 }
 
 /// The result of steps 2 to 5.
@@ -165,17 +166,18 @@ struct ReplicaBalance {
     is_minimal: bool,
 }
 
-fn balance_replicas(board: &mut board::Board<'_>) -> ReplicaBalance {
-    let mut quotas = quota::replicas(board);
-    let required_moves = certificate::required_moves(board, &quotas);
-    let unplaced = fill::fill(board, &mut quotas);
-    chain::place_by_chains(board, &mut quotas, unplaced);
-    let reaches_lower_bound =
-        board.move_count() <= certificate::lower_bound(board, &quotas, required_moves) && quotas.are_met();
-    // `improve` changes the plan, and returns whether it has proven the result minimal.
-    let is_minimal = if reaches_lower_bound { true } else { exact::improve(board, &mut quotas) };
-    let moves_bound = certificate::lower_bound(board, &quotas, required_moves);
-    board.restore_order();
+fn balance_replicas(table: &mut table::PlacementTable<'_>) -> ReplicaBalance {
+    let mut quotas = quota::for_replicas(table);
+    let outstanding_moves = certificate::outstanding_moves(table, &quotas);
+    let unresolved = fill::move_directly(table, &mut quotas);
+    chain::place_by_chains(table, &mut quotas, unresolved);
+    let reaches_lower_bound = table.move_count()
+        <= certificate::moves_lower_bound(table, &quotas, outstanding_moves)
+        && quotas.are_met();
+    // `minimize_moves` changes the plan, and returns whether it has proven the result minimal.
+    let is_minimal = if reaches_lower_bound { true } else { exact::minimize_moves(table, &mut quotas) };
+    let moves_bound = certificate::moves_lower_bound(table, &quotas, outstanding_moves);
+    table.restore_order();
     ReplicaBalance { quotas, moves_bound, is_minimal }
 }
 
@@ -185,8 +187,13 @@ pub fn replica_shares(
     nodes: &[PlanNode],
     placements: &[Placement],
 ) -> Result<Vec<RangeInclusive<u64>>, PlanError> {
-    let quotas = quota::replicas(&board::Board::new(nodes, placements)?);
-    Ok(quotas.floor.iter().zip(&quotas.ceil).map(|(floor, ceil)| *floor..=*ceil).collect())
+    let quotas = quota::for_replicas(&table::PlacementTable::new(nodes, placements)?);
+    Ok(quotas
+        .share_floor
+        .iter()
+        .zip(&quotas.share_ceil)
+        .map(|(share_floor, share_ceil)| *share_floor..=*share_ceil)
+        .collect())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use core::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::super::hash;
-use super::board::{Board, NO_NODE, NO_RACK_CAP, Row, fixed_point_ratio};
+use super::table::{NO_NODE, NO_RACK_CAP, PlacementTable, Row, fixed_point_ratio};
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::primitives::to_usize;
 
@@ -16,52 +16,54 @@ use crate::base::primitives::to_usize;
 pub(crate) type Admit<'a> = &'a mut dyn FnMut(PartitionId, NodeId) -> bool;
 
 /// Fills the empty slots of a row, as far as nodes are admitted.
-pub(super) fn fill(board: &mut Board<'_>, row_index: usize, admit: Admit<'_>) {
-    for slot in board.rows[row_index].slot_range() {
-        if board.slots[slot] == NO_NODE
-            && let Some(node) = choose_recipient(board, &board.rows[row_index], NO_RACK_CAP, admit)
+pub(super) fn fill_vacancies(table: &mut PlacementTable<'_>, row_index: usize, admit: Admit<'_>) {
+    for slot in table.rows[row_index].slot_range() {
+        if table.slots[slot] == NO_NODE
+            && let Some(node) = choose_recipient(table, &table.rows[row_index], NO_RACK_CAP, admit)
         {
-            board.put(slot, node);
+            table.set_slot(slot, node);
         }
     }
 }
 
 /// Moves replicas out of the fullest rack of a row, for as long as another rack has at least two fewer.
-pub(super) fn spread(board: &mut Board<'_>, row_index: usize, admit: Admit<'_>) {
+pub(super) fn spread_over_racks(table: &mut PlacementTable<'_>, row_index: usize, admit: Admit<'_>) {
     // With a difference of one, a move would only make the other rack the fullest.
     const DIFFERENCE_MIN: u32 = 2;
 
     loop {
-        let row = &board.rows[row_index];
-        let movable_nodes = board
-            .slots_of(row)
-            .iter()
-            .copied()
-            .filter(|node| *node != NO_NODE && board.accepts_replicas(*node));
-        let Some(source) = movable_nodes.max_by_key(|node| replicas_in_rack_of(board, row, *node)) else {
+        let row = &table.rows[row_index];
+        let movable_nodes =
+            table.slots_of(row).iter().copied().filter(|node| *node != NO_NODE && table.is_recipient(*node));
+        let Some(source) = movable_nodes.max_by_key(|node| replicas_in_rack_of(table, row, *node)) else {
             return;
         };
-        let replicas_in_source_rack = replicas_in_rack_of(board, row, source);
+        let replicas_in_source_rack = replicas_in_rack_of(table, row, source);
         if replicas_in_source_rack < DIFFERENCE_MIN {
             return;
         }
         let rack_replicas_max = replicas_in_source_rack - DIFFERENCE_MIN;
-        let Some(recipient) = choose_recipient(board, row, rack_replicas_max, admit) else { return };
-        board.replace(row_index, source, recipient);
+        let Some(recipient) = choose_recipient(table, row, rack_replicas_max, admit) else { return };
+        table.replace_node(row_index, source, recipient);
     }
 }
 
 /// Returns the best node for another replica of a row, among those whose racks have at most `rack_replicas_max` of its
 /// replicas.
-fn choose_recipient(board: &Board<'_>, row: &Row, rack_replicas_max: u32, admit: Admit<'_>) -> Option<u32> {
-    let recipients = board.racks.iter().flat_map(|rack| &rack.recipients).copied();
+fn choose_recipient(
+    table: &PlacementTable<'_>,
+    row: &Row,
+    rack_replicas_max: u32,
+    admit: Admit<'_>,
+) -> Option<u32> {
+    let recipients = table.racks.iter().flat_map(|rack| &rack.recipients).copied();
     let mut candidates: BinaryHeap<Reverse<Candidate>> = recipients
-        .filter(|node| !board.slots_of(row).contains(node))
-        .filter(|node| replicas_in_rack_of(board, row, *node) <= rack_replicas_max)
-        .map(|node| Reverse(Candidate::new(board, row, node)))
+        .filter(|node| !table.slots_of(row).contains(node))
+        .filter(|node| replicas_in_rack_of(table, row, *node) <= rack_replicas_max)
+        .map(|node| Reverse(Candidate::new(table, row, node)))
         .collect();
     while let Some(Reverse(Candidate { node, needs_copy, .. })) = candidates.pop() {
-        if !needs_copy || admit(board.partition(row), board.node_entries[to_usize(node)].id) {
+        if !needs_copy || admit(table.partition(row), table.nodes[to_usize(node)].id) {
             return Some(node);
         }
     }
@@ -80,21 +82,21 @@ struct Candidate {
 }
 
 impl Candidate {
-    fn new(board: &Board<'_>, row: &Row, node: u32) -> Candidate {
-        let node_entry = &board.node_entries[to_usize(node)];
-        let load_with_replica = board.load[to_usize(node)] + node_entry.burden + 1;
+    fn new(table: &PlacementTable<'_>, row: &Row, node: u32) -> Candidate {
+        let node_info = &table.nodes[to_usize(node)];
+        let load_with_replica = table.load[to_usize(node)] + node_info.external_load + 1;
         Candidate {
-            replicas_in_rack: replicas_in_rack_of(board, row, node),
-            needs_copy: !board.had_replica(row, node),
-            load_per_weight: fixed_point_ratio(load_with_replica, node_entry.weight),
-            tie_breaker: hash::score(row.key, node_entry.hash),
+            replicas_in_rack: replicas_in_rack_of(table, row, node),
+            needs_copy: !table.had_replica(row, node),
+            load_per_weight: fixed_point_ratio(load_with_replica, node_info.weight),
+            tie_breaker: hash::score(row.partition_hash, node_info.hash),
             node,
         }
     }
 }
 
 /// Returns the number of a row's replicas in the rack of a node, or 0 if the node has no rack.
-fn replicas_in_rack_of(board: &Board<'_>, row: &Row, node: u32) -> u32 {
-    let rack = board.rack_of(node);
-    if board.is_pseudo_rack(rack) { 0 } else { board.count_in_rack(board.slots_of(row), rack) }
+fn replicas_in_rack_of(table: &PlacementTable<'_>, row: &Row, node: u32) -> u32 {
+    let rack = table.rack_of(node);
+    if table.is_pseudo_rack(rack) { 0 } else { table.count_in_rack(table.slots_of(row), rack) }
 }

@@ -132,7 +132,7 @@ pub fn next<'a>(
 ) -> Schedule {
     let mut stale = Vec::new();
     let mut done_count = 0;
-    let mut open_steps = Vec::new();
+    let mut unfinished_steps = Vec::new();
     for change in changes {
         let Some(state) = state_of(change.partition) else {
             stale.push(change.partition);
@@ -141,17 +141,17 @@ pub fn next<'a>(
         match change_progress(change, &state) {
             ChangeProgress::Done => done_count += 1,
             ChangeProgress::UnderWay => {
-                open_steps.push(Step { partition: change.partition, state, target: None })
+                unfinished_steps.push(Step { partition: change.partition, state, target: None })
             }
             ChangeProgress::Next(target) if can_complete(&state, &target) => {
-                open_steps.push(Step { partition: change.partition, state, target: Some(target) });
+                unfinished_steps.push(Step { partition: change.partition, state, target: Some(target) });
             }
             // A step that cannot complete would use up the limits and wait forever.
             ChangeProgress::Stale | ChangeProgress::Next(_) => stale.push(change.partition),
         }
     }
     let admit_all = &mut |_: PartitionId, _: &[NodeId]| true;
-    Schedule { done: done_count, stale, ..select(open_steps, limits, admit_all) }
+    Schedule { done: done_count, stale, ..select(unfinished_steps, limits, admit_all) }
 }
 
 /// A reassignment that is in progress, or could start.

@@ -29,7 +29,7 @@ fn in_racks(racks: &str) -> World {
 
 fn set_factor(world: &mut World, replicas: u16) {
     let (topic, record) = world.metadata.topic_named("t").unwrap();
-    world.metadata.set_factor(FactorChange { topic, version: record.version, replicas });
+    world.metadata.apply_factor_change(FactorChange { topic, version: record.version, replicas });
     world.controller.search_soon(world.now);
 }
 

@@ -28,18 +28,18 @@ pub(super) fn fixed_point_ratio(dividend: impl Into<u128>, divisor: impl Into<u1
 }
 
 /// A node, as the planner sees it.
-pub(super) struct NodeEntry {
+pub(super) struct NodeInfo {
     pub(super) id: NodeId,
     /// Hash of its ID, which breaks ties.
     pub(super) hash: u64,
     pub(super) weight: u32,
-    /// Index in [`Board::racks`].
+    /// Index in [`PlacementTable::racks`].
     pub(super) rack: usize,
     pub(super) state: PlanNodeState,
     /// Maximum number of replicas on the node.
     pub(super) capacity: u64,
     /// Number of replicas on the node that are not part of the plan.
-    pub(super) burden: u64,
+    pub(super) external_load: u64,
 }
 
 /// The nodes of one failure domain. The last `Rack` is a pseudo-rack: it contains all nodes without a rack.
@@ -52,17 +52,17 @@ pub(super) struct Rack {
     pub(super) node_count: u32,
 }
 
-/// A partition. Its slots are a range of [`Board::slots`].
+/// A partition. Its slots are a range of [`PlacementTable::slots`].
 pub(super) struct Row {
     /// Index in the `placements` argument.
     pub(super) placement_index: usize,
     /// Hash of the partition, which breaks ties.
-    pub(super) key: u64,
+    pub(super) partition_hash: u64,
     /// Index of its topic among the topics of the plan.
-    pub(super) topic: u32,
+    pub(super) topic_index: u32,
     pub(super) slots_start: u32,
     pub(super) slots_end: u32,
-    /// Its replicas before the plan: a range of `Board::initial_replicas`.
+    /// Its replicas before the plan: a range of `PlacementTable::initial_replicas`.
     initial_start: u32,
     initial_end: u32,
     /// Maximum number of its replicas in one rack.
@@ -72,7 +72,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// Returns the indexes of its slots in [`Board::slots`].
+    /// Returns the indexes of its slots in [`PlacementTable::slots`].
     pub(super) fn slot_range(&self) -> Range<usize> {
         to_usize(self.slots_start)..to_usize(self.slots_end)
     }
@@ -81,75 +81,75 @@ impl Row {
         self.slots_end - self.slots_start
     }
 
-    /// Returns the indexes of its replicas before the plan in `Board::initial_replicas`.
+    /// Returns the indexes of its replicas before the plan in `PlacementTable::initial_replicas`.
     fn initial_range(&self) -> Range<usize> {
         to_usize(self.initial_start)..to_usize(self.initial_end)
     }
 }
 
 /// A replica that was removed from its row although another one could have been removed instead.
-pub(super) struct DroppedReplica {
+pub(super) struct TentativeDrop {
     row_index: usize,
     node: u32,
 }
 
 /// The placement that is being planned.
-pub(super) struct Board<'a> {
-    pub(super) node_entries: Vec<NodeEntry>,
+pub(super) struct PlacementTable<'a> {
+    pub(super) nodes: Vec<NodeInfo>,
     pub(super) racks: Vec<Rack>,
     /// One row for each partition, in ascending order of ID.
     pub(super) rows: Vec<Row>,
-    /// The slots of all rows. Each holds an index in `node_entries`, or [`NO_NODE`].
+    /// The slots of all rows. Each holds an index in `nodes`, or [`NO_NODE`].
     pub(super) slots: Vec<u32>,
     /// Number of slots of each node.
     pub(super) load: Vec<u64>,
     /// Number of slots that were empty at the start. Filling each costs one move.
-    pub(super) vacancy_count: u64,
+    pub(super) initial_vacancy_count: u64,
     /// Replicas that were dropped although another one could have been dropped instead, in ascending order of row.
-    pub(super) dropped_by_choice: Vec<DroppedReplica>,
+    pub(super) tentative_drops: Vec<TentativeDrop>,
     /// The replicas of all rows before the plan, with `NO_NODE` for nodes that are not known.
     initial_replicas: Vec<u32>,
     /// Number of replicas on each node before the plan, less those dropped so far. The fullest node drops a surplus replica.
-    initial_load: Vec<u64>,
-    /// Rack of each node. This list and `accepts_replicas` are separate because they are read most often.
+    remaining_load: Vec<u64>,
+    /// Rack of each node. This list and `is_recipient` are separate because they are read most often.
     rack_of: Vec<usize>,
-    accepts_replicas: Vec<bool>,
+    is_recipient: Vec<bool>,
     placements: &'a [Placement],
 }
 
-impl<'a> Board<'a> {
-    pub(super) fn new(nodes: &[PlanNode], placements: &'a [Placement]) -> Result<Board<'a>, PlanError> {
-        let (node_entries, racks) = index_nodes(nodes)?;
+impl<'a> PlacementTable<'a> {
+    pub(super) fn new(
+        plan_nodes: &[PlanNode],
+        placements: &'a [Placement],
+    ) -> Result<PlacementTable<'a>, PlanError> {
+        let (nodes, racks) = index_nodes(plan_nodes)?;
         let mut placement_order: Vec<usize> = (0..placements.len()).collect();
         if !placements.is_sorted_by_key(|placement| placement.partition) {
             placement_order.sort_by_key(|placement_index| placements[*placement_index].partition);
         }
-        let zeros = || vec![0; node_entries.len()];
-        let mut board = Board {
+        let zeros = || vec![0; nodes.len()];
+        let mut table = PlacementTable {
             load: zeros(),
-            initial_load: zeros(),
-            rack_of: node_entries.iter().map(|node_entry| node_entry.rack).collect(),
-            accepts_replicas: node_entries
-                .iter()
-                .map(|node_entry| node_entry.state == PlanNodeState::Takes)
-                .collect(),
+            remaining_load: zeros(),
+            rack_of: nodes.iter().map(|node_info| node_info.rack).collect(),
+            is_recipient: nodes.iter().map(|node_info| node_info.state == PlanNodeState::Takes).collect(),
             rows: Vec::with_capacity(placements.len()),
             slots: Vec::new(),
             initial_replicas: Vec::new(),
-            vacancy_count: 0,
-            dropped_by_choice: Vec::new(),
-            node_entries,
+            initial_vacancy_count: 0,
+            tentative_drops: Vec::new(),
+            nodes,
             racks,
             placements,
         };
-        board.read_initial_replicas(&placement_order)?;
-        board.create_slots()?;
-        Ok(board)
+        table.read_initial_replicas(&placement_order)?;
+        table.create_slots()?;
+        Ok(table)
     }
 
     /// Creates a row for each partition, with its replicas before the plan. `create_slots` sets its slots and shortfall.
     fn read_initial_replicas(&mut self, placement_order: &[usize]) -> Result<(), PlanError> {
-        let node_index = NodeIndex::new(&self.node_entries);
+        let node_lookup = NodeLookup::new(&self.nodes);
         let mut rack_cap_by_factor = SortedMap::new();
         let mut previous_partition: Option<PartitionId> = None;
         let mut topic_index = 0;
@@ -168,20 +168,20 @@ impl<'a> Board<'a> {
             }
             previous_partition = Some(*partition);
             let rack_cap =
-                *rack_cap_by_factor.entry(*factor).or_insert_with(|| rack_cap(&self.racks, *factor));
+                *rack_cap_by_factor.entry(*factor).or_insert_with(|| smallest_rack_cap(&self.racks, *factor));
             let initial_start = to_index(self.initial_replicas.len())?;
             for replica in replicas {
-                let node = node_index.find(*replica);
+                let node = node_lookup.find(*replica);
                 self.initial_replicas.push(node.unwrap_or(NO_NODE));
                 if let Some(node) = node {
-                    self.initial_load[to_usize(node)] += 1;
+                    self.remaining_load[to_usize(node)] += 1;
                 }
             }
             let initial_end = to_index(self.initial_replicas.len())?;
             self.rows.push(Row {
                 placement_index,
-                key: *key,
-                topic: topic_index,
+                partition_hash: *key,
+                topic_index,
                 slots_start: 0,
                 slots_end: 0,
                 initial_start,
@@ -201,8 +201,7 @@ impl<'a> Board<'a> {
             self.rows[row_index].slots_start = to_index(first_slot)?;
             for position in self.rows[row_index].initial_range() {
                 let node = self.initial_replicas[position];
-                let may_stay =
-                    node != NO_NODE && self.node_entries[to_usize(node)].state != PlanNodeState::Leaves;
+                let may_stay = node != NO_NODE && self.nodes[to_usize(node)].state != PlanNodeState::Leaves;
                 if may_stay && !self.slots[first_slot..].contains(&node) {
                     self.slots.push(node);
                 }
@@ -210,7 +209,7 @@ impl<'a> Board<'a> {
             self.drop_surplus(row_index);
             let kept_count = self.slots.len() - first_slot;
             let unavailable_count =
-                self.slots[first_slot..].iter().filter(|node| !self.accepts_replicas(**node)).count();
+                self.slots[first_slot..].iter().filter(|node| !self.is_recipient(**node)).count();
             let factor = self.factor(&self.rows[row_index]);
             // A replica needs a node that takes replicas, or an unavailable one that has it already.
             let slot_count = factor.min(recipient_count + unavailable_count).max(kept_count);
@@ -218,7 +217,7 @@ impl<'a> Board<'a> {
             let row = &mut self.rows[row_index];
             row.shortfall = u32::try_from(factor - slot_count).expect("at most the factor");
             row.slots_end = to_index(self.slots.len())?;
-            self.vacancy_count += to_u64(slot_count - kept_count);
+            self.initial_vacancy_count += to_u64(slot_count - kept_count);
             for slot in first_slot..first_slot + kept_count {
                 self.load[to_usize(self.slots[slot])] += 1;
             }
@@ -241,12 +240,12 @@ impl<'a> Board<'a> {
             let has_surplus = slots.len() > self.factor(row);
             let exceeds_rack_cap = |node: u32| {
                 let rack = self.rack_of(node);
-                self.accepts_replicas(node) && self.count_in_rack(slots, rack) > self.cap_in(row, rack)
+                self.is_recipient(node) && self.count_in_rack(slots, rack) > self.rack_cap_for(row, rack)
             };
             let candidates = slots.iter().copied().filter(|node| has_surplus || exceeds_rack_cap(*node));
             let dropped_node = candidates.max_by(|a, b| {
                 let by_rack_excess = exceeds_rack_cap(*a).cmp(&exceeds_rack_cap(*b));
-                let is_unavailable = |node: u32| !self.accepts_replicas(node);
+                let is_unavailable = |node: u32| !self.is_recipient(node);
                 let by_unavailability = is_unavailable(*a).cmp(&is_unavailable(*b));
                 by_rack_excess.then(by_unavailability).then_with(|| self.compare_load(row, *a, *b))
             });
@@ -254,30 +253,29 @@ impl<'a> Board<'a> {
             let position = slots.iter().position(|node| *node == dropped_node).expect("it was found there");
             let slot = to_usize(row.slots_start) + position;
             self.slots.remove(slot);
-            self.initial_load[to_usize(dropped_node)] -= 1;
-            if self.accepts_replicas(dropped_node) {
-                self.dropped_by_choice.push(DroppedReplica { row_index, node: dropped_node });
+            self.remaining_load[to_usize(dropped_node)] -= 1;
+            if self.is_recipient(dropped_node) {
+                self.tentative_drops.push(TentativeDrop { row_index, node: dropped_node });
             }
         }
     }
 
-    /// Compares two nodes by their `initial_load` relative to their weight. Of equal nodes, the one with the lower
+    /// Compares two nodes by their `remaining_load` relative to their weight. Of equal nodes, the one with the lower
     /// score for the row is greater.
     fn compare_load(&self, row: &Row, a: u32, b: u32) -> Ordering {
         // Multiplying by the weight of the other node compares `load / weight` without a division.
         let scaled_load = |node: u32, other: u32| {
-            u128::from(self.initial_load[to_usize(node)])
-                * u128::from(self.node_entries[to_usize(other)].weight)
+            u128::from(self.remaining_load[to_usize(node)]) * u128::from(self.nodes[to_usize(other)].weight)
         };
-        let score = |node: u32| hash::score(row.key, self.node_entries[to_usize(node)].hash);
+        let score = |node: u32| hash::score(row.partition_hash, self.nodes[to_usize(node)].hash);
         scaled_load(a, b)
             .cmp(&scaled_load(b, a))
             .then_with(|| score(b).cmp(&score(a)))
             .then_with(|| a.cmp(&b))
     }
 
-    pub(super) fn accepts_replicas(&self, node: u32) -> bool {
-        self.accepts_replicas[to_usize(node)]
+    pub(super) fn is_recipient(&self, node: u32) -> bool {
+        self.is_recipient[to_usize(node)]
     }
 
     pub(super) fn rack_of(&self, node: u32) -> usize {
@@ -298,7 +296,7 @@ impl<'a> Board<'a> {
     }
 
     /// Returns the maximum number of replicas of a row in a rack.
-    pub(super) fn cap_in(&self, row: &Row, rack: usize) -> u32 {
+    pub(super) fn rack_cap_for(&self, row: &Row, rack: usize) -> u32 {
         if self.is_pseudo_rack(rack) { NO_RACK_CAP } else { row.rack_cap }
     }
 
@@ -309,7 +307,7 @@ impl<'a> Board<'a> {
     }
 
     /// Returns whether a replica of a row may move to `rack` from node `source_node`, which is `NO_NODE` for a new replica.
-    pub(super) fn rack_has_capacity(&self, row: &Row, rack: usize, source_node: u32) -> bool {
+    pub(super) fn rack_has_room(&self, row: &Row, rack: usize, source_node: u32) -> bool {
         effort::spend(1);
         if self.is_pseudo_rack(rack) {
             return true;
@@ -320,7 +318,7 @@ impl<'a> Board<'a> {
     }
 
     /// Puts another node into a slot.
-    pub(super) fn put(&mut self, slot: usize, node: u32) {
+    pub(super) fn set_slot(&mut self, slot: usize, node: u32) {
         let previous_node = core::mem::replace(&mut self.slots[slot], node);
         if previous_node != NO_NODE {
             self.load[to_usize(previous_node)] -= 1;
@@ -331,27 +329,27 @@ impl<'a> Board<'a> {
     }
 
     /// Replaces `from` by `to` in a row.
-    pub(super) fn replace(&mut self, row_index: usize, from: u32, to: u32) {
+    pub(super) fn replace_node(&mut self, row_index: usize, from: u32, to: u32) {
         let first_slot = to_usize(self.rows[row_index].slots_start);
         let position = self.slots_of(&self.rows[row_index]).iter().position(|node| *node == from);
-        self.put(first_slot + position.expect("the node is in the row"), to);
+        self.set_slot(first_slot + position.expect("the node is in the row"), to);
     }
 
     /// Returns how many dropped replicas are back on their node, because there was no better place.
-    pub(super) fn restored_count(&self) -> usize {
+    pub(super) fn undone_drop_count(&self) -> usize {
         let is_back =
-            |replica: &&DroppedReplica| self.slots_of(&self.rows[replica.row_index]).contains(&replica.node);
-        self.dropped_by_choice.iter().filter(is_back).count()
+            |replica: &&TentativeDrop| self.slots_of(&self.rows[replica.row_index]).contains(&replica.node);
+        self.tentative_drops.iter().filter(is_back).count()
     }
 
     /// Returns whether a replica of a row was dropped although another one could have been dropped instead.
-    pub(super) fn has_dropped(&self, row_index: usize) -> bool {
-        self.dropped_by_choice.binary_search_by_key(&row_index, |replica| replica.row_index).is_ok()
+    pub(super) fn has_tentative_drop(&self, row_index: usize) -> bool {
+        self.tentative_drops.binary_search_by_key(&row_index, |replica| replica.row_index).is_ok()
     }
 
     /// Restores the initial order in rows with a dropped replica that is back on its node: such a row has not changed.
     pub(super) fn restore_order(&mut self) {
-        for DroppedReplica { row_index, node } in core::mem::take(&mut self.dropped_by_choice) {
+        for TentativeDrop { row_index, node } in core::mem::take(&mut self.tentative_drops) {
             let row = &self.rows[row_index];
             let initial_replicas = &self.initial_replicas[row.initial_range()];
             // New replicas and empty slots go last.
@@ -399,7 +397,7 @@ impl<'a> Board<'a> {
             (!is_same).then(|| Change {
                 partition: self.placements[row.placement_index].partition,
                 from: self.placements[row.placement_index].replicas.clone(),
-                to: planned_nodes().map(|node| self.node_entries[to_usize(node)].id).collect(),
+                to: planned_nodes().map(|node| self.nodes[to_usize(node)].id).collect(),
             })
         };
         self.rows.iter().filter_map(change_of).collect()
@@ -411,7 +409,7 @@ fn to_index(length: usize) -> Result<u32, PlanError> {
 }
 
 /// Returns how many replicas of a partition may be in one rack: one, if there are as many racks as replicas.
-fn rack_cap(racks: &[Rack], factor: u16) -> u32 {
+fn smallest_rack_cap(racks: &[Rack], factor: u16) -> u32 {
     let (pseudo_rack, real_racks) = racks.split_last().expect("the pseudo-rack is always there");
     let is_sufficient = |cap: &u32| {
         let replicas_in_racks: u64 = real_racks.iter().map(|rack| u64::from(rack.node_count.min(*cap))).sum();
@@ -421,20 +419,20 @@ fn rack_cap(racks: &[Rack], factor: u16) -> u32 {
     (1..cap_max).find(is_sufficient).unwrap_or(cap_max)
 }
 
-fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanError> {
-    let mut sorted_nodes: Vec<&PlanNode> = nodes.iter().collect();
+fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), PlanError> {
+    let mut sorted_nodes: Vec<&PlanNode> = plan_nodes.iter().collect();
     sorted_nodes.sort_by_key(|node| node.id);
     let rack_names: SortedMap<&str, ()> =
-        nodes.iter().filter_map(|node| node.rack.as_deref()).map(|name| (name, ())).collect();
+        plan_nodes.iter().filter_map(|node| node.rack.as_deref()).map(|name| (name, ())).collect();
     let empty_rack = |name: &str| Rack { hash: hash::node(name), recipients: Vec::new(), node_count: 0 };
     let mut racks: Vec<Rack> = rack_names.keys().map(|name| empty_rack(name)).collect();
     let pseudo_rack = racks.len();
     racks.push(empty_rack(""));
     let rack_by_name: SortedMap<&str, usize> =
         rack_names.keys().enumerate().map(|(rack, name)| (*name, rack)).collect();
-    let mut node_entries: Vec<NodeEntry> = Vec::with_capacity(nodes.len());
+    let mut nodes: Vec<NodeInfo> = Vec::with_capacity(plan_nodes.len());
     for node in sorted_nodes {
-        if node_entries.last().is_some_and(|node_entry| node_entry.id == node.id) {
+        if nodes.last().is_some_and(|node_info| node_info.id == node.id) {
             return Err(PlanError::NodeTwice(node.id));
         }
         if node.weight == 0 {
@@ -445,9 +443,9 @@ fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanEr
             racks[rack].node_count += 1;
         }
         if node.standing == PlanNodeState::Takes {
-            racks[rack].recipients.push(u32::try_from(node_entries.len()).map_err(|_| PlanError::TooMany)?);
+            racks[rack].recipients.push(u32::try_from(nodes.len()).map_err(|_| PlanError::TooMany)?);
         }
-        node_entries.push(NodeEntry {
+        nodes.push(NodeInfo {
             id: node.id,
             hash: hash::node(&node.id.to_string()),
             weight: node.weight,
@@ -455,34 +453,34 @@ fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanEr
             state: node.standing,
             // No capacity means no limit.
             capacity: node.capacity.map_or(u64::MAX, u64::from),
-            burden: node.burden,
+            external_load: node.burden,
         });
     }
-    Ok((node_entries, racks))
+    Ok((nodes, racks))
 }
 
 /// Finds the number of a node by its ID.
-struct NodeIndex {
+struct NodeLookup {
     ids: Vec<NodeId>,
     /// Numbers by ID, with `NO_NODE` in the gaps: one access instead of a search. It is empty if the IDs are too sparse.
     index_by_id: Vec<u32>,
 }
 
-impl NodeIndex {
+impl NodeLookup {
     /// Maximum ratio of the greatest ID to the number of nodes for which the direct table is used.
     const SPARSENESS_MAX: u64 = 8;
 
-    fn new(node_entries: &[NodeEntry]) -> NodeIndex {
-        let ids: Vec<NodeId> = node_entries.iter().map(|node_entry| node_entry.id).collect();
+    fn new(nodes: &[NodeInfo]) -> NodeLookup {
+        let ids: Vec<NodeId> = nodes.iter().map(|node_info| node_info.id).collect();
         let greatest_id = ids.last().map_or(0, |id| id.value());
         let mut index_by_id = Vec::new();
-        if greatest_id / NodeIndex::SPARSENESS_MAX <= to_u64(ids.len()) {
+        if greatest_id / NodeLookup::SPARSENESS_MAX <= to_u64(ids.len()) {
             index_by_id.resize(to_usize(greatest_id) + 1, NO_NODE);
             for (id, node_index) in ids.iter().zip(0..) {
                 index_by_id[to_usize(id.value())] = node_index;
             }
         }
-        NodeIndex { ids, index_by_id }
+        NodeLookup { ids, index_by_id }
     }
 
     fn find(&self, node: NodeId) -> Option<u32> {
