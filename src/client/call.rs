@@ -14,7 +14,7 @@ use core::ops::Range;
 use core::time::Duration;
 
 use super::nodes::Nodes;
-use super::outcome::{ClientError, too_large};
+use super::outcome::{ClientError, too_large_error};
 use super::refusals::Refusals;
 use crate::application::access::DenialKind;
 use crate::base::id::PeerName;
@@ -56,7 +56,7 @@ impl From<Failure> for ClientError {
             Failure::NotSent(reason) => ClientError::Unavailable(reason),
             Failure::Refused(reason) => ClientError::refused(&reason),
             Failure::Lost(reason) => ClientError::Unknown(reason),
-            Failure::TooLarge(length) => too_large(length, REQUEST_BYTES_MAX),
+            Failure::TooLarge(length) => too_large_error(length, REQUEST_BYTES_MAX),
         }
     }
 }
@@ -248,7 +248,7 @@ impl Call {
         }
         self.first_attempt_at.get_or_insert(now);
         self.attempt_started_at = now;
-        let local_address = if self.may_use_local { nodes.local(now) } else { None };
+        let local_address = if self.may_use_local { nodes.local_address(now) } else { None };
         self.may_use_local = false;
         self.was_last_attempt_local = local_address.is_some();
         match local_address {

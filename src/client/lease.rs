@@ -31,12 +31,12 @@ pub struct LeaseTime {
 }
 
 impl LeaseTime {
-    /// Starts the timing for a session with this lifetime, whose opening request was sent at `sent`.
+    /// Starts the timing for a session with this lifetime, whose opening request was sent at `sent_at`.
     #[must_use]
-    pub fn new(lifetime: Duration, sent: Instant) -> LeaseTime {
+    pub fn new(lifetime: Duration, sent_at: Instant) -> LeaseTime {
         let (lifetime_min, lifetime_max) = LIFETIMES;
         let lifetime = lifetime.clamp(lifetime_min, lifetime_max);
-        LeaseTime { lifetime, renewed_at: sent, is_lost: false }
+        LeaseTime { lifetime, renewed_at: sent_at, is_lost: false }
     }
 
     /// Returns the time until which the client may rely on the lease, or `None` if it is known to be lost.

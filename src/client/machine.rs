@@ -137,14 +137,14 @@ pub struct ClientMachine {
     /// The timer of each request, with its ID: its next retry, the timeout of its attempt, or its deadline.
     timers: BTreeSet<(Instant, u64)>,
     /// Sessions that this client has opened and that may be open.
-    sessions: SortedMap<LogIndex, Session>,
+    sessions: SortedMap<LogIndex, SessionState>,
     /// Sessions in which a waiting command may get a sequence number now.
-    ready_sessions: BTreeSet<LogIndex>,
+    sessions_to_check: BTreeSet<LogIndex>,
     outputs: VecDeque<ClientOutput>,
 }
 
 #[derive(Clone, Debug)]
-struct Session {
+struct SessionState {
     numbers: Numbers,
     /// Commands that wait for a number, in the order in which they came.
     waiting_request_ids: VecDeque<u64>,
@@ -161,14 +161,14 @@ struct PendingRequest {
     /// Address of the node that got the last attempt, while that attempt may still be answered.
     sent_to: Option<PeerName>,
     /// Earlier attempts that may still be answered.
-    silent_attempts: Vec<SilentAttempt>,
+    timed_out_attempts: Vec<TimedOutAttempt>,
     /// Time of this request's entry in `timers`.
     timer_at: Instant,
 }
 
 /// An attempt that has timed out without an answer.
 #[derive(Clone, Debug)]
-struct SilentAttempt {
+struct TimedOutAttempt {
     /// Number of the attempt within its request.
     number: u64,
     to: PeerName,
@@ -182,7 +182,7 @@ enum RequestKind {
         session: LogIndex,
         command: Bytes,
         /// Sequence number, or `None` while the command waits for one.
-        number: Option<u64>,
+        sequence_number: Option<u64>,
         /// Whether the command is retried under a new sequence number.
         is_retry: bool,
     },
@@ -199,7 +199,7 @@ impl ClientMachine {
             requests: SortedMap::new(),
             timers: BTreeSet::new(),
             sessions: SortedMap::new(),
-            ready_sessions: BTreeSet::new(),
+            sessions_to_check: BTreeSet::new(),
             outputs: VecDeque::new(),
         }
     }
@@ -217,21 +217,21 @@ impl ClientMachine {
             call,
             attempt: 0,
             sent_to: None,
-            silent_attempts: Vec::new(),
+            timed_out_attempts: Vec::new(),
             timer_at: deadline,
         };
         self.timers.insert((deadline, id));
         self.requests.insert(id, pending);
     }
 
-    /// Begins a command in a session. `number` is the reserved sequence number of a renewal or of the session's end. With `None`,
+    /// Begins a command in a session. `sequence_number` is the reserved sequence number of a renewal or of the session's end. With `None`,
     /// the command waits until it is assigned one.
-    fn execute(
+    fn begin_command(
         &mut self,
         id: u64,
         session: LogIndex,
         command: Bytes,
-        number: Option<u64>,
+        sequence_number: Option<u64>,
         deadline: Instant,
     ) {
         if let Err(length_error) = check_length(&command) {
@@ -247,14 +247,14 @@ impl ClientMachine {
             ticket: session_state.numbers.ticket(Numbers::RENEWAL),
             command: Bytes::new(),
         });
-        let has_number = number.is_some();
+        let has_number = sequence_number.is_some();
         if !has_number {
             session_state.waiting_request_ids.push_back(id);
-            self.ready_sessions.insert(session);
+            self.sessions_to_check.insert(session);
         }
         self.add_request(
             id,
-            RequestKind::InSession { session, command, number, is_retry: false },
+            RequestKind::InSession { session, command, sequence_number, is_retry: false },
             &placeholder_request,
             deadline,
         );
@@ -264,8 +264,8 @@ impl ClientMachine {
     }
 
     /// Sends the commands that can get a number now.
-    fn assign_numbers(&mut self) {
-        while let Some(session) = self.ready_sessions.pop_first() {
+    fn assign_sequence_numbers(&mut self) {
+        while let Some(session) = self.sessions_to_check.pop_first() {
             let Some(session_state) = self.sessions.get_mut(&session) else { continue };
             let Some(id) = session_state.waiting_request_ids.front().copied() else {
                 if session_state.numbers.is_drained() {
@@ -273,8 +273,9 @@ impl ClientMachine {
                 }
                 continue;
             };
-            let Some(PendingRequest { kind: RequestKind::InSession { number, is_retry, .. }, .. }) =
-                self.requests.get_mut(&id)
+            let Some(PendingRequest {
+                kind: RequestKind::InSession { sequence_number, is_retry, .. }, ..
+            }) = self.requests.get_mut(&id)
             else {
                 unreachable!("a request that ends leaves the queue");
             };
@@ -282,13 +283,13 @@ impl ClientMachine {
                 // The command must wait until another one has ended.
                 Ok(None) => continue,
                 Ok(assigned_number) => {
-                    *number = assigned_number;
+                    *sequence_number = assigned_number;
                     session_state.waiting_request_ids.pop_front();
                     self.send(id);
                 }
                 Err(error) => self.complete(id, Err(error)),
             }
-            self.ready_sessions.insert(session);
+            self.sessions_to_check.insert(session);
         }
     }
 
@@ -301,11 +302,11 @@ impl ClientMachine {
         };
         let request = match &pending.kind {
             RequestKind::Standalone(request) => request.clone(),
-            RequestKind::InSession { session, command, number, .. } => {
+            RequestKind::InSession { session, command, sequence_number, .. } => {
                 let Some(session_state) = self.sessions.get(session) else {
                     return self.complete(id, Err(ClientError::SessionExpired));
                 };
-                let ticket = session_state.numbers.ticket(number.unwrap_or(Numbers::RENEWAL));
+                let ticket = session_state.numbers.ticket(sequence_number.unwrap_or(Numbers::RENEWAL));
                 Request::Propose(Proposal::Once { ticket, command: command.clone() })
             }
         };
@@ -315,7 +316,7 @@ impl ClientMachine {
         let deadline = pending.call.deadline();
         // A renewal times out sooner, so that another node can still be tried before the lease expires.
         let first_timeout = match &pending.kind {
-            RequestKind::InSession { session, number: Some(Numbers::RENEWAL), .. } => {
+            RequestKind::InSession { session, sequence_number: Some(Numbers::RENEWAL), .. } => {
                 self.sessions.get(session).map_or(ATTEMPT_TIMEOUT, |session_state| {
                     session_state.numbers.time().patience().min(ATTEMPT_TIMEOUT)
                 })
@@ -323,7 +324,7 @@ impl ClientMachine {
             RequestKind::InSession { .. } | RequestKind::Standalone(_) => ATTEMPT_TIMEOUT,
         };
         let mut timeout = first_timeout;
-        for _ in &pending.silent_attempts {
+        for _ in &pending.timed_out_attempts {
             timeout = timeout.saturating_mul(2);
         }
         // To hedge is to send a copy to another node while this attempt is unanswered. Either copy can then arrive after later
@@ -345,7 +346,7 @@ impl ClientMachine {
     fn on_attempt_outcome(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
         let Some(pending) = self.requests.get_mut(&id) else { return };
         // The address of the attempt, or `None` if its outcome is to be ignored.
-        let address = match pending.silent_attempts.iter().find(|silent| silent.number == attempt) {
+        let address = match pending.timed_out_attempts.iter().find(|silent| silent.number == attempt) {
             // A silent attempt was counted as failed when it timed out, so only a late success matters.
             Some(_) if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) => None,
             Some(silent) => {
@@ -364,7 +365,7 @@ impl ClientMachine {
     fn end_attempt(&mut self, id: u64, address: &PeerName, outcome: Result<Reply, Failure>) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
         match pending.call.answered(self.now, address, outcome, &mut self.nodes) {
-            Next::Done(result) => self.handle_result(id, result),
+            Next::Done(result) => self.on_result(id, result),
             Next::AtOnce => self.send(id),
             Next::Pause => {
                 let retry_at = self.now + Call::pause(&mut self.backoff_rng);
@@ -374,17 +375,17 @@ impl ClientMachine {
         }
     }
 
-    fn handle_result(&mut self, id: u64, result: Result<Reply, ClientError>) {
+    fn on_result(&mut self, id: u64, result: Result<Reply, ClientError>) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
         // If the command is retried under a new sequence number, late answers for the old number must not count.
-        pending.silent_attempts.clear();
+        pending.timed_out_attempts.clear();
         match (&mut pending.kind, result) {
             (
                 RequestKind::Standalone(Request::Propose(Proposal::Open { lifetime })),
                 Ok(Reply::Opened { session }),
             ) => {
                 let lease_time = LeaseTime::new(*lifetime, pending.call.attempt_started_at());
-                let session_state = Session {
+                let session_state = SessionState {
                     numbers: Numbers::new(session, lease_time),
                     waiting_request_ids: VecDeque::new(),
                 };
@@ -396,20 +397,20 @@ impl ClientMachine {
             (RequestKind::Standalone(Request::Propose(Proposal::Open { .. })), Ok(Reply::Expired)) => {
                 self.complete(id, Err(ClientError::TooManySessions));
             }
-            (RequestKind::InSession { session, number, is_retry, .. }, Ok(reply)) => {
+            (RequestKind::InSession { session, sequence_number, is_retry, .. }, Ok(reply)) => {
                 let Some(session_state) = self.sessions.get_mut(session) else {
                     return self.complete(id, Err(ClientError::SessionExpired));
                 };
-                let used_number = number.unwrap_or(Numbers::RENEWAL);
-                match session_state.numbers.answered(self.now, used_number, reply, &pending.call) {
+                let used_sequence_number = sequence_number.unwrap_or(Numbers::RENEWAL);
+                match session_state.numbers.answered(self.now, used_sequence_number, reply, &pending.call) {
                     Ok(Some(reply)) => self.complete(id, Ok(reply)),
                     Err(error) => self.complete(id, Err(error)),
                     // The command was never applied, and must be retried under a new number.
                     Ok(None) => {
-                        session_state.numbers.end(used_number);
+                        session_state.numbers.end(used_sequence_number);
                         session_state.waiting_request_ids.push_front(id);
-                        self.ready_sessions.insert(*session);
-                        *number = None;
+                        self.sessions_to_check.insert(*session);
+                        *sequence_number = None;
                         *is_retry = true;
                         let deadline = pending.call.deadline();
                         self.set_timer(id, deadline);
@@ -429,14 +430,14 @@ impl ClientMachine {
     fn remove_request(&mut self, id: u64) {
         let Some(pending) = self.requests.remove(&id) else { return };
         self.timers.remove(&(pending.timer_at, id));
-        if let RequestKind::InSession { session, number, .. } = pending.kind
+        if let RequestKind::InSession { session, sequence_number, .. } = pending.kind
             && let Some(session_state) = self.sessions.get_mut(&session)
         {
-            match number {
-                Some(number) => session_state.numbers.end(number),
+            match sequence_number {
+                Some(sequence_number) => session_state.numbers.end(sequence_number),
                 None => session_state.waiting_request_ids.retain(|waiting_id| *waiting_id != id),
             }
-            self.ready_sessions.insert(session);
+            self.sessions_to_check.insert(session);
         }
     }
 
@@ -464,16 +465,16 @@ impl Machine for ClientMachine {
                 self.send(id);
             }
             ClientInput::Execute { id, session, command, until } => {
-                let number = command.is_empty().then_some(Numbers::RENEWAL);
-                self.execute(id, session, command, number, until);
+                let sequence_number = command.is_empty().then_some(Numbers::RENEWAL);
+                self.begin_command(id, session, command, sequence_number, until);
             }
             ClientInput::End { id, session, until } => {
-                self.execute(id, session, Bytes::new(), Some(Ticket::END), until);
+                self.begin_command(id, session, Bytes::new(), Some(Ticket::END), until);
             }
             ClientInput::Cancel { id } => self.remove_request(id),
             ClientInput::Answered { id, attempt, outcome } => self.on_attempt_outcome(id, attempt, outcome),
         }
-        self.assign_numbers();
+        self.assign_sequence_numbers();
     }
 
     fn handle_timeout(&mut self, now: Instant) {
@@ -484,7 +485,7 @@ impl Machine for ClientMachine {
             let pending = self.requests.get_mut(&id).expect("a timer is removed with its request");
             if let Some(to) = pending.sent_to.take() {
                 // The attempt in flight has timed out.
-                pending.silent_attempts.push(SilentAttempt {
+                pending.timed_out_attempts.push(TimedOutAttempt {
                     number: pending.attempt,
                     to: to.clone(),
                     attempt_started_at: pending.call.attempt_started_at(),
@@ -494,7 +495,7 @@ impl Machine for ClientMachine {
                 // The backoff has ended, or the deadline has passed, in which case `send` fails the request.
                 self.send(id);
             }
-            self.assign_numbers();
+            self.assign_sequence_numbers();
         }
     }
 

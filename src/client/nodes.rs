@@ -36,7 +36,7 @@ pub struct Nodes {
     /// Addresses of the members, once they are known.
     members: Vec<PeerName>,
     /// Node in the process of the client.
-    local: Option<PeerName>,
+    local_address: Option<PeerName>,
     /// Time from which the local node gets queries again, after it could not answer one.
     local_retry_at: Instant,
     /// Node that answered last, or that another one named as the leader.
@@ -59,7 +59,7 @@ impl Nodes {
             configured_count: addresses.len(),
             addresses,
             members: Vec::new(),
-            local: None,
+            local_address: None,
             local_retry_at: Instant::ORIGIN,
             preferred: None,
             next_index: 0,
@@ -87,12 +87,12 @@ impl Nodes {
     ///
     /// It gets the first attempt of each query, because any node can answer queries.
     pub fn set_own(&mut self, address: PeerName) {
-        self.local = Some(address);
+        self.local_address = Some(address);
     }
 
     /// Returns the node in the process of the client, unless it could not answer a short time ago.
-    pub(super) fn local(&self, now: Instant) -> Option<PeerName> {
-        if now >= self.local_retry_at { self.local.clone() } else { None }
+    pub(super) fn local_address(&self, now: Instant) -> Option<PeerName> {
+        if now >= self.local_retry_at { self.local_address.clone() } else { None }
     }
 
     /// Sends queries elsewhere for some time: the node in the process of the client has lost the cluster.

@@ -170,12 +170,12 @@ impl ClientError {
 
 pub(crate) fn check_length(command: &[u8]) -> Result<(), ClientError> {
     if command.len() > COMMAND_BYTES_MAX {
-        return Err(too_large(command.len(), COMMAND_BYTES_MAX));
+        return Err(too_large_error(command.len(), COMMAND_BYTES_MAX));
     }
     Ok(())
 }
 
-pub(super) fn too_large(length: usize, limit: usize) -> ClientError {
+pub(super) fn too_large_error(length: usize, limit: usize) -> ClientError {
     Rejection::TooLarge { length: to_u64(length), limit: to_u64(limit) }.into()
 }
 

@@ -115,7 +115,7 @@ impl RecordPosition {
     }
 
     /// Creates the position of a consumer that leaves out what the leader of `epoch` has before `offset`.
-    pub(super) fn begin(partition: PartitionId, offset: Offset, epoch: LeaderEpoch) -> RecordPosition {
+    pub(super) fn starting_at(partition: PartitionId, offset: Offset, epoch: LeaderEpoch) -> RecordPosition {
         RecordPosition { begun_in: Some(epoch), ..RecordPosition::new(partition, offset) }
     }
 
@@ -129,9 +129,9 @@ impl RecordPosition {
         self.epochs.is_empty() && self.begun_in.is_none()
     }
 
-    /// Moves over records of one epoch, up to `end`.
-    pub(super) fn advance(&mut self, epoch: LeaderEpoch, end: Offset) {
-        if end <= self.offset {
+    /// Moves over records of one epoch, up to `end_offset`.
+    pub(super) fn advance(&mut self, epoch: LeaderEpoch, end_offset: Offset) {
+        if end_offset <= self.offset {
             return;
         }
         if self.epochs.last().is_none_or(|(last_epoch, _)| *last_epoch != epoch) {
@@ -141,7 +141,7 @@ impl RecordPosition {
             self.epochs.remove(0);
             self.begun_in = None;
         }
-        self.offset = end;
+        self.offset = end_offset;
     }
 
     /// Returns whether a record before this position is certainly not the one that was read or left out there.
@@ -217,7 +217,7 @@ mod tests {
     fn position() -> RecordPosition {
         let partition = PartitionId { topic: TopicId::new(8), number: 0 };
         let epoch = LeaderEpoch::new(1);
-        let mut position = RecordPosition::begin(partition, Offset::default(), epoch);
+        let mut position = RecordPosition::starting_at(partition, Offset::default(), epoch);
         position.advance(epoch, Offset::new(100));
         position
     }

@@ -16,7 +16,7 @@ pub(crate) struct ProducerState {
     /// The IDs of the [slots](crate::partition::replica::producers#fencing) without a batch in flight. The last one is used next.
     idle_ids: Vec<ProducerId>,
     /// Unrelated IDs without a batch in flight, for a cluster below the feature level of fencing.
-    idle_unfenced: Vec<Stamps>,
+    idle_unfenced_stamps: Vec<Stamps>,
     id_rng: Stream,
 }
 
@@ -31,7 +31,7 @@ impl ProducerState {
         // The IDs of one producer form an aligned block.
         let first_id = id_rng.draw() / PRODUCER_SLOTS * PRODUCER_SLOTS;
         let idle_ids = (0..PRODUCER_SLOTS).rev().map(|slot| ProducerId::new(first_id + slot)).collect();
-        ProducerState { sequence: 0, idle_ids, idle_unfenced: Vec::new(), id_rng }
+        ProducerState { sequence: 0, idle_ids, idle_unfenced_stamps: Vec::new(), id_rng }
     }
 
     /// Returns the slot for a batch of `record_count` records. At most [`PRODUCER_SLOTS`] batches may be in flight.
@@ -41,7 +41,7 @@ impl ProducerState {
             self.sequence += u64::from(record_count);
             return ProducerSlot::Fencing(Stamp { producer, sequence });
         }
-        let stamps = self.idle_unfenced.pop().unwrap_or_else(|| {
+        let stamps = self.idle_unfenced_stamps.pop().unwrap_or_else(|| {
             let later_id_rng = Seed::new(self.id_rng.draw()).stream("producer of a partition", 0);
             Stamps::new(ProducerId::new(self.id_rng.draw()), later_id_rng)
         });
@@ -68,7 +68,7 @@ impl ProducerState {
             ProducerSlot::Fencing(stamp) => self.idle_ids.push(stamp.producer),
             ProducerSlot::Unfenced(mut stamps) => {
                 stamps.ended(outcome, record_count);
-                self.idle_unfenced.push(*stamps);
+                self.idle_unfenced_stamps.push(*stamps);
             }
         }
     }
@@ -99,10 +99,10 @@ mod tests {
 
     #[test]
     fn batch_beyond_the_last_lane_gets_an_unrelated_producer_id() {
-        let mut identity = ProducerState::new(Seed::new(1).stream("producers", 0));
+        let mut producer_state = ProducerState::new(Seed::new(1).stream("producers", 0));
         let busy: Vec<ProducerId> =
-            (0..PRODUCER_SLOTS).map(|_| identity.begin(1, true).stamp().producer).collect();
-        let surplus = identity.begin(1, true);
+            (0..PRODUCER_SLOTS).map(|_| producer_state.begin(1, true).stamp().producer).collect();
+        let surplus = producer_state.begin(1, true);
         assert!(matches!(surplus, ProducerSlot::Unfenced(_)));
         assert!(!busy.contains(&surplus.stamp().producer));
     }

@@ -50,32 +50,32 @@ pub struct Consumed {
 }
 
 impl Consumed {
-    /// Decodes the records of these batches, starting at the offset `from`.
+    /// Decodes the records of these batches, starting at the offset `start_offset`.
     ///
     /// # Errors
     ///
     /// Fails if a batch is corrupt.
-    pub fn decode(batches: &[Batch], from: Offset) -> Result<Vec<Consumed>, RecordsError> {
+    pub fn decode(batches: &[Batch], start_offset: Offset) -> Result<Vec<Consumed>, RecordsError> {
         let mut consumed = Vec::new();
-        for batch in batches.iter().filter(|batch| from < batch.end()) {
+        for batch in batches.iter().filter(|batch| start_offset < batch.end()) {
             consumed.extend(Consumed::with_offsets(
                 batch,
                 records::decode(&batch.records, batch.count)?,
-                from,
+                start_offset,
             ));
         }
         Ok(consumed)
     }
 
-    /// Gives the decoded records of a batch their offsets, and omits those before `from`.
+    /// Gives the decoded records of a batch their offsets, and omits those before `start_offset`.
     pub(crate) fn with_offsets(
         batch: &Batch,
         records: Vec<Record>,
-        from: Offset,
+        start_offset: Offset,
     ) -> impl Iterator<Item = Consumed> {
         let time = if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
         let with_offset = move |(record, index)| Consumed { offset: batch.first.plus(index), record, time };
-        records.into_iter().zip(0..).map(with_offset).filter(move |consumed| consumed.offset >= from)
+        records.into_iter().zip(0..).map(with_offset).filter(move |consumed| consumed.offset >= start_offset)
     }
 }
 
@@ -114,19 +114,19 @@ pub struct Reader {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Validation {
     /// The position has not been compared with the current leader's log.
-    Unchecked,
+    Unvalidated,
     /// The leader did not return the record before the position, so its log may be shorter. If it is, the next read, at the
     /// position itself, fails as out of range.
     MayBeShorter,
     /// The first record that differs in the log of this leader has an offset from `low` to `high`.
     Bisecting { epoch: LeaderEpoch, low: u64, high: u64 },
     /// The position matches the log of the leader of this epoch.
-    Checked(LeaderEpoch),
+    Validated(LeaderEpoch),
 }
 
 /// What the first record of an answer shows about the leader's log.
-enum Probe {
-    NoRecord,
+enum FirstRecord {
+    Missing,
     /// The record does not contradict the position.
     Matches,
     /// The record has another leader epoch than the one that was read at its offset.
@@ -137,13 +137,13 @@ impl Reader {
     /// Creates a reader that has read nothing yet.
     #[must_use]
     pub fn new(start: StartAt) -> Reader {
-        Reader { start: Some(start), position: None, validation: Validation::Unchecked }
+        Reader { start: Some(start), position: None, validation: Validation::Unvalidated }
     }
 
     /// Creates a reader that continues at a position.
     #[must_use]
     pub fn resume(position: RecordPosition) -> Reader {
-        Reader { start: None, position: Some(position), validation: Validation::Unchecked }
+        Reader { start: None, position: Some(position), validation: Validation::Unvalidated }
     }
 
     /// Returns the position after the last records, or `None` before the first answer.
@@ -155,13 +155,13 @@ impl Reader {
     /// Returns whether the position has been validated against the log of the last leader that answered.
     #[must_use]
     pub fn is_checked(&self) -> bool {
-        matches!(self.validation, Validation::Checked(_))
+        matches!(self.validation, Validation::Validated(_))
     }
 
     /// Returns the leader epoch in which the position was validated.
     #[cfg(feature = "quic-base")]
     pub(crate) fn checked_in(&self) -> Option<LeaderEpoch> {
-        if let Validation::Checked(epoch) = self.validation { Some(epoch) } else { None }
+        if let Validation::Validated(epoch) = self.validation { Some(epoch) } else { None }
     }
 
     /// Returns the next request, for up to `bytes_max` of records. Send it with the leader epoch of its route.
@@ -188,11 +188,13 @@ impl Reader {
             return if let Some(StartAt::Offset(offset)) = self.start { Some(offset) } else { None };
         };
         Some(match self.validation {
-            Validation::Unchecked if !position.has_no_epochs() => {
+            Validation::Unvalidated if !position.has_no_epochs() => {
                 Offset::new(position.offset().value().saturating_sub(1))
             }
             Validation::Bisecting { low, high, .. } => Offset::new(low.midpoint(high)),
-            Validation::Unchecked | Validation::MayBeShorter | Validation::Checked(_) => position.offset(),
+            Validation::Unvalidated | Validation::MayBeShorter | Validation::Validated(_) => {
+                position.offset()
+            }
         })
     }
 
@@ -208,9 +210,9 @@ impl Reader {
         let mut step = next_reader.advance(cluster, partition, epoch, &answer);
         if let ReaderStep::Records(records) = &mut step
             && let Ok(Answer::Consumed { batches, .. }) = &answer
-            && let Some(from) = self.offset()
+            && let Some(next_offset) = self.offset()
         {
-            *records = match Consumed::decode(batches, from) {
+            *records = match Consumed::decode(batches, next_offset) {
                 Ok(decoded) => decoded,
                 Err(error) => return ReaderStep::Refused(error.into()),
             };
@@ -256,13 +258,13 @@ impl Reader {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
         let has_leader_changed = match self.validation {
-            Validation::Checked(known_epoch) | Validation::Bisecting { epoch: known_epoch, .. } => {
+            Validation::Validated(known_epoch) | Validation::Bisecting { epoch: known_epoch, .. } => {
                 known_epoch != epoch
             }
-            Validation::Unchecked | Validation::MayBeShorter => false,
+            Validation::Unvalidated | Validation::MayBeShorter => false,
         };
         if has_leader_changed {
-            self.validation = Validation::Unchecked;
+            self.validation = Validation::Unvalidated;
             return ReaderStep::Again;
         }
         match answer {
@@ -292,8 +294,8 @@ impl Reader {
         };
         match (offset, answer) {
             (Some(offset), _) => {
-                self.position = Some(RecordPosition::begin(partition, offset, epoch));
-                self.validation = Validation::Checked(epoch);
+                self.position = Some(RecordPosition::starting_at(partition, offset, epoch));
+                self.validation = Validation::Validated(epoch);
                 ReaderStep::Again
             }
             (None, Ok(_)) => ReaderStep::Records(Vec::new()),
@@ -309,45 +311,47 @@ impl Reader {
         batches: &[Batch],
     ) -> ReaderStep {
         let is_probe = fetch_offset < position.offset();
-        let probe = match batches.first() {
-            None => Probe::NoRecord,
-            Some(batch) if is_probe && position.contradicts(fetch_offset, batch.epoch) => Probe::Diverges,
-            Some(_) => Probe::Matches,
+        let first_record = match batches.first() {
+            None => FirstRecord::Missing,
+            Some(batch) if is_probe && position.contradicts(fetch_offset, batch.epoch) => {
+                FirstRecord::Diverges
+            }
+            Some(_) => FirstRecord::Matches,
         };
-        match (self.validation, probe) {
-            (Validation::Bisecting { .. }, Probe::NoRecord) => return ReaderStep::Records(Vec::new()),
-            (Validation::Bisecting { high, .. }, Probe::Matches) => {
+        match (self.validation, first_record) {
+            (Validation::Bisecting { .. }, FirstRecord::Missing) => return ReaderStep::Records(Vec::new()),
+            (Validation::Bisecting { high, .. }, FirstRecord::Matches) => {
                 return self.bisect(&position, epoch, fetch_offset.value() + 1, high);
             }
-            (Validation::Bisecting { low, .. }, Probe::Diverges) => {
+            (Validation::Bisecting { low, .. }, FirstRecord::Diverges) => {
                 return self.bisect(&position, epoch, low, fetch_offset.value());
             }
-            (Validation::Unchecked, Probe::Diverges) => {
+            (Validation::Unvalidated, FirstRecord::Diverges) => {
                 return self.bisect(&position, epoch, 0, fetch_offset.value());
             }
-            (Validation::Unchecked, Probe::NoRecord) if is_probe => {
+            (Validation::Unvalidated, FirstRecord::Missing) if is_probe => {
                 self.validation = Validation::MayBeShorter;
                 return ReaderStep::Again;
             }
             (Validation::MayBeShorter, _) => {
-                self.validation = Validation::Unchecked;
+                self.validation = Validation::Unvalidated;
                 return if batches.is_empty() { ReaderStep::Records(Vec::new()) } else { ReaderStep::Again };
             }
-            (Validation::Unchecked | Validation::Checked(_), _) => {}
+            (Validation::Unvalidated | Validation::Validated(_), _) => {}
         }
-        let has_records = batches.last().is_some_and(|last| position.offset() < last.end());
+        let has_new_records = batches.last().is_some_and(|last| position.offset() < last.end());
         if position.has_no_epochs() {
-            position = RecordPosition::begin(position.partition(), position.offset(), epoch);
+            position = RecordPosition::starting_at(position.partition(), position.offset(), epoch);
         }
         for batch in batches.iter() {
             position.advance(batch.epoch, batch.end());
         }
         self.position = Some(position);
-        self.validation = Validation::Checked(epoch);
-        if has_records {
+        self.validation = Validation::Validated(epoch);
+        if has_new_records {
             self.start = None;
         }
-        if is_probe && !has_records { ReaderStep::Again } else { ReaderStep::Records(Vec::new()) }
+        if is_probe && !has_new_records { ReaderStep::Again } else { ReaderStep::Records(Vec::new()) }
     }
 
     /// Handles an answer that retention has deleted the requested record.
@@ -361,7 +365,7 @@ impl Reader {
             return self.bisect(position, epoch, log_start_offset.value(), high);
         }
         let read_until = position.offset();
-        let log_start_position = RecordPosition::begin(position.partition(), log_start_offset, epoch);
+        let log_start_position = RecordPosition::starting_at(position.partition(), log_start_offset, epoch);
         if read_until < log_start_offset && self.start != Some(StartAt::Earliest) {
             return ReaderStep::Stopped(
                 Discontinuity::Deleted { had: read_until, start: log_start_offset },
@@ -370,7 +374,7 @@ impl Reader {
         }
         // Nothing is left to compare, and no record that exists is skipped.
         self.position = Some(log_start_position);
-        self.validation = Validation::Checked(epoch);
+        self.validation = Validation::Validated(epoch);
         ReaderStep::Again
     }
 
@@ -380,7 +384,7 @@ impl Reader {
             self.validation = Validation::Bisecting { epoch, low, high };
             return ReaderStep::Again;
         }
-        self.validation = Validation::Unchecked;
+        self.validation = Validation::Unvalidated;
         let read_until = position.offset();
         let common_prefix = position.before(Offset::new(high));
         if common_prefix.has_no_epochs() {

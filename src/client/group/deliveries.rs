@@ -99,7 +99,7 @@ impl Deliveries {
     }
 
     /// Returns the position after the taken records.
-    pub(super) fn in_progress(&self) -> Option<&RecordPosition> {
+    pub(super) fn position_after_taken(&self) -> Option<&RecordPosition> {
         self.in_progress.as_ref().map(|run| &run.position)
     }
 
@@ -116,7 +116,7 @@ impl Deliveries {
 
     /// Marks the taken records as partly finished. Returns the position before the record at `offset`, but not before a
     /// finished one.
-    pub(super) fn split_at(&mut self, offset: Offset) -> Option<RecordPosition> {
+    pub(super) fn mark_partly_finished(&mut self, offset: Offset) -> Option<RecordPosition> {
         let run = self.in_progress.as_ref()?;
         self.is_partly_finished = true;
         Some(run.position.before(offset.max(run.start_position().offset())))
@@ -142,12 +142,12 @@ impl Deliveries {
     }
 
     /// Drops the waiting records of the partitions that are not wanted.
-    pub(super) fn retain(&mut self, is_wanted: impl Fn(u32) -> bool) {
+    pub(super) fn retain_ready(&mut self, is_wanted: impl Fn(u32) -> bool) {
         self.ready.retain(|run| is_wanted(run.partition_number()));
     }
 
     /// Forgets the taken records if they belong to this partition.
-    pub(super) fn release(&mut self, partition_number: u32) {
+    pub(super) fn forget_taken(&mut self, partition_number: u32) {
         self.in_progress.take_if(|run| run.partition_number() == partition_number);
     }
 }

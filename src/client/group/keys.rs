@@ -148,7 +148,7 @@ mod tests {
     fn stored_value_format_is_stable() {
         let keys = GroupKeys::new("g", "t");
         let partition = PartitionId { topic: TopicId::new(9), number: 3 };
-        let mut position = RecordPosition::begin(partition, Offset::new(10), LeaderEpoch::new(4));
+        let mut position = RecordPosition::starting_at(partition, Offset::new(10), LeaderEpoch::new(4));
         position.advance(LeaderEpoch::new(6), Offset::new(60));
         assert_eq!(keys.decode_position(&[1, 9, 3, 60, 1, 6, 10, 1, 4]), Ok(Some(position)));
         let member = GroupMember { name: "m".to_owned(), partitions: [2, 5].into() };

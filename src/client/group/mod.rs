@@ -8,7 +8,7 @@
 //! # The idea
 //!
 //! All state is in the [key-value store](keys), so nodes know nothing about groups. Each member has an ephemeral key
-//! that lists its partitions. All members watch these keys, and each computes its own [share](share()). There is no coordinator,
+//! that lists its partitions. All members watch these keys, and each computes its own [share](plan_rebalance). There is no coordinator,
 //! and rebalancing is incremental, as in KIP-429.
 //!
 //! ```text
@@ -35,7 +35,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use self::deliveries::Deliveries;
-use self::share::{Rebalance, share};
+use self::share::{Rebalance, plan_rebalance};
 use super::outcome::ClientError;
 use super::position::RecordPosition;
 use crate::application::kv::{
@@ -166,7 +166,7 @@ pub struct Group {
     /// All members by their keys, as of the log index `watched_until`.
     members: SortedMap<Bytes, KnownMember>,
     watched_until: LogIndex,
-    watch: WatchState,
+    watch_state: WatchState,
     /// What this member has to acquire and revoke. `None` if that must be computed again.
     rebalance: Option<Rebalance>,
     /// Partitions that this member owns, by partition number, which is also the key of the maps below.
@@ -184,7 +184,7 @@ pub struct Group {
     requested_commit: Option<RequestedCommit>,
     is_leaving: bool,
     /// The scan or transaction in flight.
-    step: Step,
+    request_state: RequestState,
     outputs: VecDeque<GroupOutput>,
 }
 
@@ -223,7 +223,7 @@ enum WatchState {
 
 /// The scan or transaction in flight. There is at most one, and it runs concurrently with the watch.
 #[derive(Clone, Debug)]
-enum Step {
+enum RequestState {
     Idle,
     /// Reads the committed positions of the partitions with these numbers, in order to acquire them.
     ReadingPositions(Vec<u32>),
@@ -265,7 +265,7 @@ impl Group {
             partition_count,
             members: SortedMap::new(),
             watched_until: LogIndex::default(),
-            watch: WatchState::NeedsScan,
+            watch_state: WatchState::NeedsScan,
             rebalance: None,
             owned: SortedMap::new(),
             revocation_deadlines: SortedMap::new(),
@@ -276,7 +276,7 @@ impl Group {
             next_partition_to_commit: 0,
             requested_commit: None,
             is_leaving: false,
-            step: Step::Writing,
+            request_state: RequestState::Writing,
             outputs: VecDeque::new(),
         };
         group
@@ -307,7 +307,7 @@ impl Group {
     /// Marks the taken records before `offset` as processed. Poll the machine afterwards.
     pub fn finish_before(&mut self, now: Instant, offset: Offset) {
         self.now = now;
-        if let Some(position) = self.deliveries.split_at(offset) {
+        if let Some(position) = self.deliveries.mark_partly_finished(offset) {
             let has_advanced = self.deliveries.drop_before(&position);
             if has_advanced {
                 self.mark_processed(position);
@@ -318,7 +318,8 @@ impl Group {
 
     /// Works as [`GroupInput::Commit`] for the taken records before `offset`. Poll the machine afterwards.
     pub fn commit_before(&mut self, now: Instant, offset: Offset, changes: Transaction) {
-        self.requested_commit = Some(RequestedCommit { changes, position: self.deliveries.split_at(offset) });
+        self.requested_commit =
+            Some(RequestedCommit { changes, position: self.deliveries.mark_partly_finished(offset) });
         self.handle_timeout(now);
     }
 
@@ -334,7 +335,7 @@ impl Group {
     #[must_use]
     pub fn reads(&self, partition_number: u32, token: LogIndex) -> bool {
         let is_owned = self.owned.get(&partition_number).is_some_and(|owned| owned.token == token);
-        let is_active = !self.is_leaving && !matches!(self.step, Step::Ended);
+        let is_active = !self.is_leaving && !matches!(self.request_state, RequestState::Ended);
         is_owned && is_active && !self.revocation_deadlines.contains_key(&partition_number)
     }
 
@@ -347,19 +348,20 @@ impl Group {
     /// Returns whether the application has taken unfinished records of a partition that the member still owns.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.deliveries.in_progress().is_some()
+        self.deliveries.position_after_taken().is_some()
     }
 
     /// Returns whether a [`GroupInput::Commit`] is in progress. Do not pass another one while it is.
     #[must_use]
     pub fn is_committing(&self) -> bool {
-        self.requested_commit.is_some() || matches!(self.step, Step::Committing { .. })
+        self.requested_commit.is_some() || matches!(self.request_state, RequestState::Committing { .. })
     }
 
     /// Returns whether the member owns its full share of partitions, and has reached the end of each.
     #[must_use]
     pub fn is_at_end(&self) -> bool {
-        let has_full_share = self.rebalance.as_ref().is_some_and(|share| share.quota == self.owned.len());
+        let has_full_share =
+            self.rebalance.as_ref().is_some_and(|rebalance| rebalance.quota == self.owned.len());
         if !has_full_share || self.is_leaving {
             return false;
         }
@@ -378,14 +380,14 @@ impl Group {
                 self.rebalance = None;
             }
             GroupInput::Scanned(page) => self.on_page(page)?,
-            GroupInput::Watched(None) => self.watch = WatchState::NeedsScan,
+            GroupInput::Watched(None) => self.watch_state = WatchState::NeedsScan,
             GroupInput::Watched(Some(Changes { changes, until })) => {
                 let watched_until = self.watched_until;
                 for change in changes.into_iter().filter(|change| watched_until < change.at) {
                     self.update_member(change.key, change.after)?;
                 }
                 self.watched_until = watched_until.max(until);
-                self.watch = WatchState::Idle;
+                self.watch_state = WatchState::Idle;
             }
             GroupInput::Transacted(transacted) => self.on_transacted(transacted)?,
             GroupInput::Read(batch) => {
@@ -406,12 +408,14 @@ impl Group {
                 }
             }
             GroupInput::Commit(changes) => {
-                self.requested_commit =
-                    Some(RequestedCommit { changes, position: self.deliveries.in_progress().cloned() })
+                self.requested_commit = Some(RequestedCommit {
+                    changes,
+                    position: self.deliveries.position_after_taken().cloned(),
+                })
             }
             GroupInput::Leave => {
                 self.is_leaving = true;
-                self.deliveries.retain(|_| false);
+                self.deliveries.retain_ready(|_| false);
             }
         }
         Ok(())
@@ -436,7 +440,7 @@ impl Group {
     }
 
     fn on_page(&mut self, mut page: Page) -> Result<(), ClientError> {
-        if let Step::ReadingPositions(partition_numbers) = &self.step {
+        if let RequestState::ReadingPositions(partition_numbers) = &self.request_state {
             let mut entries: SortedMap<Bytes, Entry> = page.entries.into_iter().collect();
             let keys = partition_numbers
                 .iter()
@@ -446,11 +450,14 @@ impl Group {
             let position_entries = keys_in_page
                 .map(|(partition_number, key)| (partition_number, entries.remove(&key)))
                 .collect();
-            self.scan(self.keys.members(), Step::ReadingMembers { position_entries, earlier_pages: None });
+            self.scan(
+                self.keys.members(),
+                RequestState::ReadingMembers { position_entries, earlier_pages: None },
+            );
             return Ok(());
         }
-        let step = core::mem::replace(&mut self.step, Step::Idle);
-        if let Step::ReadingMembers { position_entries, earlier_pages } = step {
+        let request_state = core::mem::replace(&mut self.request_state, RequestState::Idle);
+        if let RequestState::ReadingMembers { position_entries, earlier_pages } = request_state {
             if let Some(earlier_pages) = earlier_pages {
                 // The watch continues after the first page, so it also reports what has changed between the pages.
                 page.at = earlier_pages.at;
@@ -459,7 +466,7 @@ impl Group {
             if let Some(next_key) = page.next.take() {
                 self.scan(
                     self.keys.members().starting_at(next_key),
-                    Step::ReadingMembers { position_entries, earlier_pages: Some(page) },
+                    RequestState::ReadingMembers { position_entries, earlier_pages: Some(page) },
                 );
                 return Ok(());
             }
@@ -471,8 +478,8 @@ impl Group {
                     self.update_member(key, Some(entry))?;
                 }
             }
-            if self.watch == WatchState::NeedsScan {
-                self.watch = WatchState::Idle;
+            if self.watch_state == WatchState::NeedsScan {
+                self.watch_state = WatchState::Idle;
             }
             self.acquire_unowned(position_entries)?;
         }
@@ -503,7 +510,7 @@ impl Group {
             acquired.push((partition_number, self.keys.decode_position(&value)?));
             transaction = transaction.when(key.clone(), unchanged_test).then(Operation::put(key, value));
         }
-        self.transact(transaction, Step::Acquiring(acquired));
+        self.transact(transaction, RequestState::Acquiring(acquired));
         Ok(())
     }
 
@@ -515,8 +522,8 @@ impl Group {
             return Err(ClientError::LeaseLost);
         }
         self.is_storing_positions = false;
-        match core::mem::replace(&mut self.step, Step::Idle) {
-            Step::Acquiring(acquired) if transacted.is_met => {
+        match core::mem::replace(&mut self.request_state, RequestState::Idle) {
+            RequestState::Acquiring(acquired) if transacted.is_met => {
                 self.rebalance = None;
                 for (partition_number, position) in acquired {
                     self.owned
@@ -528,7 +535,7 @@ impl Group {
                     });
                 }
             }
-            Step::Committing { operation_count, positions } => {
+            RequestState::Committing { operation_count, positions } => {
                 if transacted.is_met {
                     for position in &positions {
                         self.uncommitted_positions.remove(&position.partition().number);
@@ -540,13 +547,13 @@ impl Group {
                 }
                 self.outputs.push_back(GroupOutput::Committed(transacted));
             }
-            Step::Leaving => self.end(Ok(())),
-            Step::Idle
-            | Step::ReadingPositions(_)
-            | Step::ReadingMembers { .. }
-            | Step::Acquiring(_)
-            | Step::Writing
-            | Step::Ended => {}
+            RequestState::Leaving => self.end(Ok(())),
+            RequestState::Idle
+            | RequestState::ReadingPositions(_)
+            | RequestState::ReadingMembers { .. }
+            | RequestState::Acquiring(_)
+            | RequestState::Writing
+            | RequestState::Ended => {}
         }
         Ok(())
     }
@@ -563,29 +570,30 @@ impl Group {
             let partitions_by_rank: Vec<&BTreeSet<u32>> =
                 partitions_by_join_index.values().copied().collect();
             let rank = partitions_by_join_index.range(..joined_at).count();
-            let share = share(self.partition_count, &partitions_by_rank, rank);
-            for partition_number in &share.to_revoke {
+            let rebalance = plan_rebalance(self.partition_count, &partitions_by_rank, rank);
+            for partition_number in &rebalance.to_revoke {
                 self.revocation_deadlines.entry(*partition_number).or_insert_with(|| {
                     self.outputs.push_back(GroupOutput::Stop(*partition_number));
                     self.now + self.settings.hand_over_within
                 });
             }
             self.deliveries
-                .retain(|partition_number| !self.revocation_deadlines.contains_key(&partition_number));
-            self.rebalance = Some(share);
+                .retain_ready(|partition_number| !self.revocation_deadlines.contains_key(&partition_number));
+            self.rebalance = Some(rebalance);
         }
         Ok(self.rebalance.as_ref().expect("the rebalance was computed above"))
     }
 
     /// Begins the most urgent request, unless one is in progress.
     fn begin_next_request(&mut self) -> Result<(), ClientError> {
-        if !matches!(self.step, Step::Idle) {
+        if !matches!(self.request_state, RequestState::Idle) {
             return Ok(());
         }
-        match self.watch {
+        match self.watch_state {
             WatchState::NeedsScan => {
-                let step = Step::ReadingMembers { position_entries: Vec::new(), earlier_pages: None };
-                self.scan(self.keys.members(), step);
+                let request_state =
+                    RequestState::ReadingMembers { position_entries: Vec::new(), earlier_pages: None };
+                self.scan(self.keys.members(), request_state);
                 return Ok(());
             }
             WatchState::Idle => {
@@ -593,7 +601,7 @@ impl Group {
             }
             WatchState::Waiting => {}
         }
-        self.watch = WatchState::Waiting;
+        self.watch_state = WatchState::Waiting;
         let to_acquire: Vec<u32> =
             self.update_rebalance()?.to_acquire.iter().take(positions_max()).copied().collect();
         // A revoked partition is released once the application has finished its records, or at its deadline.
@@ -613,15 +621,18 @@ impl Group {
         } else if !releasable_partitions.is_empty() {
             self.release(&releasable_partitions);
         } else if !self.uncommitted_positions.is_empty() && is_commit_due {
-            self.commit_positions(None);
+            self.commit_positions_except(None);
         } else if self.is_leaving {
-            self.transact(Transaction::new().then(Operation::delete(self.member_key.clone())), Step::Leaving);
+            self.transact(
+                Transaction::new().then(Operation::delete(self.member_key.clone())),
+                RequestState::Leaving,
+            );
         } else if let Some(first_partition) = to_acquire.first()
             && let Some(last_partition) = to_acquire.last()
         {
             let range =
                 Range::between(self.keys.position(*first_partition), self.keys.position(last_partition + 1));
-            self.scan(range, Step::ReadingPositions(to_acquire));
+            self.scan(range, RequestState::ReadingPositions(to_acquire));
         }
         Ok(())
     }
@@ -639,15 +650,15 @@ impl Group {
         if !positions.is_empty() && operation_count + positions.len() > positions_max() {
             // They do not fit into one transaction, so the positions of the other partitions are committed first.
             self.requested_commit = Some(RequestedCommit { changes, position });
-            return self.commit_positions(committed_partition);
+            return self.commit_positions_except(committed_partition);
         }
         positions.extend(position);
         changes.then.extend(positions.iter().map(|position| self.keys.store(position)));
-        self.transact(changes, Step::Committing { operation_count, positions });
+        self.transact(changes, RequestState::Committing { operation_count, positions });
     }
 
     /// Commits as many positions of processed records as fit into one transaction.
-    fn commit_positions(&mut self, skipped_partition: Option<u32>) {
+    fn commit_positions_except(&mut self, skipped_partition: Option<u32>) {
         let is_not_skipped =
             |partition_number: &u32, _: &mut RecordPosition| Some(*partition_number) != skipped_partition;
         let due_positions: Vec<_> = self
@@ -666,7 +677,7 @@ impl Group {
         }
         self.is_storing_positions = !due_positions.is_empty();
         let put_operations = due_positions.iter().map(|(_, position)| self.keys.store(position)).collect();
-        self.transact(Transaction { then: put_operations, ..Transaction::new() }, Step::Writing);
+        self.transact(Transaction { then: put_operations, ..Transaction::new() }, RequestState::Writing);
     }
 
     /// Gives up revoked partitions, and commits their positions in the same transaction.
@@ -675,7 +686,7 @@ impl Group {
         for partition_number in partition_numbers {
             self.owned.remove(partition_number);
             self.revocation_deadlines.remove(partition_number);
-            self.deliveries.release(*partition_number);
+            self.deliveries.forget_taken(*partition_number);
             transaction.then.extend(
                 self.uncommitted_positions
                     .remove(partition_number)
@@ -684,7 +695,7 @@ impl Group {
         }
         self.rebalance = None;
         self.is_storing_positions = !transaction.then.is_empty();
-        self.transact(transaction.then(self.put_member_operation([])), Step::Writing);
+        self.transact(transaction.then(self.put_member_operation([])), RequestState::Writing);
     }
 
     /// Returns the operation that writes the key of this member, with its partitions and `acquired_partitions`.
@@ -696,21 +707,21 @@ impl Group {
         Operation::hold(self.member_key.clone(), keys::encode(&member))
     }
 
-    fn scan(&mut self, range: Range, step: Step) {
-        self.step = step;
+    fn scan(&mut self, range: Range, request_state: RequestState) {
+        self.request_state = request_state;
         self.outputs.push_back(GroupOutput::Scan(Scan::of(range)));
     }
 
     /// Executes a transaction, unless this member was removed.
-    fn transact(&mut self, transaction: Transaction, step: Step) {
+    fn transact(&mut self, transaction: Transaction, request_state: RequestState) {
         let fenced_transaction = transaction.when(self.member_key.clone(), Test::Present);
         let otherwise = vec![Operation::get(self.member_key.clone())];
-        self.step = step;
+        self.request_state = request_state;
         self.outputs.push_back(GroupOutput::Transact(Transaction { otherwise, ..fenced_transaction }));
     }
 
     fn end(&mut self, result: Result<(), ClientError>) {
-        self.step = Step::Ended;
+        self.request_state = RequestState::Ended;
         self.deliveries = Deliveries::default();
         self.rebalance = None;
         self.outputs.push_back(GroupOutput::Ended(result));
@@ -723,7 +734,7 @@ impl Machine for Group {
 
     fn handle(&mut self, now: Instant, input: GroupInput) {
         self.now = now;
-        if matches!(self.step, Step::Ended) {
+        if matches!(self.request_state, RequestState::Ended) {
             return;
         }
         if let Err(error) = self.on_input(input).and_then(|()| self.begin_next_request()) {
@@ -743,7 +754,7 @@ impl Machine for Group {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if !matches!(self.step, Step::Idle) {
+        if !matches!(self.request_state, RequestState::Idle) {
             return None;
         }
         let commit_deadline = (!self.uncommitted_positions.is_empty()).then_some(self.next_commit_at);

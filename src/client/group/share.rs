@@ -19,22 +19,26 @@ pub(super) struct Rebalance {
 }
 
 /// Returns the share of the member at `rank`. `owned_by_rank` has the partitions of all members, the oldest member first.
-pub(super) fn share(partition_count: u32, owned_by_rank: &[&BTreeSet<u32>], rank: usize) -> Rebalance {
-    let total = to_usize(partition_count);
-    let quota = |rank: usize| {
-        let smaller_quota = total / owned_by_rank.len();
-        if rank < total % owned_by_rank.len() { smaller_quota + 1 } else { smaller_quota }
+pub(super) fn plan_rebalance(
+    partition_count: u32,
+    owned_by_rank: &[&BTreeSet<u32>],
+    rank: usize,
+) -> Rebalance {
+    let partition_total = to_usize(partition_count);
+    let quota_of = |rank: usize| {
+        let smaller_quota = partition_total / owned_by_rank.len();
+        if rank < partition_total % owned_by_rank.len() { smaller_quota + 1 } else { smaller_quota }
     };
-    let shortfall =
-        |rank: usize| quota(rank).saturating_sub(owned_by_rank[rank].range(..partition_count).count());
+    let shortfall_of =
+        |rank: usize| quota_of(rank).saturating_sub(owned_by_rank[rank].range(..partition_count).count());
     let owned_by_anyone: BTreeSet<u32> = owned_by_rank.iter().copied().flatten().copied().collect();
-    let unowned = (0..partition_count).filter(|number| !owned_by_anyone.contains(number));
-    let kept_count = quota(rank) - shortfall(rank);
-    let acquired_by_older_members: usize = (0..rank).map(shortfall).sum();
+    let unowned = (0..partition_count).filter(|partition_number| !owned_by_anyone.contains(partition_number));
+    let kept_count = quota_of(rank) - shortfall_of(rank);
+    let acquired_by_older_members: usize = (0..rank).map(shortfall_of).sum();
     Rebalance {
-        quota: quota(rank),
+        quota: quota_of(rank),
         to_revoke: owned_by_rank[rank].iter().skip(kept_count).copied().collect(),
-        to_acquire: unowned.skip(acquired_by_older_members).take(shortfall(rank)).collect(),
+        to_acquire: unowned.skip(acquired_by_older_members).take(shortfall_of(rank)).collect(),
     }
 }
 
@@ -46,7 +50,7 @@ mod tests {
         let owned: Vec<BTreeSet<u32>> = owned.iter().map(|own| own.iter().copied().collect()).collect();
         let owned: Vec<_> = owned.iter().collect();
         (0..owned.len())
-            .map(|rank| share(partitions, &owned, rank))
+            .map(|rank| plan_rebalance(partitions, &owned, rank))
             .map(|it| (it.to_revoke, it.to_acquire))
             .collect()
     }
