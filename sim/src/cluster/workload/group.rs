@@ -135,9 +135,9 @@ impl Plan {
         })
     }
 
-    fn options(&self, actor: &Actor, name: &str) -> GroupOptions {
+    fn options(&self, actor: &Actor, member_name: &str) -> GroupOptions {
         let mut options = GroupOptions::from(GroupSettings {
-            member: name.to_owned(),
+            member: member_name.to_owned(),
             begins_at_end: self.begins_at_end,
             lifetime: random_lifetime(actor),
             commit_interval: actor.random_millis(50, 2500),
@@ -166,12 +166,12 @@ impl Plan {
 
     /// Joins the group and processes records, until the member leaves or crashes, or the backlog is drained.
     async fn participate(&self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
-        let name = format!("member {}.{}", actor.program_id, actor.millis_elapsed());
+        let member_name = format!("member {}.{}", actor.program_id, actor.millis_elapsed());
         let join_request = GroupConsumer::join_with(
             Arc::clone(&manager),
             GROUP_NAME,
             FIRST_TOPIC,
-            self.options(actor, &name),
+            self.options(actor, &member_name),
         );
         let Ok(mut member) = actor.call_with(group_needs(), join_request).await else { return };
         let mut last_batch: Option<ProcessedBatch> = None;
@@ -183,7 +183,7 @@ impl Plan {
                 && received_at.elapsed() < REVOCATION_TIMEOUT / 8
                 && self.guarantee == Guarantee::AtLeastOnce
             {
-                let member = name.clone();
+                let member = member_name.clone();
                 let at = actor.progress().last_index;
                 actor.report(WorkloadEvent::Delivered(Delivery::Finished { member, position, at }));
             }
@@ -211,7 +211,7 @@ impl Plan {
                 break;
             }
             if actor.injects_fault_one_in(30) {
-                self.administer(actor, client, &manager).await;
+                self.rewind_or_evict(actor, client, &manager).await;
             }
         }
         if let Some(batch) = &last_batch {
@@ -297,7 +297,7 @@ impl Plan {
     }
 
     /// Acts as an operator: rewinds the group if the guarantee allows duplicates, and otherwise evicts its members.
-    async fn administer(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
+    async fn rewind_or_evict(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
         let positions = GroupPositions::new(Arc::clone(manager), GROUP_NAME, FIRST_TOPIC);
         if self.guarantee != Guarantee::AtLeastOnce || self.begins_at_end {
             actor

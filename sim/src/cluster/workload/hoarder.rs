@@ -9,22 +9,22 @@ use rivven_cluster::node::{Caller, Rejection};
 use tokio::time::{Instant, sleep_until};
 
 use super::actor::{Actor, Phase};
-use super::default_app::{DISCARD, HIDDEN_HOARD, HOARD};
+use super::default_app::{ADD_LARGE_ROW, ADD_LARGE_ROW_UNDECLARED, DELETE_LARGE_ROWS};
 use crate::cluster::checkers::Rule;
 use crate::cluster::observe::coverage::Mark;
 
 /// Number of hoarders in a run.
 pub(super) const HOARDER_COUNT: u64 = 6;
 /// Number of writes per hoarder that would overfill an empty disk.
-const WRITES_MAX: u32 = 60;
+const FILL_WRITES_MAX: u32 = 60;
 /// Number of deletions, about a second apart, after which a healed cluster must have free space.
-const DELETIONS_MAX: u32 = 8;
+const DELETION_ATTEMPTS_MAX: u32 = 8;
 /// Duration of a burst of commands.
 const BURST_DURATION: Duration = Duration::from_millis(2500);
 
 /// Writes for as long as the faults last. Afterwards, fills the disks, and checks that a deletion frees space.
 pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
-    let command = if hides_growth { HIDDEN_HOARD } else { HOARD };
+    let command = if hides_growth { ADD_LARGE_ROW_UNDECLARED } else { ADD_LARGE_ROW };
     let client = actor.open_client(Caller::Client);
     while actor.phase() == Phase::Faults {
         if write_hits_full_disk(&actor, &client, command).await {
@@ -36,13 +36,13 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
         }
         actor.sleep_random_millis(1, 10).await;
     }
-    for _ in 0..WRITES_MAX {
+    for _ in 0..FILL_WRITES_MAX {
         if actor.is_work_over() || write_hits_full_disk(&actor, &client, command).await {
             break;
         }
     }
     let mut was_deletion_answered = false;
-    for _ in 0..DELETIONS_MAX {
+    for _ in 0..DELETION_ATTEMPTS_MAX {
         if delete_data(&actor, &client).await {
             was_deletion_answered = true;
         }
@@ -71,7 +71,7 @@ pub(super) async fn send_burst(actor: Actor, at_ms: u64) {
     let ends_at = Instant::now() + BURST_DURATION;
     while Instant::now() < ends_at {
         // The call checks its error, and the command has no answer.
-        let _ = actor.call(client.propose(own_command(DISCARD))).await;
+        let _ = actor.call(client.propose(own_command(DELETE_LARGE_ROWS))).await;
         actor.sleep_random_millis(1, 40).await;
     }
 }
@@ -92,7 +92,7 @@ async fn delete_data(actor: &Actor, client: &Client) -> bool {
     let mut is_refused = false;
     loop {
         let deletion = async {
-            let result = client.propose(own_command(DISCARD)).await;
+            let result = client.propose(own_command(DELETE_LARGE_ROWS)).await;
             if matches!(result, Err(ClientError::Rejected(Rejection::DiskFull))) {
                 is_refused = true;
             }

@@ -63,13 +63,13 @@ pub(super) async fn add_joiner(actor: Actor) {
 }
 
 /// Raises the feature level as soon as the cluster allows it, or just when a node is rolled back.
-pub(super) async fn raise_level(actor: Actor) {
+pub(super) async fn raise_feature_level(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
     actor.wait_until(actor.shape().upgrade_at.max(actor.shape().downgrade_at)).await;
     while actor.phase() == Phase::Faults {
         let Ok((_, metadata)) = client.metadata().await else { return };
         let command = Command::SetFeatureLevel { from: metadata.feature_level(), to: FEATURE_LEVEL };
-        if client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok()) {
+        if client.propose_metadata(command).await.is_ok_and(|receipt| receipt.answer.is_ok()) {
             return;
         }
         actor.sleep_random_millis(20, 200).await;
@@ -80,8 +80,8 @@ pub(super) async fn raise_level(actor: Actor) {
 async fn reassign(actor: &Actor, client: &Client, window: &Window) {
     if let Ok((_, metadata)) = client.metadata().await
         && let Some(command) = actor.draw(|rng| move_replicas(&metadata, rng))
-        && let Ok(ordered) = client.propose_metadata(command).await
-        && ordered.answer == Ok(Outcome::Changed)
+        && let Ok(receipt) = client.propose_metadata(command).await
+        && receipt.answer == Ok(Outcome::Changed)
     {
         actor.report_effect(window);
     }

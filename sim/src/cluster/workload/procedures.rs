@@ -45,14 +45,14 @@ struct Operator {
     actor: Actor,
     client: Client,
     /// Number of hosts that should have a member.
-    host_count: usize,
+    expected_member_count: usize,
 }
 
 /// Carries out the procedures, one after the other.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no procedures")]
 pub(super) async fn run_procedures(actor: Actor, procedures: Vec<Window>) {
-    let host_count = to_usize(actor.shape().nodes);
-    let mut operator = Operator { client: actor.open_client(Caller::Operator), actor, host_count };
+    let expected_member_count = to_usize(actor.shape().nodes);
+    let mut operator = Operator { client: actor.open_client(Caller::Operator), actor, expected_member_count };
     for window in procedures {
         operator.actor.wait_until(window.begins).await;
         match &window.fault {
@@ -70,12 +70,12 @@ pub(super) async fn run_procedures(actor: Actor, procedures: Vec<Window>) {
 
 /// Begins and cancels joins before and after a loss of data, so that the lost log has assigned IDs.
 pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
-    let host_count = to_usize(actor.shape().nodes);
-    let operator = Operator { client: actor.open_client(Caller::Operator), actor, host_count };
+    let expected_member_count = to_usize(actor.shape().nodes);
+    let operator = Operator { client: actor.open_client(Caller::Operator), actor, expected_member_count };
     let Operator { actor, client, .. } = &operator;
     actor.wait_until(data_loss.begins.saturating_sub(2000)).await;
     // A token must not take the ID of a host that has not joined yet.
-    if !client.members().await.is_ok_and(|members| members.members.len() == host_count) {
+    if !client.members().await.is_ok_and(|members| members.members.len() == expected_member_count) {
         return;
     }
     let unused_host = actor.shape().nodes + 1;
@@ -94,7 +94,7 @@ fn address_of(host: u64) -> PeerName {
 }
 
 /// Returns the hosts of the members, each with its node.
-fn hosts_of(members: &Members) -> Vec<(u64, NodeId)> {
+fn hosts_and_nodes_of(members: &Members) -> Vec<(u64, NodeId)> {
     let hosts = members
         .members
         .iter()
@@ -143,8 +143,8 @@ impl Operator {
     /// Manual: Operating, "Readiness". Returns the number of each host with the ID of its node.
     async fn wait_all_ready(&self) -> Vec<(u64, NodeId)> {
         let attempt = || async {
-            let hosts = hosts_of(&self.client.members().await.map_err(error_text)?);
-            if hosts.len() != self.host_count {
+            let hosts = hosts_and_nodes_of(&self.client.members().await.map_err(error_text)?);
+            if hosts.len() != self.expected_member_count {
                 return Err(format!("the members are {hosts:?}"));
             }
             for (host, _) in &hosts {
@@ -173,7 +173,7 @@ impl Operator {
             if is_connected && !was_ready {
                 // The client asks for the members after its first answer, and the node may have lost power in between.
                 self.actor.report(WorkloadEvent::Exempt(Exemption::LostBeforeDiscovery));
-            } else if is_connected && self.host_count > 2 {
+            } else if is_connected && self.expected_member_count > 2 {
                 let attempt = || async { client.metadata().await.map_err(error_text) };
                 self.retry("a client that was given only the stopped node has found another", attempt).await;
             }
@@ -440,7 +440,7 @@ impl Operator {
             self.join_and_cancel(host).await;
         }
         self.join(host).await;
-        self.host_count += 1;
+        self.expected_member_count += 1;
         self.wait_ready(host).await;
         if !self.actor.shape().has_partitions() {
             return;
@@ -471,10 +471,10 @@ impl Operator {
         let remover = if self.actor.one_in(2) { &own_client } else { &self.client };
         let remove = || async { remover.change_members(vec![Step::Remove(node)]).await.map_err(error_text) };
         let members = self.retry("the node is removed", remove).await;
-        self.host_count -= 1;
+        self.expected_member_count -= 1;
         self.wait_all_ready().await;
         let Some((leader_host, _)) =
-            hosts_of(&members).into_iter().find(|(_, member)| Some(*member) == members.leader)
+            hosts_and_nodes_of(&members).into_iter().find(|(_, member)| Some(*member) == members.leader)
         else {
             return;
         };

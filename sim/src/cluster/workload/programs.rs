@@ -112,9 +112,9 @@ impl Programs {
 /// Returns the programs that change the access policy, and those that probe it.
 fn access_programs(scenario: &Scenario, new_actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
     let mut programs = tenants::all_programs(&new_actor);
-    programs.push(Box::pin(suspensions::change_policies(new_actor())));
+    programs.push(Box::pin(suspensions::restrict_programs(new_actor())));
     if scenario.world == WorldKind::Turmoil {
-        programs.push(Box::pin(suspensions::report_lapse(new_actor())));
+        programs.push(Box::pin(suspensions::report_certificate_lapse(new_actor())));
     }
     if scenario.shape.suspends_access && scenario.shape.trial.is_some() {
         programs.push(Box::pin(evictions::evict(new_actor())));
@@ -131,7 +131,7 @@ fn topic_programs(shape: &Shape, new_actor: impl Fn() -> Actor) -> Vec<BoxFuture
     let producers = records::Workload::new(&new_actor);
     let consumers = [new_actor(), new_actor()];
     if shape.has_scheduled_upgrade() && process_actor.one_in(2) {
-        programs.push(Box::pin(operator::raise_level(new_actor())));
+        programs.push(Box::pin(operator::raise_feature_level(new_actor())));
     }
     programs.push(Box::pin(async move {
         let Some(manager) = records::open_manager(

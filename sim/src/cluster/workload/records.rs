@@ -29,7 +29,7 @@ const ANY_ACKS_PRODUCER: usize = 0;
 /// Index of the producer that writes steadily if one node is at a distant site.
 const STEADY_PRODUCER: usize = 1;
 /// Index of the producer that may have a timeout of a few milliseconds.
-const HASTY_PRODUCER: usize = 2;
+const SHORT_TIMEOUT_PRODUCER: usize = 2;
 /// Number of unacknowledged records above which a producer waits.
 const PENDING_RECORDS_MAX: usize = 6;
 
@@ -46,8 +46,9 @@ impl Workload {
         for (index, actor) in self.0.into_iter().enumerate() {
             let random_acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).expect("there are three");
             let acks = if index == ANY_ACKS_PRODUCER { random_acks } else { Acks::All };
-            let has_short_timeout =
-                index == HASTY_PRODUCER && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
+            let has_short_timeout = index == SHORT_TIMEOUT_PRODUCER
+                && actor.shape().has_hasty_producer
+                && actor.shape().trial.is_none();
             let timeout = if actor.shape().has_defaults {
                 ProducerSettings::default().timeout
             } else if has_short_timeout {
@@ -102,9 +103,9 @@ pub(super) fn random_partition(actor: &Actor, manager: &PartitionManager) -> Opt
 
 /// Writes a few records at a time: to one partition, by key, or round-robin.
 async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeout: Duration) {
-    let linger = if actor.one_in(3) { actor.random_millis(1, 1000) } else { Duration::ZERO };
+    let extra_timeout = if actor.one_in(3) { actor.random_millis(1, 1000) } else { Duration::ZERO };
     let batch_bytes = actor.pick([1, 500, 20_000]).expect("there are three");
-    let settings = ProducerSettings { acks, timeout, patience: linger, batch_bytes, batch_records: 3 };
+    let settings = ProducerSettings { acks, timeout, patience: extra_timeout, batch_bytes, batch_records: 3 };
     let mut producers = SortedMap::new();
     let mut sequence = 0;
     let mut pending_sends = JoinSet::new();

@@ -16,16 +16,16 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 
 /// Restricts the programs as soon as the cluster can. If the run has suspensions, it stays until the cluster has settled.
-pub(super) async fn change_policies(actor: Actor) {
+pub(super) async fn restrict_programs(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
     actor.until_phase(Phase::WorkOver, restore_access(&actor, &operator)).await;
-    let last_phase = if actor.shape().trial.is_some() { Phase::Healed } else { Phase::Faults };
+    let last_suspension_phase = if actor.shape().trial.is_some() { Phase::Healed } else { Phase::Faults };
     let mut is_suspended = false;
     let suspensions = async {
         while actor.shape().suspends_access {
             sleep(actor.random_millis(300, 1000)).await;
             actor.wait_while_idle(Traffic::Log).await;
-            is_suspended = actor.phase() <= last_phase && actor.one_in(6);
+            is_suspended = actor.phase() <= last_suspension_phase && actor.one_in(6);
             if is_suspended {
                 actor.report(WorkloadEvent::SuspensionBegins);
                 if actor.call(suspend_access(&actor, &operator)).await.is_ok() {
@@ -95,7 +95,7 @@ async fn restore_access(actor: &Actor, operator: &Client) {
 }
 
 /// Tells the checkers of the time in which the certificates of the programs are not renewed.
-pub(super) async fn report_lapse(actor: Actor) {
+pub(super) async fn report_certificate_lapse(actor: Actor) {
     let Some(lapse) = actor.shape().certificate_lapse() else { return };
     actor.until_phase(Phase::Settled, actor.wait_until(lapse.start * 1000)).await;
     actor.report(WorkloadEvent::SuspensionBegins);

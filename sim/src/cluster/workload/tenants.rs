@@ -29,7 +29,7 @@ use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};
 
 /// Number of the cluster's first CA, as opposed to the one that replaces it in a rotation.
-const FIRST_ISSUER: usize = 0;
+const FIRST_AUTHORITY: usize = 0;
 /// Number of requests that a tenant sends before it fetches the members again.
 const REQUESTS_PER_ROUND: u32 = 8;
 /// The first of the [`TENANT_KEYS`] that belong to a barrier.
@@ -76,7 +76,7 @@ async fn keep_changing_policy(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
     while actor.phase() < Phase::Healed {
         let tenant = actor.pick(tenants()).expect("there are tenants");
-        let revocation = match credentials(tenant, FIRST_ISSUER).sender().certificate {
+        let revocation = match credentials(tenant, FIRST_AUTHORITY).sender().certificate {
             Some(certificate) if actor.one_in(2) => Revocation::Certificate(certificate),
             Some(_) | None => Revocation::Name(tenant.principal),
         };
@@ -145,7 +145,7 @@ struct Tenant {
     actor: Actor,
     client: Client,
     /// The client of a tenant with another name.
-    rival_client: Client,
+    other_tenant_client: Client,
     /// A client without restrictions, which finds the nodes and the partitions.
     unrestricted_client: Client,
     /// ID of the last session that it has opened.
@@ -158,13 +158,13 @@ impl Tenant {
     fn new(actor: Actor, index: usize) -> Tenant {
         let holder = tenants()[index];
         let unrestricted_client = actor.open_client(Caller::Client);
-        let rival = tenants()
+        let other_tenant = tenants()
             .into_iter()
             .find(|other| other.principal != holder.principal)
             .expect("there are two names");
         Tenant {
             client: actor.open_client_as(holder),
-            rival_client: actor.open_client_as(rival),
+            other_tenant_client: actor.open_client_as(other_tenant),
             unrestricted_client,
             actor,
             session: None,
@@ -209,13 +209,13 @@ impl Tenant {
             4 => {
                 let Some(session) = self.session else { return self.open_session(address).await };
                 // A client with another name must not be able to use the session.
-                return self.rival_client.request(address, renewal_request(session)).await.ok();
+                return self.other_tenant_client.request(address, renewal_request(session)).await.ok();
             }
             5 => Request::Propose(Proposal::Command(self.random_command())),
             6 | 7 => Request::Query { query: self.random_query() },
             8 => Request::QueryStale { query: self.random_query() },
             9 => Request::Status,
-            _ => return self.use_topic().await,
+            _ => return self.send_topic_request().await,
         };
         self.client.request(address, request).await.ok()
     }
@@ -225,13 +225,13 @@ impl Tenant {
         let open_request = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(3) });
         let guessed_session =
             self.actor.has_access_control().then(|| self.actor.progress().last_index.next());
-        let rival_renewal = async {
+        let foreign_renewal = async {
             if let Some(session) = guessed_session {
                 // The checker judges the reply.
-                _ = self.rival_client.request(address, renewal_request(session)).await;
+                _ = self.other_tenant_client.request(address, renewal_request(session)).await;
             }
         };
-        let (reply, ()) = tokio::join!(biased; self.client.request(address, open_request), rival_renewal);
+        let (reply, ()) = tokio::join!(biased; self.client.request(address, open_request), foreign_renewal);
         if let Ok(Reply::Opened { session }) = reply {
             self.session = Some(session);
         }
@@ -283,7 +283,7 @@ impl Tenant {
     }
 
     /// Reads or waits for records, or tries to change a topic.
-    async fn use_topic(&self) -> Option<Reply> {
+    async fn send_topic_request(&self) -> Option<Reply> {
         let (_, metadata) = self.unrestricted_client.metadata().await.ok()?;
         let (partition, partition_record) = self.actor.pick(metadata.all_partitions())?;
         let address = &metadata.node(partition_record.leader?)?.address;

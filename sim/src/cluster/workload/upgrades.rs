@@ -6,7 +6,7 @@ use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::{NEVER, Shape};
 
 /// Time for which an operator puts the earlier release back, in milliseconds.
-const ROLLBACK_MILLIS: u64 = 3000;
+const ROLLBACK_DURATION_MS: u64 = 3000;
 
 /// The releases of the user's program on each node.
 #[derive(Clone, Debug, Default)]
@@ -24,9 +24,9 @@ struct Deployment {
 }
 
 impl Upgrades {
-    /// Plans the upgrades to all `releases`, while there are faults. Each release reaches the nodes in a random order, and may be
+    /// Plans the upgrades to all `latest_release`, while there are faults. Each release reaches the nodes in a random order, and may be
     /// rolled back on one of them for a while. Plans nothing if an operator upgrades the nodes.
-    pub fn draw(seed: Seed, shape: &Shape, releases: u16) -> Upgrades {
+    pub fn draw(seed: Seed, shape: &Shape, latest_release: u16) -> Upgrades {
         let mut rng = seed.stream("releases", 0);
         if shape.upgrade_at == NEVER {
             return Upgrades::default();
@@ -36,18 +36,18 @@ impl Upgrades {
         let is_graceful = shape.trial == Some(Trial::Graceful);
         let end_ms = if is_graceful { shape.faults_until / 4 } else { shape.faults_until };
         // Each release gets one period, and one more is left for a rollback of the last release.
-        let period_ms = (end_ms / (u64::from(releases) + 1)).max(1);
-        for release in 2..=releases {
+        let period_ms = (end_ms / (u64::from(latest_release) + 1)).max(1);
+        for release in 2..=latest_release {
             let period_start_ms = period_ms * u64::from(release - 1);
-            let deployments: Vec<Deployment> = (1..=shape.nodes)
+            let rollout: Vec<Deployment> = (1..=shape.nodes)
                 .map(|node| Deployment { at_ms: period_start_ms + rng.below(period_ms), node, release })
                 .collect();
-            steps.extend_from_slice(&deployments);
+            steps.extend_from_slice(&rollout);
             let rolls_back = rng.chance(1, 3) && !is_graceful;
-            if rolls_back && let Some(&Deployment { at_ms, node, .. }) = deployments.first() {
-                let rollback_at = at_ms + rng.below(period_ms);
-                steps.push(Deployment { at_ms: rollback_at, node, release: release - 1 });
-                steps.push(Deployment { at_ms: rollback_at + ROLLBACK_MILLIS, node, release });
+            if rolls_back && let Some(&Deployment { at_ms, node, .. }) = rollout.first() {
+                let rollback_at_ms = at_ms + rng.below(period_ms);
+                steps.push(Deployment { at_ms: rollback_at_ms, node, release: release - 1 });
+                steps.push(Deployment { at_ms: rollback_at_ms + ROLLBACK_DURATION_MS, node, release });
             }
         }
         steps.sort_unstable();

@@ -87,7 +87,7 @@ impl Plan {
                             .await
                     }
                     ProgramKind::Teller if has_ledger => {
-                        generator::program(actor.clone(), Role::Teller).await
+                        generator::program(actor.clone(), Role::LedgerClient).await
                     }
                     ProgramKind::Watcher | ProgramKind::Teller => {
                         watcher::watch(&actor, &client, instance_id).await

@@ -23,7 +23,7 @@ use rivven_cluster::wire::codec;
 
 pub use self::binary::{Binary, Impostor};
 use self::on_disk::LedgerOnDisk;
-pub(super) use self::on_disk::{DISCARD, HIDDEN_HOARD, HOARD};
+pub(super) use self::on_disk::{ADD_LARGE_ROW, ADD_LARGE_ROW_UNDECLARED, DELETE_LARGE_ROWS};
 use crate::cluster::app::ledger::{self, Ledger};
 use crate::cluster::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
 use crate::cluster::scenario::conditions::{OnDisk, Program};

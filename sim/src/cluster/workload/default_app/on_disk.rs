@@ -33,11 +33,11 @@ const JOURNAL: TableDefinition<u64, &[u8]> = TableDefinition::new("journal");
 /// Length of a row's value, in bytes.
 const ROW_BYTES: usize = 16;
 /// The command that adds a large row. The ledger in memory ignores it.
-pub(in crate::cluster::workload) const HOARD: &[u8] = b"hoard";
+pub(in crate::cluster::workload) const ADD_LARGE_ROW: &[u8] = b"hoard";
 /// The command that deletes all large rows. The ledger in memory ignores it.
-pub(in crate::cluster::workload) const DISCARD: &[u8] = b"discard";
-/// Like [`HOARD`], but [`Database::grows`] wrongly returns `false` for it.
-pub(in crate::cluster::workload) const HIDDEN_HOARD: &[u8] = &[b'h'; 800];
+pub(in crate::cluster::workload) const DELETE_LARGE_ROWS: &[u8] = b"discard";
+/// Like [`ADD_LARGE_ROW`], but [`Database::grows`] wrongly returns `false` for it.
+pub(in crate::cluster::workload) const ADD_LARGE_ROW_UNDECLARED: &[u8] = &[b'h'; 800];
 /// First byte of the key of a hoarder's row.
 const HOARD_KEY_PREFIX: &[u8] = &[0xff];
 /// Length of the value of a hoarder's row.
@@ -146,12 +146,12 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
-        if command == HOARD || command == HIDDEN_HOARD {
+        if command == ADD_LARGE_ROW || command == ADD_LARGE_ROW_UNDECLARED {
             self.insert(
                 &[HOARD_KEY_PREFIX, &context.index.value().to_be_bytes()].concat(),
                 &[1; HOARD_VALUE_BYTES],
             )?;
-        } else if command == DISCARD {
+        } else if command == DELETE_LARGE_ROWS {
             self.transaction()?.open_table(ROWS)?.retain_in(HOARD_KEY_PREFIX.., |_, _| false)?;
         }
         let apply_result = self.change_ledger(context, |ledger| ledger.try_apply(context, command))?;
@@ -159,7 +159,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        command == HOARD
+        command == ADD_LARGE_ROW
     }
 
     fn reusable_bytes(&mut self) -> DatabaseResult<u64> {

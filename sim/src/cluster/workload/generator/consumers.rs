@@ -34,7 +34,7 @@ struct CheckedConsumer {
     /// The partition in which it has last sought an offset. The topic may have been replaced since.
     seek_partition: Option<PartitionId>,
     /// An offset up to which it may delete records, once their producers have stopped retrying.
-    committed_sample: Option<CommittedOffset>,
+    deletion_candidate: Option<CommittedOffset>,
     /// The first record of a recent read, whose timestamp a search can look for.
     sampled_record: Option<SampledRecord>,
     /// Offsets at which the batches that it has read begin or end.
@@ -69,7 +69,7 @@ impl Consumers {
                 needs: Needs::Topic(topic.clone()),
                 expected_offset: None,
                 seek_partition: None,
-                committed_sample: None,
+                deletion_candidate: None,
                 sampled_record: None,
                 batch_boundaries: BTreeSet::new(),
             });
@@ -94,14 +94,14 @@ impl Consumers {
 
 /// Checks whether all records of the run are written at the feature level `FENCING`. From that level on, a tombstone
 /// remembers the producers of deleted records, so that a retry is still recognized.
-fn has_fencing(actor: &Actor, manager: &PartitionManager) -> bool {
+fn has_tombstones(actor: &Actor, manager: &PartitionManager) -> bool {
     !actor.shape().has_upgrade() && manager.with_metadata(|metadata| metadata.feature_level()) >= FENCING
 }
 
 impl CheckedConsumer {
     async fn offsets(&mut self, actor: &Actor) -> CallResult {
         let offsets = actor.call_with(self.needs.clone(), self.consumer.offsets()).await.ok()?;
-        self.check_topic(actor);
+        self.check_same_topic(actor);
         actor.require([offsets.start, offsets.high_watermark, offsets.end].is_sorted(), &offsets);
         let partition = Consumer::partition(&self.consumer)?;
         actor.report_response(ClientResponse::Trimmed { partition, start: offsets.start });
@@ -111,9 +111,9 @@ impl CheckedConsumer {
     async fn read_batches(&mut self, actor: &Actor, position: &RecordPosition) -> CallResult {
         let request = self.consumer.next_batches(actor.random_millis(0, 200));
         let batches = actor.call_with(self.needs.clone(), request).await.ok()?;
-        let end = batches.last()?.end();
+        let end_offset = batches.last()?.end();
         let expected_start = self.expected_offset.unwrap_or(batches[0].first);
-        self.expected_offset = Some(end);
+        self.expected_offset = Some(end_offset);
         actor.require(self.consumer.is_checked(), &batches);
         for batch in &batches {
             self.batch_boundaries
@@ -135,17 +135,17 @@ impl CheckedConsumer {
         topic: &str,
         position: &RecordPosition,
     ) {
-        let sample = *self
-            .committed_sample
+        let candidate = *self
+            .deletion_candidate
             .get_or_insert(CommittedOffset { seen_at: Instant::now(), offset: position.offset() });
-        let deletable_end = if has_fencing(actor, manager) {
+        let deletable_end = if has_tombstones(actor, manager) {
             position.offset()
-        } else if sample.seen_at.elapsed() > actor.shape().retries_within() {
-            sample.offset.min(position.offset())
+        } else if candidate.seen_at.elapsed() > actor.shape().retries_within() {
+            candidate.offset.min(position.offset())
         } else {
             return;
         };
-        self.committed_sample = None;
+        self.deletion_candidate = None;
         let delete_before =
             if actor.one_in(2) { deletable_end } else { Offset::new(actor.below(deletable_end.value() + 1)) };
         actor.report_response(ClientResponse::MayDelete {
@@ -156,7 +156,7 @@ impl CheckedConsumer {
             let result =
                 actor.call_with(self.needs.clone(), self.consumer.delete_before(delete_before)).await;
             if result.is_ok() {
-                self.check_topic(actor);
+                self.check_same_topic(actor);
             }
             result
         } else {
@@ -191,7 +191,7 @@ impl CheckedConsumer {
     /// Searches for the timestamp of a record that was read, or for an offset before `end`.
     async fn check_search(&mut self, actor: &Actor, manager: &PartitionManager, end: Offset) {
         if let Some(SampledRecord { partition, offset, time }) = self.sampled_record
-            && has_fencing(actor, manager)
+            && has_tombstones(actor, manager)
             && actor.one_in(2)
         {
             let needs = self.needs.clone();
@@ -239,7 +239,7 @@ impl CheckedConsumer {
     }
 
     /// Checks that the call which has just succeeded was about the topic of the consumer's position.
-    fn check_topic(&self, actor: &Actor) {
+    fn check_same_topic(&self, actor: &Actor) {
         let position_partition = self.consumer.position().map(RecordPosition::partition);
         if let Some(position_partition) = position_partition
             && let Some(used_partition) = self.consumer.partition()
@@ -289,7 +289,7 @@ impl CheckedConsumer {
                 let discontinuity = self.consumer.skip_to_valid();
                 if !matches!(discontinuity, Some(Discontinuity::Deleted { .. })) {
                     // The offset may belong to a newer record now.
-                    self.committed_sample = None;
+                    self.deletion_candidate = None;
                 }
                 match discontinuity {
                     Some(Discontinuity::Deleted { start, .. }) => {

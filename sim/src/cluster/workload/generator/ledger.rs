@@ -57,7 +57,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             actor.require(new_total != seen_total, new_total);
             actor.claim(window, new_total, move |reply, state| is_expected_reply(*reply, &query, state));
         }
-        10 if actor.has_feature_level(TIMERS) => await_alarm(actor, ledger).await?,
+        10 if actor.has_feature_level(TIMERS) => wait_for_alarm(actor, ledger).await?,
         _ => {
             let result = actor.call(ledger.query(&Query::Poison)).await;
             actor.require(result.is_err(), &result);
@@ -93,13 +93,13 @@ async fn apply(caller: &mut Caller) -> CallResult {
             Some(session) => ClientSession::database::<LedgerApi>(session).apply_indexed(&command).await,
         }
     };
-    let applied = actor.call(request).await;
-    if let Err(error) = &applied
+    let result = actor.call(request).await;
+    if let Err(error) = &result
         && caller.may_have_written(error)
     {
         return None;
     }
-    if let Ok((index, answer)) = applied {
+    if let Ok((index, answer)) = result {
         let expected = Some((index, command.clone(), answer));
         actor.claim(When::At(index), expected, |expected, state| {
             Some(state.accounts.as_ref()?.last == *expected)
@@ -107,10 +107,10 @@ async fn apply(caller: &mut Caller) -> CallResult {
     }
     // The amount of a deposit is unique, so no state may have applied it except at the acknowledged index.
     if matches!(command, Command::Deposit(..)) {
-        actor.claim(When::Never, applied, move |applied, state| {
+        actor.claim(When::Never, result, move |result, state| {
             let (index, last_command, _) = state.accounts.as_ref()?.last.as_ref()?;
             let is_acknowledged_index =
-                applied.as_ref().is_ok_and(|(acknowledged_index, _)| acknowledged_index == index);
+                result.as_ref().is_ok_and(|(acknowledged_index, _)| acknowledged_index == index);
             Some(*last_command == command && !is_acknowledged_index)
         });
     }
@@ -139,12 +139,12 @@ fn is_expected_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
 }
 
 /// Waits until the next alarm has rung, which needs no other command.
-async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> CallResult {
-    let next_deadline = checked_query(actor, ledger, Query::NextAlarm(NO_ALARM)).await?;
-    if next_deadline == NO_ALARM {
+async fn wait_for_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> CallResult {
+    let next_deadline_ms = checked_query(actor, ledger, Query::NextAlarm(NO_ALARM)).await?;
+    if next_deadline_ms == NO_ALARM {
         return None;
     }
-    let query = Query::NextAlarm(next_deadline);
+    let query = Query::NextAlarm(next_deadline_ms);
     let began_ns = actor.progress().now_ns;
     let window = actor.linearization_window();
     let watch = timeout(
@@ -158,7 +158,7 @@ async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> Call
         Err(_) => actor.report_call(
             began_ns,
             Needs::Quorum,
-            Some(format!("the alarm for {next_deadline} ms has not rung")),
+            Some(format!("the alarm for {next_deadline_ms} ms has not rung")),
         ),
     }
     Some(())

@@ -44,14 +44,14 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let is_operator = actor.one_in(2);
     let client = &open_client(actor, is_operator);
     let Attempt { description, has_succeeded } = match actor.below(12) {
-        0..3 if is_operator => change_members(actor, client).await?,
+        0..3 if is_operator => request_invalid_membership(actor, client).await?,
         0..3 => send_operator_request(actor, client).await?,
-        3..6 if is_operator => change_metadata(actor, client, invalid_command).await?,
-        3..6 => change_metadata(actor, client, operator_only_command).await?,
+        3..6 if is_operator => propose_random_command(actor, client, invalid_command).await?,
+        3..6 => propose_random_command(actor, client, operator_only_command).await?,
         6 => send_oversized(actor, client).await?,
         7 => use_ended_session(actor, &caller.client).await?,
-        8 => change_policy(actor, client).await?,
-        _ => use_topic(actor, caller.manager().await?).await?,
+        8 => request_invalid_policy(actor, client).await?,
+        _ => misuse_topic(actor, caller.manager().await?).await?,
     };
     if has_succeeded {
         actor.report_violation(Rule::Clients, format!("{description} succeeded"));
@@ -61,7 +61,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
 }
 
 /// Returns one of the members, and the address of the leader.
-async fn member_and_leader(actor: &Actor, client: &Client) -> Option<(NodeId, PeerName)> {
+async fn random_member_and_leader_address(actor: &Actor, client: &Client) -> Option<(NodeId, PeerName)> {
     let members = client.members().await.ok()?;
     let leader = members.members.iter().find(|member| Some(member.node) == members.leader)?;
     Some((actor.pick(&members.members)?.node, leader.address.clone()?))
@@ -78,25 +78,29 @@ async fn send(client: &Client, address: &PeerName, request: Request) -> Option<A
 
 /// Sends one of the requests of an operator without being one.
 async fn send_operator_request(actor: &Actor, client: &Client) -> Option<Attempt> {
-    let (node, address) = member_and_leader(actor, client).await?;
+    let (node, leader_address) = random_member_and_leader_address(actor, client).await?;
     let request = match actor.below(6) {
-        0 => Request::AddMember { node: node_id(UNKNOWN_NODE), address: address.clone(), votes: false },
+        0 => {
+            Request::AddMember { node: node_id(UNKNOWN_NODE), address: leader_address.clone(), votes: false }
+        }
         1 => Request::ChangeMembers(vec![Step::Demote(node)]),
         2 => Request::HandOver { to: Some(node) },
         3 => Request::Entries { from: LogIndex::new(1), limit: 5 },
-        4 => return Some(Attempt::new("a client's snapshot", client.snapshot(&address).await.is_ok())),
+        4 => {
+            return Some(Attempt::new("a client's snapshot", client.snapshot(&leader_address).await.is_ok()));
+        }
         _ => {
             let uses = 1;
             let token = client.create_token(uses, random_lifetime(actor)).await;
             return Some(Attempt::new("a client's request for a token", token.is_ok()));
         }
     };
-    send(client, &address, request).await
+    send(client, &leader_address, request).await
 }
 
 /// Requests a membership change that is invalid whatever the members are by now.
-async fn change_members(actor: &Actor, operator: &Client) -> Option<Attempt> {
-    let (node, address) = member_and_leader(actor, operator).await?;
+async fn request_invalid_membership(actor: &Actor, operator: &Client) -> Option<Attempt> {
+    let (node, leader_address) = random_member_and_leader_address(actor, operator).await?;
     let unknown_node = node_id(UNKNOWN_NODE);
     let steps = match actor.below(6) {
         0 => Vec::new(),
@@ -107,10 +111,10 @@ async fn change_members(actor: &Actor, operator: &Client) -> Option<Attempt> {
         4 => vec![Step::Suspend(node)],
         _ => vec![Step::AddLearner(unknown_node)],
     };
-    send(operator, &address, Request::ChangeMembers(steps)).await
+    send(operator, &leader_address, Request::ChangeMembers(steps)).await
 }
 
-async fn change_metadata(
+async fn propose_random_command(
     actor: &Actor,
     client: &Client,
     random_command: fn(&Actor, &Metadata) -> Option<Command>,
@@ -118,7 +122,7 @@ async fn change_metadata(
     let (_, metadata) = client.metadata().await.ok()?;
     let command = random_command(actor, &metadata)?;
     let description = format!("{command:?}");
-    let has_succeeded = client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok());
+    let has_succeeded = client.propose_metadata(command).await.is_ok_and(|receipt| receipt.answer.is_ok());
     Some(Attempt { description, has_succeeded })
 }
 
@@ -173,7 +177,7 @@ async fn use_ended_session(actor: &Actor, client: &Client) -> Option<Attempt> {
     Some(Attempt::new("the renewal of a session that has ended", session.renew().await.is_ok()))
 }
 
-async fn change_policy(actor: &Actor, client: &Client) -> Option<Attempt> {
+async fn request_invalid_policy(actor: &Actor, client: &Client) -> Option<Attempt> {
     let operator = Principal::from(node::Caller::Operator);
     let oversized_grant = Grant::new(Access::Read, Resource::Key, "a".repeat(5000));
     let (description, expected_error, result) = match actor.below(4) {
@@ -207,7 +211,7 @@ async fn change_policy(actor: &Actor, client: &Client) -> Option<Attempt> {
     Some(Attempt::new(description, result.is_ok()))
 }
 
-async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Option<Attempt> {
+async fn misuse_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Option<Attempt> {
     let (topic, partition_number) = random_partition(actor, &manager)?;
     let settings = ProducerSettings { timeout: actor.timeout(), ..ProducerSettings::default() };
     let producer = Producer::new(Arc::clone(&manager), &topic, settings);

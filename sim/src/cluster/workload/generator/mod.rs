@@ -43,7 +43,7 @@ pub(super) enum Role {
     /// A reader of records, in the process of the producers.
     Consumer(Arc<PartitionManager>),
     /// A client of the ledger.
-    Teller,
+    LedgerClient,
     /// A client or an operator with a random subset of all subjects. Those of the state machine need the built-in one.
     Explorer { is_built_in: bool },
 }
@@ -51,7 +51,7 @@ pub(super) enum Role {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Subject {
     TopicChanges,
-    Topics,
+    TopicReads,
     Records,
     Groups,
     Keys,
@@ -67,10 +67,10 @@ impl Role {
     fn subjects(&self, actor: &Actor) -> Vec<Subject> {
         match self {
             Role::Administrator => {
-                [&[Subject::TopicChanges; 10][..], &[Subject::Topics, Subject::Nodes]].concat()
+                [&[Subject::TopicChanges; 10][..], &[Subject::TopicReads, Subject::Nodes]].concat()
             }
             Role::Consumer(_) => vec![Subject::Records],
-            Role::Teller => vec![Subject::Ledger],
+            Role::LedgerClient => vec![Subject::Ledger],
             Role::Explorer { is_built_in } => Role::explorer_subjects(actor, *is_built_in),
         }
     }
@@ -81,7 +81,7 @@ impl Role {
         let has_topics = shape.has_partitions();
         let has_keys = is_built_in && shape.uses_transactions();
         let candidates = [
-            (Subject::Topics, has_topics),
+            (Subject::TopicReads, has_topics),
             (Subject::Records, has_topics),
             (Subject::Groups, has_topics && has_keys),
             (Subject::Keys, has_keys),
@@ -110,7 +110,7 @@ impl Role {
             Role::Administrator if caller.knows_topics() => 800 * ADMINISTRATOR_COUNT,
             Role::Administrator | Role::Explorer { .. } => 400,
             Role::Consumer(_) => 120,
-            Role::Teller => 200,
+            Role::LedgerClient => 200,
         }
     }
 }
@@ -122,7 +122,7 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
         let mut consumers = Consumers::default();
         let is_operator = match role {
             Role::Administrator => true,
-            Role::Consumer(_) | Role::Teller => false,
+            Role::Consumer(_) | Role::LedgerClient => false,
             Role::Explorer { .. } => !actor.one_in(4),
         };
         let shared_manager =
@@ -156,7 +156,7 @@ async fn call(subject: Subject, caller: &mut Caller, consumers: &mut Consumers) 
         Subject::Groups | Subject::Keys if actor.millis_elapsed() < FIRST_TRANSACTION_AT_MS => None,
         Subject::Mistakes if actor.phase() > Phase::Faults => None,
         Subject::TopicChanges => topics::change(caller).await,
-        Subject::Topics => topics::read(caller).await,
+        Subject::TopicReads => topics::read(caller).await,
         Subject::Records => consumers.call(caller).await,
         Subject::Groups => groups::call(caller).await,
         Subject::Keys => keys::call(caller).await,

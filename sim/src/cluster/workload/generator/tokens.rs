@@ -8,7 +8,7 @@ use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::{State, When};
 
 /// Number of tokens that one caller creates. A cluster with 64 valid ones would refuse those of the procedures.
-const TOKENS_MAX: usize = 10;
+const TOKENS_PER_CALLER_MAX: usize = 10;
 
 /// Time by which the clock of a leader can be ahead of the time in its log. No run is longer.
 const CLOCK_LEAD_SECONDS_MAX: u64 = 600;
@@ -20,7 +20,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
     let window = actor.linearization_window();
     match actor.below(8) {
-        0..3 if caller.tokens.len() < TOKENS_MAX => {
+        0..3 if caller.tokens.len() < TOKENS_PER_CALLER_MAX => {
             let uses = actor.pick([0, 1, 2, u32::MAX])?;
             let lifetime = actor.pick([
                 Duration::ZERO,

@@ -25,7 +25,7 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
         0 if actor.one_in(2) => list_moves(actor, manager).await?,
         0 | 1 => follow_metadata(actor, client).await?,
         2 => check_routes(actor, manager, cache_window)?,
-        3 => inspect_copy(actor, manager, cache_window)?,
+        3 => check_cached_metadata(actor, manager, cache_window)?,
         4 => {
             let node_count = to_usize(actor.below(actor.shape().nodes + 2));
             timeout(actor.random_millis(1, 300), manager.wait_for_nodes(node_count)).await.ok()?;
@@ -175,7 +175,7 @@ fn check_routes(actor: &Actor, manager: &PartitionManager, cache_window: When) -
 }
 
 /// Checks that the manager's copy of the metadata, its hash ring and its plans all show one state.
-fn inspect_copy(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
+fn check_cached_metadata(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let metadata = manager.with_metadata(Metadata::clone);
     let ring_owner =
         manager.ring().ok()?.get_partition_owner("key", actor.pick(0..9)?).ok().map(ToOwned::to_owned);
