@@ -26,10 +26,10 @@ pub(super) struct Callers {
     /// Start of the write that is in progress, if there is one.
     write_started_at: Option<Instant>,
     /// The last time that two processes used the same node ID.
-    duplicate_id: Option<Alarm>,
+    last_duplicate_id: Option<Alarm>,
     /// The last time that a peer violated the Raft protocol.
-    raft_violation: Option<Alarm>,
-    pub(super) describe_host: Option<DescribeHost>,
+    last_raft_violation: Option<Alarm>,
+    pub(super) host_describer: Option<DescribeHost>,
 }
 
 /// The last occurrence of an alarm.
@@ -42,7 +42,7 @@ struct Alarm {
 struct PendingRequest {
     reply_to: ReplyTo,
     purpose: Purpose,
-    is_client: bool,
+    is_from_client: bool,
     received_at: Instant,
 }
 
@@ -54,14 +54,14 @@ impl Callers {
             started_at: now,
             latencies: Latencies::new(now),
             write_started_at: None,
-            duplicate_id: None,
-            raft_violation: None,
-            describe_host: None,
+            last_duplicate_id: None,
+            last_raft_violation: None,
+            host_describer: None,
         }
     }
 
     /// Registers a request, and returns its ID.
-    pub(super) fn admit(
+    pub(super) fn register(
         &mut self,
         now: Instant,
         from: Caller,
@@ -74,7 +74,7 @@ impl Callers {
         }
         self.last_request_id = self.last_request_id.next();
         let pending_request =
-            PendingRequest { reply_to, purpose, is_client: from == Caller::Client, received_at: now };
+            PendingRequest { reply_to, purpose, is_from_client: from == Caller::Client, received_at: now };
         self.pending_requests.insert(self.last_request_id, pending_request);
         self.last_request_id
     }
@@ -88,7 +88,7 @@ impl Callers {
         node: &(impl ObservedNode + ?Sized),
         read_wall_clock: impl FnOnce() -> WallSeconds,
     ) {
-        let Some(PendingRequest { reply_to, purpose, is_client, received_at }) =
+        let Some(PendingRequest { reply_to, purpose, is_from_client, received_at }) =
             self.pending_requests.remove(&id)
         else {
             return;
@@ -102,7 +102,7 @@ impl Callers {
                 let mut vitals = self.vitals(now, read_wall_clock());
                 vitals.is_disk_full = node.accepts_only_deletions();
                 // Clients do not learn when the certificates of other callers expire.
-                if is_client {
+                if is_from_client {
                     vitals.caller_expires = None;
                 }
                 reply.add_vitals(&vitals);
@@ -119,7 +119,7 @@ impl Callers {
 
     /// Collects what only the node knows about its requests.
     pub(super) fn on_settled(&mut self, now: Instant, node: &mut (impl ObservedNode + ?Sized)) {
-        self.latencies.advance(now);
+        self.latencies.rotate_if_due(now);
         node.drain_timings(&mut |timing| match timing {
             // The time that a query waits on purpose is no read latency.
             RequestTiming::QueryWaits(id) => {
@@ -145,11 +145,11 @@ impl Callers {
 
     pub(super) fn on_event(&mut self, now: Instant, local_id: NodeId, event: &Event) {
         if let Event::Alarm { from, .. } = event {
-            self.raft_violation = Some(Alarm { at: now, node: *from });
+            self.last_raft_violation = Some(Alarm { at: now, node: *from });
         } else if let Event::Gossip(swim::Event::IdConflict(node)) = event {
-            self.duplicate_id = Some(Alarm { at: now, node: *node });
+            self.last_duplicate_id = Some(Alarm { at: now, node: *node });
         } else if let Event::Gossip(swim::Event::Fenced) = event {
-            self.duplicate_id = Some(Alarm { at: now, node: local_id });
+            self.last_duplicate_id = Some(Alarm { at: now, node: local_id });
         }
     }
 
@@ -162,12 +162,12 @@ impl Callers {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             uptime: now.saturating_since(self.started_at),
             wall_clock: (wall_time != WallSeconds::UNKNOWN).then(|| wall_time.unix()),
-            duplicate_id: node_if_recent(self.duplicate_id),
-            raft_violation: node_if_recent(self.raft_violation),
+            duplicate_id: node_if_recent(self.last_duplicate_id),
+            raft_violation: node_if_recent(self.last_raft_violation),
             ..Vitals::default()
         };
         self.latencies.fill_vitals(now, &mut vitals);
-        if let Some(describe_host) = &self.describe_host {
+        if let Some(describe_host) = &self.host_describer {
             describe_host(&mut vitals);
         }
         vitals

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use super::audit::AuditLog;
 use super::callers::Callers;
-use super::demand::Demand;
-use super::handle::reject;
+use super::handle::reject_unhandled;
+use super::idle_detector::IdleDetector;
 use super::observed::ObservedNode;
 use super::storage_thread::OperationKind;
 use super::timer::{Due, Timer};
@@ -39,14 +39,14 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     pub(crate) inputs: mpsc::Receiver<Inbound>,
     clock: C,
     /// Time that the observer gets with an output: that of the drain, or of an input during it.
-    observed_at: Instant,
+    cached_now: Instant,
     /// The callers that wait for a reply.
     callers: Callers,
     /// Configured peers for which the node has not yet returned a `Dial`. The first is skipped, because a transport dials them itself.
     predialed_peers: BTreeSet<PeerName>,
     audit: AuditLog,
     /// The node's recent load, which decides whether this thread may perform a write itself.
-    demand: Demand,
+    idle_detector: IdleDetector,
     /// Whether [`Handle::shutdown`](super::Handle::shutdown) was called. After only an [`Input::Leave`], the driver keeps running.
     is_shutting_down: bool,
     /// Points to [`EventLoop::finish_node_and_notify_observer`], and is `None` once that has run.
@@ -87,11 +87,11 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             workers,
             inbox,
             inputs: closed_queue,
-            observed_at: clock.now(),
+            cached_now: clock.now(),
             callers: Callers::new(clock.now()),
             clock,
             audit: AuditLog::default(),
-            demand: Demand::default(),
+            idle_detector: IdleDetector::default(),
             is_shutting_down: false,
             finish: Some(Self::finish_node_and_notify_observer),
         }
@@ -100,7 +100,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     /// Sets the source of the vitals that depend on the node's directory and transport.
     #[cfg(feature = "quic-base")]
     pub(crate) fn describe_host(&mut self, describe: super::callers::DescribeHost) {
-        self.callers.describe_host = Some(describe);
+        self.callers.host_describer = Some(describe);
     }
 
     /// See [`Driver::run_until`](super::Driver::run_until).
@@ -121,7 +121,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         }
         self.inbox.close();
         while let Ok(inbound) = self.inbox.try_recv() {
-            reject(inbound);
+            reject_unhandled(inbound);
         }
         self.callers.clear();
         self.finish_node();
@@ -155,15 +155,15 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 break;
             }
             let Some(deadline) = self.node.deadline() else { break };
-            // `observed_at` is the latest reading of the clock.
+            // `cached_now` is the latest reading of the clock.
             let due =
-                if deadline > self.observed_at { Due::At(self.clock.wake_at(deadline)) } else { Due::Now };
+                if deadline > self.cached_now { Due::At(self.clock.wake_at(deadline)) } else { Due::Now };
             tokio::select! {
                 biased;
                 result = self.workers.next_result() => self.handle_worker_result(result)?,
                 inbound = next_inbound(&mut self.inputs, &mut self.inbox) => {
                     let Some(inbound) = inbound else { break };
-                    self.receive(inbound)?;
+                    self.handle_inbound_batch(inbound)?;
                 }
                 reason = self.transport.failed() => return Err(DriverError::Disconnected(reason)),
                 () = timer.wait(due) => {}
@@ -174,7 +174,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     }
 
     /// Passes `first` and the inputs queued after it to the node, up to [`INPUTS_PER_DRAIN`] in all.
-    fn receive(&mut self, first: Inbound) -> Result<(), DriverError> {
+    fn handle_inbound_batch(&mut self, first: Inbound) -> Result<(), DriverError> {
         let mut next = Some(first);
         // Peers get at most half of a batch, so that they cannot starve callers.
         let mut peer_input_budget = self.inputs.len().min(INPUTS_PER_DRAIN / 2);
@@ -188,7 +188,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 Inbound::Input(input) => self.handle(input)?,
                 Inbound::Request { from, request, reply_to } => {
                     let now = self.clock.now();
-                    let id = self.callers.admit(now, from, &request, reply_to);
+                    let id = self.callers.register(now, from, &request, reply_to);
                     self.handle_at(now, Input::Request { id, from, request }.into())?;
                 }
                 Inbound::Shutdown => {
@@ -215,13 +215,13 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     }
 
     fn handle_at(&mut self, now: Instant, input: NodeInput) -> Result<(), DriverError> {
-        self.observed_at = now;
-        catch_panic(|| self.node.handle(now, input, &mut self.demand))
+        self.cached_now = now;
+        catch_panic(|| self.node.handle(now, input, &mut self.idle_detector))
     }
 
     /// Fires the timers that are due. A clock that has gone back also reaches the node, which panics instead of hanging.
     fn fire_due_timers(&mut self, now: Instant) -> Result<(), DriverError> {
-        let has_clock_gone_back = now < self.observed_at;
+        let has_clock_gone_back = now < self.cached_now;
         if self.node.deadline().is_some_and(|deadline| deadline <= now || has_clock_gone_back) {
             catch_panic(|| self.node.handle_timeout(now))?;
         }
@@ -230,10 +230,10 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Performs all outputs of the node. Breaks when its graceful shutdown has ended.
     fn drain(&mut self) -> Result<ControlFlow<()>, DriverError> {
-        self.observed_at = self.clock.now();
+        self.cached_now = self.clock.now();
         let mut unreachable_peers = BTreeSet::new();
         loop {
-            match self.node.poll(self.observed_at, &mut self.demand) {
+            match self.node.poll(self.cached_now, &mut self.idle_detector) {
                 None => return Ok(ControlFlow::Continue(())),
                 Some(NodeOutput::Send { to, message }) => {
                     if let Some(unreachable_peer) = self.send(to, message.into()) {
@@ -251,19 +251,19 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 Some(NodeOutput::Policy(policy)) => self.transport.set_policy(&policy),
                 Some(NodeOutput::Lineage(lineage)) => self.transport.set_lineage(lineage),
                 Some(NodeOutput::Reply { id, reply }) => {
-                    self.callers.reply(self.observed_at, id, reply.into(), &*self.node, || self.clock.wall());
+                    self.callers.reply(self.cached_now, id, reply.into(), &*self.node, || self.clock.wall());
                 }
                 Some(NodeOutput::Store(task)) => {
-                    let kind = self.demand.take_kind_of(&task);
+                    let kind = self.idle_detector.take_kind_of(&task);
                     if matches!(kind, OperationKind::Write | OperationKind::LoneWrite) {
-                        self.callers.on_write_started(self.observed_at);
+                        self.callers.on_write_started(self.cached_now);
                     }
                     self.workers.start_task(task, kind);
                 }
                 Some(NodeOutput::Job(job)) => self.workers.start_job(job),
                 Some(NodeOutput::ReadWallClock) => self.handle(Input::WallClock(self.clock.wall()))?,
                 Some(NodeOutput::Event(event)) => {
-                    self.callers.on_event(self.observed_at, self.node.config().id, &event);
+                    self.callers.on_event(self.cached_now, self.node.config().id, &event);
                     self.node.log(&event, &self.audit);
                 }
                 Some(NodeOutput::Settled) => {

@@ -17,7 +17,7 @@ type Job = Box<dyn FnOnce(&mut dyn FnMut() -> bool) + Send>;
 
 /// A thread that runs one job after the other.
 pub(super) struct ExecutorThread {
-    jobs: mpsc::Sender<Job>,
+    job_sender: mpsc::Sender<Job>,
     /// Closes when the thread has ended.
     exit_receiver: oneshot::Receiver<()>,
 }
@@ -26,32 +26,32 @@ impl ExecutorThread {
     /// Starts the thread. The state machine finds the runtime and the span of its node there.
     #[expect(clippy::disallowed_types, reason = "a slice ends in real time")]
     pub(super) fn start() -> std::io::Result<ExecutorThread> {
-        let (jobs, inbox) = mpsc::channel::<Job>();
+        let (job_sender, job_receiver) = mpsc::channel::<Job>();
         let (exit_sender, exit_receiver) = oneshot::channel::<()>();
-        let work = in_context(move || {
-            for job in inbox {
+        let work = with_current_context(move || {
+            for job in job_receiver {
                 let started_at = std::time::Instant::now();
                 job(&mut || started_at.elapsed() < TIME_SLICE);
             }
             drop(exit_sender);
         });
         std::thread::Builder::new().name("rivven machine".to_owned()).stack_size(STACK_BYTES).spawn(work)?;
-        Ok(ExecutorThread { jobs, exit_receiver })
+        Ok(ExecutorThread { job_sender, exit_receiver })
     }
 
     pub(super) fn run(&self, job: Job) {
-        let _ = self.jobs.send(job);
+        let _ = self.job_sender.send(job);
     }
 
     /// Waits until the queued jobs have run, and the thread has ended.
     pub(super) async fn stop(self) {
-        drop(self.jobs);
+        drop(self.job_sender);
         let _ = self.exit_receiver.await;
     }
 }
 
 /// Makes `work` run in the current tokio runtime and `tracing` span, on whichever thread.
-pub(super) fn in_context<T>(work: impl FnOnce() -> T + Send) -> impl FnOnce() -> T + Send {
+pub(super) fn with_current_context<T>(work: impl FnOnce() -> T + Send) -> impl FnOnce() -> T + Send {
     let runtime = tokio::runtime::Handle::try_current().ok();
     let span = tracing::Span::current();
     move || {
@@ -65,7 +65,7 @@ pub(super) fn in_context<T>(work: impl FnOnce() -> T + Send) -> impl FnOnce() ->
 pub(crate) fn run_blocking<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("rivven start".to_owned()).stack_size(STACK_BYTES);
-        let join_result = thread.spawn_scoped(scope, in_context(work))?.join();
+        let join_result = thread.spawn_scoped(scope, with_current_context(work))?.join();
         Ok(join_result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }

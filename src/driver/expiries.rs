@@ -8,41 +8,44 @@ use crate::base::sorted_map::SortedMap;
 
 /// The number of connections with each expiry and name. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Expiries(Arc<Mutex<SortedMap<Key, usize>>>);
+pub(crate) struct Expiries(Arc<Mutex<SortedMap<Certificate, usize>>>);
 
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-struct Key {
+struct Certificate {
     /// Expiry of the certificate, in seconds since the Unix epoch.
-    expires: u64,
+    expires_unix_seconds: u64,
     holder: Principal,
 }
 
 /// The entry of one connection. Dropping it removes the entry.
-pub(crate) struct Entry {
+pub(crate) struct ExpiryGuard {
     expiries: Expiries,
-    key: Key,
+    certificate: Certificate,
 }
 
 impl Expiries {
-    pub(crate) fn add(&self, expires: u64, holder: Principal) -> Entry {
-        let key = Key { expires, holder };
-        *lock(&self.0).entry(key).or_default() += 1;
-        Entry { expiries: self.clone(), key }
+    pub(crate) fn add(&self, expires_unix_seconds: u64, holder: Principal) -> ExpiryGuard {
+        let certificate = Certificate { expires_unix_seconds, holder };
+        *lock(&self.0).entry(certificate).or_default() += 1;
+        ExpiryGuard { expiries: self.clone(), certificate }
     }
 
     /// Returns the name and the expiry of the certificate that expires first.
     pub(crate) fn first(&self) -> Option<(String, u64)> {
-        lock(&self.0).keys().next().map(|key| (key.holder.to_string(), key.expires))
+        lock(&self.0)
+            .keys()
+            .next()
+            .map(|certificate| (certificate.holder.to_string(), certificate.expires_unix_seconds))
     }
 }
 
-impl Drop for Entry {
+impl Drop for ExpiryGuard {
     fn drop(&mut self) {
         let mut counts = lock(&self.expiries.0);
-        if let Some(count) = counts.remove(&self.key)
+        if let Some(count) = counts.remove(&self.certificate)
             && count > 1
         {
-            counts.insert(self.key, count - 1);
+            counts.insert(self.certificate, count - 1);
         }
     }
 }

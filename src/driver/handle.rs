@@ -14,7 +14,7 @@ use crate::node::{Caller, Input, Rejection, Reply, Request};
 const INBOX_CAPACITY: usize = 1024;
 /// Maximum number of callers that wait for a slot in the queue. The rest wait for a permit first, which bounds the
 /// number of requests ahead of an input that shares the queue.
-const CALLERS_MAX: usize = 256;
+const WAITING_CALLERS_MAX: usize = 256;
 
 /// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
 pub type ReplyTo = Box<dyn FnOnce(Reply) + Send>;
@@ -60,11 +60,11 @@ pub struct Handle {
 /// Give the handle to the transport and to local callers, and the receiver to [`Driver::new`](super::Driver::new).
 #[must_use]
 pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
-    let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
+    let (queue_sender, queue_receiver) = mpsc::channel(INBOX_CAPACITY);
     let handle = Handle {
-        inputs: sender.clone(),
-        inbox: sender,
-        caller_permits: Arc::new(Semaphore::new(CALLERS_MAX)),
+        inputs: queue_sender.clone(),
+        inbox: queue_sender,
+        caller_permits: Arc::new(Semaphore::new(WAITING_CALLERS_MAX)),
         announced_sender: Arc::default(),
         #[cfg(feature = "quic-base")]
         announced_lineage: Arc::default(),
@@ -72,7 +72,7 @@ pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
         #[cfg(feature = "quic-base")]
         expiries: super::expiries::Expiries::default(),
     };
-    (handle, receiver)
+    (handle, queue_receiver)
 }
 
 impl Handle {
@@ -81,9 +81,9 @@ impl Handle {
     /// This affects this handle and its later clones. Pass the receiver to [`Driver::with_inputs`](super::Driver::with_inputs).
     #[must_use]
     pub fn separate_inputs(&mut self) -> mpsc::Receiver<Inbound> {
-        let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
-        self.inputs = sender;
-        receiver
+        let (queue_sender, queue_receiver) = mpsc::channel(INBOX_CAPACITY);
+        self.inputs = queue_sender;
+        queue_receiver
     }
 
     /// Sends an input to the node, and waits while the queue is full. Does nothing if the node has stopped.
@@ -126,7 +126,7 @@ impl Handle {
         request: Request,
         reply_to: ReplyTo,
     ) {
-        drop(self.send(&self.source(sender, address), request, reply_to).await);
+        drop(self.enqueue_audited(&self.source(sender, address), request, reply_to).await);
     }
 
     pub(crate) fn source(&self, sender: Sender, address: Option<SocketAddr>) -> Arc<Source> {
@@ -141,21 +141,21 @@ impl Handle {
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) {
-        if let Some(unsent_request) = self.send(source, request, reply_to).await {
-            reject(unsent_request);
+        if let Some(unsent_request) = self.enqueue_audited(source, request, reply_to).await {
+            reject_unhandled(unsent_request);
         }
     }
 
     /// Queues a request, and has its result audited. Returns it if the node has stopped.
-    async fn send(
+    async fn enqueue_audited(
         &self,
         source: &Arc<Source>,
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) -> Option<Inbound> {
         let mut audited_request = source.begin(&request);
-        if let Some((lookup_request, topics)) = audited_request.topic_lookup(&request) {
-            let reply_to: ReplyTo = Box::new(move |reply| topics.on_reply(&reply));
+        if let Some((lookup_request, topic_names)) = audited_request.prepare_topic_lookup(&request) {
+            let reply_to: ReplyTo = Box::new(move |reply| topic_names.on_reply(&reply));
             self.enqueue(&Caller::Operator.into(), lookup_request, reply_to).await;
         }
         let reply_to: ReplyTo = Box::new(move |reply| {
@@ -201,12 +201,12 @@ impl Handle {
 
     /// Sends a request and waits for the reply. Returns `None` if the node has stopped.
     pub async fn request(&self, from: Caller, request: Request) -> Option<Reply> {
-        let (sender, receiver) = oneshot::channel();
+        let (reply_sender, reply_receiver) = oneshot::channel();
         let reply_to: ReplyTo = Box::new(move |reply| {
-            let _ = sender.send(reply);
+            let _ = reply_sender.send(reply);
         });
         self.submit(from, request, reply_to).await;
-        receiver.await.ok()
+        reply_receiver.await.ok()
     }
 
     /// Asks the node to shut down gracefully, and returns without waiting for it.
@@ -219,7 +219,7 @@ impl Handle {
 }
 
 /// Rejects a write that the node will never see. Dropping it would leave its outcome unknown.
-pub(super) fn reject(inbound: Inbound) {
+pub(super) fn reject_unhandled(inbound: Inbound) {
     if let Inbound::Request { request, reply_to, .. } = inbound
         && (matches!(request, Request::Propose(_)) || request.is_of_records())
     {

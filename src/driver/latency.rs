@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::node::Vitals;
 
 /// Length of a period. The vitals cover the current one and the one before it.
-const PERIOD: Duration = Duration::from_secs(5);
+const PERIOD_DURATION: Duration = Duration::from_secs(5);
 /// Each power of two of microseconds is divided into this many buckets.
 const BUCKETS_PER_DOUBLING: u64 = 4;
 /// Number of buckets. The last one begins at two hours.
@@ -48,20 +48,20 @@ struct PerOperation<T> {
 
 impl Latencies {
     pub(super) fn new(now: Instant) -> Latencies {
-        Latencies { current: Period::new(now), previous: Period::new(now), histograms: histograms() }
+        Latencies { current: Period::new(now), previous: Period::new(now), histograms: register_histograms() }
     }
 
     /// Begins a new period if one is due.
-    pub(super) fn advance(&mut self, now: Instant) {
+    pub(super) fn rotate_if_due(&mut self, now: Instant) {
         let elapsed = now.saturating_since(self.current.started_at);
-        if elapsed < PERIOD {
+        if elapsed < PERIOD_DURATION {
             return;
         }
         let ended_period = core::mem::replace(&mut self.current, Period::new(now));
         // After two periods or more, the measurements are too old to keep.
-        self.previous = if elapsed < 2 * PERIOD { ended_period } else { Period::new(now) };
+        self.previous = if elapsed < 2 * PERIOD_DURATION { ended_period } else { Period::new(now) };
         // The application may have installed its recorder after it started the node.
-        self.histograms = histograms();
+        self.histograms = register_histograms();
     }
 
     pub(super) fn count_request(&mut self) {
@@ -69,8 +69,8 @@ impl Latencies {
     }
 
     pub(super) fn record(&mut self, operation: Operation, duration: Duration) {
-        self.current.bucket_counts.of_mut(operation)[bucket_of(duration)] += 1;
-        self.histograms.of(operation).record(duration.as_secs_f64());
+        self.current.bucket_counts.get_mut(operation)[bucket_of(duration)] += 1;
+        self.histograms.get(operation).record(duration.as_secs_f64());
     }
 
     /// Sets the rate and the percentiles.
@@ -88,15 +88,15 @@ impl Latencies {
 
     fn p99(&self, operation: Operation) -> Option<Duration> {
         let periods = [&self.previous, &self.current];
-        let count_in = |bucket: usize| -> u64 {
-            periods.iter().map(|period| u64::from(period.bucket_counts.of(operation)[bucket])).sum()
+        let count_in_bucket = |bucket: usize| -> u64 {
+            periods.iter().map(|period| u64::from(period.bucket_counts.get(operation)[bucket])).sum()
         };
-        let total: u64 = (0..BUCKET_COUNT).map(count_in).sum();
+        let total_count: u64 = (0..BUCKET_COUNT).map(count_in_bucket).sum();
         let mut tail_count = 0;
         for bucket in (0..BUCKET_COUNT).rev() {
-            tail_count += count_in(bucket);
+            tail_count += count_in_bucket(bucket);
             // The slowest 1% of the measurements end in this bucket.
-            if tail_count > total / 100 {
+            if tail_count > total_count / 100 {
                 return Some(upper_bound_of(bucket));
             }
         }
@@ -118,7 +118,7 @@ impl Period {
 }
 
 impl<T> PerOperation<T> {
-    fn of(&self, operation: Operation) -> &T {
+    fn get(&self, operation: Operation) -> &T {
         match operation {
             Operation::Commit => &self.commit,
             Operation::Read => &self.read,
@@ -127,7 +127,7 @@ impl<T> PerOperation<T> {
         }
     }
 
-    fn of_mut(&mut self, operation: Operation) -> &mut T {
+    fn get_mut(&mut self, operation: Operation) -> &mut T {
         match operation {
             Operation::Commit => &mut self.commit,
             Operation::Read => &mut self.read,
@@ -137,7 +137,7 @@ impl<T> PerOperation<T> {
     }
 }
 
-fn histograms() -> PerOperation<Histogram> {
+fn register_histograms() -> PerOperation<Histogram> {
     PerOperation {
         commit: histogram!("rivven_commit_duration_seconds"),
         read: histogram!("rivven_read_duration_seconds"),
@@ -150,14 +150,14 @@ fn histograms() -> PerOperation<Histogram> {
 fn bucket_of(duration: Duration) -> usize {
     let micros = saturating_u64(duration.as_micros());
     // A bucket is `1 << shift` microseconds wide. The shift leaves the highest three bits, which select it within its doubling.
-    let shift = micros.max(BUCKETS_PER_DOUBLING).ilog2() - BUCKETS_PER_DOUBLING.ilog2();
-    to_usize(u64::from(shift) * BUCKETS_PER_DOUBLING + (micros >> shift)).min(BUCKET_COUNT - 1)
+    let width_log2 = micros.max(BUCKETS_PER_DOUBLING).ilog2() - BUCKETS_PER_DOUBLING.ilog2();
+    to_usize(u64::from(width_log2) * BUCKETS_PER_DOUBLING + (micros >> width_log2)).min(BUCKET_COUNT - 1)
 }
 
 /// Returns the shortest time that is too long for a bucket.
 fn upper_bound_of(bucket: usize) -> Duration {
-    let shift = (to_u64(bucket) / BUCKETS_PER_DOUBLING).saturating_sub(1);
-    Duration::from_micros((to_u64(bucket) - shift * BUCKETS_PER_DOUBLING + 1) << shift)
+    let width_log2 = (to_u64(bucket) / BUCKETS_PER_DOUBLING).saturating_sub(1);
+    Duration::from_micros((to_u64(bucket) - width_log2 * BUCKETS_PER_DOUBLING + 1) << width_log2)
 }
 
 #[cfg(test)]
@@ -167,7 +167,7 @@ mod tests {
     fn vitals(latencies: &mut Latencies, seconds: u64) -> Vitals {
         let now = Instant::ORIGIN + Duration::from_secs(seconds);
         let mut vitals = Vitals::default();
-        latencies.advance(now);
+        latencies.rotate_if_due(now);
         latencies.fill_vitals(now, &mut vitals);
         vitals
     }

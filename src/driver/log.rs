@@ -81,7 +81,7 @@ pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Met
              of the database are lost"
         ),
         Event::Resigning { to, unfitness } => log_resignation(*to, *unfitness),
-        Event::MessageDenied { from } => audit.log_denied_message(*from),
+        Event::MessageDenied { from } => audit.log_dropped_message(*from),
         Event::Problem(problem) => tracing::warn!("{problem}"),
         Event::ProblemEnded(problem) => tracing::info!("resolved: {problem}"),
         Event::DutyViolated { reason, .. } => tracing::error!("{reason}"),

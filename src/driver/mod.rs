@@ -32,7 +32,6 @@
 pub(crate) mod audit;
 pub(crate) mod callers;
 mod clock;
-mod demand;
 pub(crate) mod disk;
 mod error;
 pub(crate) mod event_loop;
@@ -40,6 +39,7 @@ mod executor;
 #[cfg(feature = "quic-base")]
 mod expiries;
 mod handle;
+mod idle_detector;
 mod latency;
 mod log;
 pub mod meter;

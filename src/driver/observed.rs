@@ -1,7 +1,7 @@
 //! A node with its observer. Only these two know the type of the state machine, so the event loop need not.
 
 use super::audit::AuditLog;
-use super::demand::Demand;
+use super::idle_detector::IdleDetector;
 use super::{Observer, log};
 use crate::application::access::Policy;
 use crate::application::state_machine::StateMachine;
@@ -16,9 +16,9 @@ pub(crate) trait ObservedNode {
     fn deadline(&self) -> Option<Instant>;
     fn accepts_only_deletions(&self) -> bool;
     fn drain_timings(&mut self, report: &mut dyn FnMut(RequestTiming));
-    fn handle(&mut self, now: Instant, input: NodeInput, demand: &mut Demand);
+    fn handle(&mut self, now: Instant, input: NodeInput, idle_detector: &mut IdleDetector);
     fn handle_timeout(&mut self, now: Instant);
-    fn poll(&mut self, observed_at: Instant, demand: &mut Demand) -> Option<NodeOutput>;
+    fn poll(&mut self, observed_at: Instant, idle_detector: &mut IdleDetector) -> Option<NodeOutput>;
     #[cfg(feature = "quic-base")]
     fn detach_maintenance(&mut self) -> crate::node::StoreMaintenance;
     /// Ends the node, unless it has ended. Only `observe_stop` may follow.
@@ -77,11 +77,11 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         self.node_mut().drain_timings(report);
     }
 
-    fn handle(&mut self, now: Instant, input: NodeInput, demand: &mut Demand) {
+    fn handle(&mut self, now: Instant, input: NodeInput, idle_detector: &mut IdleDetector) {
         let (node, observer) = self.node_and_observer();
         if let Some(input) = input.observed() {
             observer.input(now, input);
-            demand.on_input(now, input, || node.indexes());
+            idle_detector.on_input(now, input, || node.indexes());
         }
         node.handle(now, input);
     }
@@ -92,11 +92,11 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         node.handle_timeout(now);
     }
 
-    fn poll(&mut self, observed_at: Instant, demand: &mut Demand) -> Option<NodeOutput> {
+    fn poll(&mut self, observed_at: Instant, idle_detector: &mut IdleDetector) -> Option<NodeOutput> {
         let (node, observer) = self.node_and_observer();
         node.poll_observed(|output| {
             observer.output(observed_at, output);
-            demand.on_output(observed_at, output);
+            idle_detector.on_output(observed_at, output);
         })
     }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use tokio::sync::mpsc;
 
-use super::executor::{STACK_BYTES, in_context};
+use super::executor::{STACK_BYTES, with_current_context};
 use crate::base::primitives::{lock, unpoisoned};
 
 /// Time after which a thread without a job ends.
@@ -55,7 +55,7 @@ impl Pool {
     ///
     /// The job finds the current runtime and span there. It must not panic.
     pub(super) fn run(&self, job: impl FnOnce() + Send + 'static) {
-        let job = Box::new(in_context(job));
+        let job = Box::new(with_current_context(job));
         let mut queue = lock(&self.shared.queue);
         queue.jobs.push_back(job);
         let has_idle_thread = queue.idle_thread_count >= queue.jobs.len();

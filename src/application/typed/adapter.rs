@@ -24,7 +24,7 @@ use crate::base::id::LogIndex;
 /// Limit on the nesting below feature level [`DEPTH_LIMIT`]. Releases without a limit overflowed a stack of 8 MiB at a lower depth.
 const LEGACY_DEPTH_MAX: usize = 1 << 18;
 /// Bytes of stack for each byte of a command that is decoded with `LEGACY_DEPTH_MAX`.
-const LEGACY_STACK_PER_BYTE: usize = 4096;
+const LEGACY_STACK_BYTES_PER_COMMAND_BYTE: usize = 4096;
 const LEGACY_STACK_BYTES_MIN: usize = 16 << 20;
 const LEGACY_STACK_BYTES_MAX: usize = 1 << 30;
 
@@ -97,13 +97,13 @@ impl<T: Replicated> Typed<T> {
     }
 
     /// Takes over a state that was loaded, and leaves the previous one in its place.
-    fn install(&mut self, loaded: &mut Typed<T>) {
+    fn swap_in(&mut self, loaded: &mut Typed<T>) {
         loaded.state.restored(&mut self.state);
         core::mem::swap(self, loaded);
     }
 
     /// Applies a command that begins with the version that it needs, after its prefixes have been removed.
-    fn execute(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+    fn apply_typed(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
         let Ok((needed_version, version_length)) = codec::decode_prefix::<u16>(command) else {
             return Ok(encode(&CommandResult::<()>::Malformed));
         };
@@ -115,7 +115,7 @@ impl<T: Replicated> Typed<T> {
         match encoding::decode_exactly(command, T::max_depth(context.version)) {
             Err(error) if context.feature_level < DEPTH_LIMIT && depth::is_too_deep(&error) => {
                 // An earlier release may have applied this command, so it must have the same result.
-                let stack_bytes = command.len().saturating_mul(LEGACY_STACK_PER_BYTE);
+                let stack_bytes = command.len().saturating_mul(LEGACY_STACK_BYTES_PER_COMMAND_BYTE);
                 stacker::grow(stack_bytes.clamp(LEGACY_STACK_BYTES_MIN, LEGACY_STACK_BYTES_MAX), || {
                     self.apply_decoded(context, encoding::decode_exactly(command, LEGACY_DEPTH_MAX).ok())
                 })
@@ -144,20 +144,20 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn authorize_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
-        let command = Self::decode_command(permissions.version, command).ok_or_else(undecodable)?;
+        let command = Self::decode_command(permissions.version, command).ok_or_else(undecodable_denial)?;
         T::authorize_command(permissions, &command)
     }
 
     fn authorize_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
         let (query, _) =
-            Self::decode_query_for_version(permissions.version, query).ok_or_else(undecodable)?;
+            Self::decode_query_for_version(permissions.version, query).ok_or_else(undecodable_denial)?;
         T::authorize_query(permissions, &query)
     }
 }
 
 /// Returns the denial of a request that cannot be decoded. It must not pass unchecked, because a later version might decode it
 /// by the time that it is applied.
-fn undecodable() -> Denial {
+fn undecodable_denial() -> Denial {
     Denial::new(
         "this node cannot decode the request, so it cannot check its permissions; it is for another state machine, or for a later version of this one",
     )
@@ -192,7 +192,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
         let command = strip_own_command(command).unwrap_or(command);
         match command.strip_prefix(&[TYPED_PREFIX]) {
-            Some(command) => self.execute(context, command),
+            Some(command) => self.apply_typed(context, command),
             None => Ok(self.state.apply_untyped(context, command)),
         }
     }
@@ -244,10 +244,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
         if !T::is_long_query(&decoded) {
             return None;
         }
-        let state_copy = self.clone();
+        let adapter_copy = self.clone();
         let context = *context;
         let query = query.to_vec();
-        Some(Frozen::new(move || state_copy.query_in(&context, &query)))
+        Some(Frozen::new(move || adapter_copy.query_in(&context, &query)))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
@@ -266,8 +266,8 @@ impl<T: Replicated> StateMachine for Typed<T> {
         self.state.save(self.version).into()
     }
 
-    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        codec::is_longer_than(&self.state, bytes)
+    fn is_larger_than(&self, bytes_max: usize) -> Option<bool> {
+        codec::is_longer_than(&self.state, bytes_max)
     }
 
     fn verifier(&self) -> Option<Decoder> {
@@ -295,7 +295,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
         let Some(loaded) = decoded.value() else { return false };
-        self.install(loaded);
+        self.swap_in(loaded);
         true
     }
 
@@ -305,7 +305,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
         match Self::load(version, snapshot) {
-            Ok(mut loaded) => self.install(&mut loaded),
+            Ok(mut loaded) => self.swap_in(&mut loaded),
             // A cluster may have switched to CBOR because bincode cannot decode its state. Its initial snapshot is still in
             // bincode, and equals the initial state that this node already has.
             Err(_) if codec::is_encoding_of(&self.state, snapshot) => {

@@ -18,9 +18,9 @@ const TOO_DEEP_MESSAGE: &str = "the value is nested more deeply than `Replicated
 
 /// Decodes a value of at most `depth_max` levels from the start of `bytes`. Also returns the rest.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<(T, &[u8]), CodecError> {
-    let (value, decoded_bytes) =
+    let (value, encoded_length) =
         codec::decode_seed(DepthLimited { inner: PhantomData, levels_left: depth_max }, bytes)?;
-    Ok((value, &bytes[decoded_bytes..]))
+    Ok((value, &bytes[encoded_length..]))
 }
 
 pub(super) fn is_too_deep(error: &CodecError) -> bool {

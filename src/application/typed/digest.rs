@@ -95,16 +95,16 @@ impl<'de> Visitor<'de> for DigestVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<u64, A::Error> {
         let mut sum = 0_u64;
-        while let Some(Digest(item)) = items.next_element()? {
-            sum = sum.wrapping_add(item);
+        while let Some(Digest(item_hash)) = items.next_element()? {
+            sum = sum.wrapping_add(item_hash);
         }
         self.visit_u64(sum)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<u64, A::Error> {
         let mut sum = 0_u64;
-        while let Some((Digest(key), Digest(value))) = entries.next_entry()? {
-            sum = sum.wrapping_add(xxh3_64_with_seed(&value.to_le_bytes(), key));
+        while let Some((Digest(key_hash), Digest(value_hash))) = entries.next_entry()? {
+            sum = sum.wrapping_add(xxh3_64_with_seed(&value_hash.to_le_bytes(), key_hash));
         }
         self.visit_u64(sum)
     }

@@ -55,7 +55,7 @@ impl SnapshotFormat {
                 panic!("bincode cannot encode the state, which may use `flatten`; choose `SnapshotFormat::Cbor` ({error})")
             }),
             SnapshotFormat::Cbor => {
-                super::nulls::check(state).unwrap_or_else(|error| panic!("CBOR would change the state: {error}"));
+                super::nulls::reject_null_in_some(state).unwrap_or_else(|error| panic!("CBOR would change the state: {error}"));
                 let mut bytes = CBOR_PREFIX.to_vec();
                 ciborium::into_writer(state, &mut bytes)
                     .unwrap_or_else(|error| panic!("the state cannot be encoded as CBOR: {error}"));
@@ -85,11 +85,11 @@ impl SnapshotFormat {
     }
 }
 
-fn decode_cbor<T: DeserializeOwned>(mut rest: &[u8]) -> Result<T, RestoreError> {
-    let state = ciborium::from_reader(&mut rest)
+fn decode_cbor<T: DeserializeOwned>(mut unread: &[u8]) -> Result<T, RestoreError> {
+    let state = ciborium::from_reader(&mut unread)
         .map_err(|error| RestoreError(format!("the state in CBOR has another type ({error})")))?;
-    if !rest.is_empty() {
-        return Err(RestoreError(format!("{} bytes follow the state", rest.len())));
+    if !unread.is_empty() {
+        return Err(RestoreError(format!("{} bytes follow the state", unread.len())));
     }
     Ok(state)
 }

@@ -6,14 +6,14 @@ type Error = serde::de::value::Error;
 type CheckResult = Result<(), Error>;
 
 /// Checks that no `Some` in a value would be loaded as `None`.
-pub(super) fn check(value: &(impl Serialize + ?Sized)) -> CheckResult {
-    value.serialize(NullChecker { is_in_some: false })
+pub(super) fn reject_null_in_some(value: &(impl Serialize + ?Sized)) -> CheckResult {
+    value.serialize(NullChecker { is_directly_in_some: false })
 }
 
 /// A serializer without output.
 struct NullChecker {
     /// Whether the value is the whole content of a `Some`.
-    is_in_some: bool,
+    is_directly_in_some: bool,
 }
 
 /// Implements methods that accept their arguments, with this result.
@@ -43,7 +43,7 @@ impl Serializer for NullChecker {
         serialize_f32(f32) serialize_f64(f64) serialize_unit_variant(&'static str, u32, &'static str)
     }
 
-    accept! { NullChecker, NullChecker { is_in_some: false };
+    accept! { NullChecker, NullChecker { is_directly_in_some: false };
         serialize_seq(Option<usize>) serialize_tuple(usize) serialize_map(Option<usize>)
         serialize_tuple_struct(&'static str, usize) serialize_struct(&'static str, usize)
         serialize_tuple_variant(&'static str, u32, &'static str, usize)
@@ -51,7 +51,7 @@ impl Serializer for NullChecker {
     }
 
     fn serialize_unit(self) -> CheckResult {
-        if self.is_in_some {
+        if self.is_directly_in_some {
             return Err(ser::Error::custom(
                 "`Some(None)`, `Some(())` or `Some(Value::Null)` would be loaded as `None`; use an enum instead",
             ));
@@ -68,7 +68,7 @@ impl Serializer for NullChecker {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> CheckResult {
-        value.serialize(NullChecker { is_in_some: true })
+        value.serialize(NullChecker { is_directly_in_some: true })
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> CheckResult {
@@ -82,7 +82,7 @@ impl Serializer for NullChecker {
         _: &'static str,
         value: &T,
     ) -> CheckResult {
-        check(value)
+        reject_null_in_some(value)
     }
 
     fn is_human_readable(&self) -> bool {
@@ -98,7 +98,7 @@ macro_rules! containers {
             type Error = Error;
 
             $(fn $name<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> CheckResult {
-                check(value)
+                reject_null_in_some(value)
             })*
 
             fn end(self) -> CheckResult {

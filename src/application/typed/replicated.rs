@@ -371,8 +371,8 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// # Errors
     ///
     /// Returns [`RestoreError`] if the state cannot be decoded.
-    fn load(version: u16, state: &[u8]) -> Result<Self, RestoreError> {
-        Self::snapshot_format(version).decode(state)
+    fn load(version: u16, snapshot: &[u8]) -> Result<Self, RestoreError> {
+        Self::snapshot_format(version).decode(snapshot)
     }
 }
 

@@ -47,13 +47,13 @@ pub(super) fn check<T: Replicated>(
     };
     let has_same_fields = original_with_same_fields.is_some();
     if let Some(original) = original_with_same_fields
-        && bytes_may_differ(version, original, &decoded, snapshot, &reencoded)?
+        && is_byte_difference_harmless(version, original, &decoded, snapshot, &reencoded)?
     {
         return Ok(verified);
     }
     drop(decoded);
     if hash_of_histogram(&reencoded) == hash_of_histogram(snapshot)
-        && load_to_same_fields::<T>(version, [snapshot, &reencoded])?
+        && decode_to_same_fields::<T>(version, [snapshot, &reencoded])?
     {
         return Ok(verified);
     }
@@ -74,7 +74,7 @@ pub(super) fn check<T: Replicated>(
 /// Returns whether two states with equal fields may have encodings, `snapshot` and `reencoded`, that consist of other bytes.
 ///
 /// A timestamp explains that, and so does a checksum over another order. Otherwise `load` has lost a field that serde skips.
-fn bytes_may_differ<T: Replicated>(
+fn is_byte_difference_harmless<T: Replicated>(
     version: u16,
     original: T,
     decoded: &T,
@@ -106,7 +106,7 @@ fn has_varying_encoding<T: Replicated>(version: u16, state: &T) -> bool {
 ///
 /// A difference proves nothing in a field that differs between two loads of the same bytes, as one does that `load` takes
 /// from a clock.
-fn load_to_same_fields<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool, RestoreError> {
+fn decode_to_same_fields<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool, RestoreError> {
     let load = |snapshot| T::load(version, snapshot).map(|state| digest::hash_fields(&state));
     let loaded = [load(snapshots[0])?, load(snapshots[1])?];
     let fields = loaded.iter().flat_map(FieldDigests::keys);

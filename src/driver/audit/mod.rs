@@ -44,18 +44,18 @@ use crate::partition::metadata::{Command, FactorChange};
 /// | `suppressed` | the number of this caller's events that were left out before this one |
 pub const AUDIT_TARGET: &str = "rivven_cluster::audit";
 /// Period of the rate limits.
-const PERIOD: Duration = Duration::from_secs(10);
+const WINDOW_DURATION: Duration = Duration::from_secs(10);
 /// Maximum number of rate limits. Further callers share one.
 const WINDOWS_MAX: usize = 4096;
 /// Maximum length of a request or a result in the log, in bytes. The grants of one client fit.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
 /// Maximum length of a metadata command, which may list thousands of partitions.
-const METADATA_COMMAND_BYTES_MAX: usize = 256;
+const DEBUG_TEXT_BYTES_MAX: usize = 256;
 
 // The descriptions of the requests that carry the application's data.
-const COMMAND: &str = "command";
-const QUERY: &str = "query";
-const RECORDS: &str = "records";
+const COMMAND_DESCRIPTION: &str = "command";
+const QUERY_DESCRIPTION: &str = "query";
+const RECORDS_DESCRIPTION: &str = "records";
 
 /// The kinds of events, each with its own rate limit.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -63,16 +63,16 @@ enum EventKind {
     Privileged,
     Refusal,
     /// A message of a peer that was dropped. Its limit is low, because a node repeats its messages many times per second.
-    Message,
+    DroppedMessage,
 }
 
 impl EventKind {
     /// Returns the number of events that one caller may cause in a period.
-    fn limit(self) -> u32 {
+    fn events_per_window_max(self) -> u32 {
         match self {
             EventKind::Privileged => 1000,
             EventKind::Refusal => 100,
-            EventKind::Message => 1,
+            EventKind::DroppedMessage => 1,
         }
     }
 }
@@ -114,10 +114,10 @@ impl AuditLog {
         let window =
             windows.entry(key).or_insert(Window { ends_at: now, written_count: 0, suppressed_count: 0 });
         if window.ends_at <= now {
-            window.ends_at = now + PERIOD;
+            window.ends_at = now + WINDOW_DURATION;
             window.written_count = 0;
         }
-        if window.written_count >= kind.limit() {
+        if window.written_count >= kind.events_per_window_max() {
             window.suppressed_count += 1;
             return None;
         }
@@ -134,17 +134,17 @@ impl AuditLog {
         result: Result<&str, &str>,
     ) {
         let kind = if result.is_ok() { EventKind::Privileged } else { EventKind::Refusal };
-        if let Some(suppressed) = self.admit_event(None, kind) {
-            write(None, Some(address), request, result, suppressed);
+        if let Some(suppressed_count) = self.admit_event(None, kind) {
+            write(None, Some(address), request, result, suppressed_count);
         }
     }
 
     /// Logs that the node has dropped a message.
-    pub(super) fn log_denied_message(&self, from: NodeId) {
+    pub(super) fn log_dropped_message(&self, from: NodeId) {
         let sender = Sender::from(Caller::Node(from));
-        if let Some(suppressed) = self.admit_event(Some(sender.principal), EventKind::Message) {
+        if let Some(suppressed_count) = self.admit_event(Some(sender.principal), EventKind::DroppedMessage) {
             let result = "it is removed, revoked, or not known to be a member";
-            write(Some(&sender), None, "send a message", Err(result), suppressed);
+            write(Some(&sender), None, "send a message", Err(result), suppressed_count);
         }
     }
 }
@@ -219,7 +219,7 @@ impl Source {
     /// Begins the audit of a request. Call it before the request is moved to the node.
     pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> AuditedRequest {
         let Description { text, logged_results } = describe(request);
-        AuditedRequest { source: Arc::clone(self), request: text, logged_results, topics: None }
+        AuditedRequest { source: Arc::clone(self), description: text, logged_results, topic_names: None }
     }
 
     /// Logs that a connection was closed because its certificate is not trusted.
@@ -227,11 +227,11 @@ impl Source {
     pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
         AuditedRequest {
             source: self,
-            request: "connect".into(),
+            description: "connect".into(),
             logged_results: LoggedResults::RefusalsOnly,
-            topics: None,
+            topic_names: None,
         }
-        .write(EventKind::Refusal, Err(reason));
+        .write_if_admitted(EventKind::Refusal, Err(reason));
     }
 }
 
@@ -239,35 +239,35 @@ impl Source {
 pub(crate) struct AuditedRequest {
     source: Arc<Source>,
     /// The description of the request in the log.
-    request: Cow<'static, str>,
+    description: Cow<'static, str>,
     logged_results: LoggedResults,
     /// The names of the topics that the request refers to by ID, if they are looked up.
-    topics: Option<TopicNames>,
+    topic_names: Option<TopicNames>,
 }
 
 /// Which results of a request are logged beside refusals, and how its answer is read.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum LoggedResults {
     RefusalsOnly,
-    AllResults,
+    All,
     /// All results. An answer is an [`EnrollmentResponse`].
-    Enrollment,
+    AllWithEnrollmentResponse,
     /// All results. An answer is a [`PolicyError`].
-    PolicyChange,
+    AllWithPolicyError,
 }
 
 impl AuditedRequest {
     /// Prepares a lookup of the topic names that the log shows for `request`, or returns `None` if it needs none.
     ///
     /// The caller sends the returned request first, and passes its reply to the returned [`TopicNames`].
-    pub(super) fn topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
+    pub(super) fn prepare_topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
         if self.logged_results == LoggedResults::RefusalsOnly {
             return None;
         }
         let lookup_request = TopicNames::lookup_request(&request.clone().into())?;
-        let topics = TopicNames::default();
-        self.topics = Some(topics.clone());
-        Some((lookup_request, topics))
+        let topic_names = TopicNames::default();
+        self.topic_names = Some(topic_names.clone());
+        Some((lookup_request, topic_names))
     }
 
     /// Logs the reply, if it is a refusal or the result of a privileged request.
@@ -276,20 +276,20 @@ impl AuditedRequest {
         let logged_results = core::mem::replace(&mut self.logged_results, LoggedResults::RefusalsOnly);
         if let Some(reason) = refusal_reason(reply) {
             metrics::counter!("rivven_requests_denied_total").increment(1);
-            self.write(EventKind::Refusal, Err(&reason));
+            self.write_if_admitted(EventKind::Refusal, Err(&reason));
         } else if logged_results != LoggedResults::RefusalsOnly
             && let Some(result) = describe_result(logged_results, reply)
         {
-            self.write(EventKind::Privileged, Ok(&result));
+            self.write_if_admitted(EventKind::Privileged, Ok(&result));
         }
     }
 
-    fn write(&self, kind: EventKind, result: Result<&str, &str>) {
+    fn write_if_admitted(&self, kind: EventKind, result: Result<&str, &str>) {
         let Source { audit, sender, address } = &*self.source;
         if let Some(suppressed) = audit.admit_event(Some(sender.principal), kind) {
-            let mut request = self.request.to_string();
-            if let Some(topics) = &self.topics {
-                topics.append_to(&mut request);
+            let mut request = self.description.to_string();
+            if let Some(topic_names) = &self.topic_names {
+                topic_names.append_to(&mut request);
             }
             write(Some(sender), *address, &request, result, suppressed);
         }
@@ -299,7 +299,7 @@ impl AuditedRequest {
 impl Drop for AuditedRequest {
     fn drop(&mut self) {
         if self.logged_results != LoggedResults::RefusalsOnly {
-            self.write(EventKind::Privileged, Ok("unknown"));
+            self.write_if_admitted(EventKind::Privileged, Ok("unknown"));
         }
     }
 }
@@ -328,16 +328,18 @@ fn describe_result(logged_results: LoggedResults, reply: &Reply) -> Option<Strin
         Reply::Unknown => "unknown".to_owned(),
         Reply::Ordered { answer, .. } if let Err(refusal) = &**answer => describe_failure(refusal),
         Reply::Done { at, .. } | Reply::Ordered { at, .. } => format!("done at index {}", at.index),
-        Reply::Answer { .. } if logged_results == LoggedResults::PolicyChange => {
+        Reply::Answer { .. } if logged_results == LoggedResults::AllWithPolicyError => {
             describe_failure(&reply.node_answer::<PolicyError>()?)
         }
-        Reply::Answer { .. } if logged_results == LoggedResults::Enrollment => match reply.node_answer()? {
-            EnrollmentResponse::NeedsProof => return None,
-            EnrollmentResponse::Pending => "pending".to_owned(),
-            EnrollmentResponse::Refused(refusal) => describe_failure(&refusal),
-            EnrollmentResponse::Admitted(node, ..) => format!("admitted as node {node}"),
-            _ => "done".to_owned(),
-        },
+        Reply::Answer { .. } if logged_results == LoggedResults::AllWithEnrollmentResponse => {
+            match reply.node_answer()? {
+                EnrollmentResponse::NeedsProof => return None,
+                EnrollmentResponse::Pending => "pending".to_owned(),
+                EnrollmentResponse::Refused(refusal) => describe_failure(&refusal),
+                EnrollmentResponse::Admitted(node, ..) => format!("admitted as node {node}"),
+                _ => "done".to_owned(),
+            }
+        }
         _ => "done".to_owned(),
     })
 }
@@ -355,7 +357,7 @@ impl Description {
     }
 
     fn privileged(text: impl Into<Cow<'static, str>>) -> Description {
-        Description { text: text.into(), logged_results: LoggedResults::AllResults }
+        Description { text: text.into(), logged_results: LoggedResults::All }
     }
 }
 
@@ -363,11 +365,11 @@ fn describe(request: &Request) -> Description {
     // Requests with data are frequent and large, so they are neither cloned nor decoded. That includes an exchange of
     // producers, which the node refuses if it has a deletion.
     if matches!(request, Request::Propose(Proposal::Command(_) | Proposal::Once { .. })) {
-        Description::ordinary(COMMAND)
+        Description::ordinary(COMMAND_DESCRIPTION)
     } else if matches!(request, Request::Query { .. }) {
-        Description::ordinary(QUERY)
+        Description::ordinary(QUERY_DESCRIPTION)
     } else if matches!(request, Request::Ask { .. }) || request.direction() == Some(Direction::Write) {
-        Description::ordinary(RECORDS)
+        Description::ordinary(RECORDS_DESCRIPTION)
     } else {
         describe_decoded(request.clone().into())
     }
@@ -377,14 +379,14 @@ fn describe_decoded(request: RemoteRequest) -> Description {
     match request {
         RemoteRequest::Propose(proposal) => describe_proposal(&proposal),
         RemoteRequest::Query(_) | RemoteRequest::QueryStale(_) | RemoteRequest::Unknown => {
-            Description::ordinary(QUERY)
+            Description::ordinary(QUERY_DESCRIPTION)
         }
-        RemoteRequest::Partition { .. } => Description::ordinary(RECORDS),
+        RemoteRequest::Partition { .. } => Description::ordinary(RECORDS_DESCRIPTION),
         RemoteRequest::Exchange(_, exchange) => {
             let deletions: Vec<String> =
                 exchange.deletions().map(|(id, offset)| format!("partition {id} before {offset}")).collect();
             if deletions.is_empty() {
-                Description::ordinary(RECORDS)
+                Description::ordinary(RECORDS_DESCRIPTION)
             } else {
                 Description::privileged(format!("trim {}", deletions.join(", ")))
             }
@@ -404,7 +406,7 @@ fn describe_decoded(request: RemoteRequest) -> Description {
             Description::privileged(format!("add node {node} at {address}"))
         }
         RemoteRequest::ChangeMembers(steps) => Description::privileged(truncate_and_escape(
-            METADATA_COMMAND_BYTES_MAX,
+            DEBUG_TEXT_BYTES_MAX,
             format_args!("change the members: {steps:?}"),
         )),
         RemoteRequest::HandOver { to: Some(node) } => {
@@ -418,7 +420,7 @@ fn describe_decoded(request: RemoteRequest) -> Description {
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other metadata command is privileged")]
 fn describe_proposal(proposal: &Proposal) -> Description {
     match proposal {
-        Proposal::Command(_) | Proposal::Once { .. } => Description::ordinary(COMMAND),
+        Proposal::Command(_) | Proposal::Once { .. } => Description::ordinary(COMMAND_DESCRIPTION),
         Proposal::Open { .. } => Description::ordinary("open a session"),
         Proposal::Metadata(command) => match &**command {
             Command::CreateTopic { spec, .. } => {
@@ -428,10 +430,9 @@ fn describe_proposal(proposal: &Proposal) -> Description {
             Command::SetFeatureLevel { .. } if Rank::to_propose(proposal) == Rank::Client => {
                 Description::ordinary("raise the feature level")
             }
-            other => Description::privileged(truncate_and_escape(
-                METADATA_COMMAND_BYTES_MAX,
-                format_args!("{other:?}"),
-            )),
+            other => {
+                Description::privileged(truncate_and_escape(DEBUG_TEXT_BYTES_MAX, format_args!("{other:?}")))
+            }
         },
     }
 }
@@ -456,13 +457,13 @@ fn describe_node_request(request: NodeRequest) -> Description {
         NodeRequest::Policy => Description::privileged("read the access policy"),
         NodeRequest::ChangePolicy(change) => Description {
             text: truncate_and_escape(TEXT_BYTES_MAX, change).into(),
-            logged_results: LoggedResults::PolicyChange,
+            logged_results: LoggedResults::AllWithPolicyError,
         },
         NodeRequest::EndSessions(Termination { sessions, release }) => {
             let sessions = Vec::from_iter(sessions.iter().map(ToString::to_string)).join(", ");
             let when = if release == Release::UnsafeImmediate { " immediately" } else { "" };
             let text = format!("end{when} the sessions {sessions}").into();
-            Description { text, logged_results: LoggedResults::PolicyChange }
+            Description { text, logged_results: LoggedResults::AllWithPolicyError }
         }
         // Only the first page of the list is logged. It begins at session 0.
         NodeRequest::Access(AccessQuery::Sessions(_, from)) if from.value() == 0 => {
@@ -475,7 +476,7 @@ fn describe_node_request(request: NodeRequest) -> Description {
         }
         NodeRequest::Enroll(request) => Description {
             text: describe_enrollment(request).into(),
-            logged_results: LoggedResults::Enrollment,
+            logged_results: LoggedResults::AllWithEnrollmentResponse,
         },
     }
 }

@@ -11,7 +11,7 @@ async fn a_flood_suppresses_only_the_refusals_of_its_caller_and_is_counted() {
         [audit.admit_event(other, EventKind::Refusal), audit.admit_event(flood, EventKind::Privileged)],
         [Some(0); 2]
     );
-    tokio::time::advance(PERIOD).await;
+    tokio::time::advance(WINDOW_DURATION).await;
     assert_eq!(
         [audit.admit_event(flood, EventKind::Refusal), audit.admit_event(flood, EventKind::Refusal)],
         [Some(150), Some(0)]
@@ -40,9 +40,10 @@ fn text_stays_on_one_line_and_has_no_token() {
 #[tokio::test(start_paused = true)]
 async fn tracked_caller_keeps_its_limit_and_its_count_in_a_full_table() {
     let audit = AuditLog::default();
-    let admit = |number| audit.admit_event(format!("{number}.client").parse().ok(), EventKind::Message);
+    let admit =
+        |number| audit.admit_event(format!("{number}.client").parse().ok(), EventKind::DroppedMessage);
     assert_eq!((0..WINDOWS_MAX).filter_map(admit).count(), WINDOWS_MAX);
     assert_eq!(admit(0), None);
-    tokio::time::advance(PERIOD).await;
+    tokio::time::advance(WINDOW_DURATION).await;
     assert_eq!(admit(0), Some(1));
 }

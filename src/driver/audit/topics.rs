@@ -18,16 +18,17 @@ pub(in crate::driver) struct TopicNames(Arc<OnceLock<Vec<(TopicId, String)>>>);
 impl TopicNames {
     /// Returns the request for the names, if a request changes existing topics.
     pub(super) fn lookup_request(request: &RemoteRequest) -> Option<Request> {
-        let topics: BTreeSet<TopicId> = if let RemoteRequest::Propose(Proposal::Metadata(command)) = request {
-            [topic_of(command)?].into()
-        } else if let RemoteRequest::Exchange(_, exchange) = request {
-            exchange.deletions().map(|(partition, _)| partition.topic).collect()
-        } else if let RemoteRequest::Node(NodeRequest::SetFactor(change)) = request {
-            [change.topic].into()
-        } else {
-            return None;
-        };
-        Some(NodeRequest::Access(AccessQuery::TopicNames(topics.into_iter().collect())).into())
+        let topic_ids: BTreeSet<TopicId> =
+            if let RemoteRequest::Propose(Proposal::Metadata(command)) = request {
+                [topic_of(command)?].into()
+            } else if let RemoteRequest::Exchange(_, exchange) = request {
+                exchange.deletions().map(|(partition, _)| partition.topic).collect()
+            } else if let RemoteRequest::Node(NodeRequest::SetFactor(change)) = request {
+                [change.topic].into()
+            } else {
+                return None;
+            };
+        Some(NodeRequest::Access(AccessQuery::TopicNames(topic_ids.into_iter().collect())).into())
     }
 
     pub(in crate::driver) fn on_reply(&self, reply: &Reply) {
@@ -37,10 +38,10 @@ impl TopicNames {
     }
 
     /// Appends the names to the description of their request.
-    pub(super) fn append_to(&self, request: &mut String) {
+    pub(super) fn append_to(&self, description: &mut String) {
         let Some(names) = self.0.get() else { return };
         for (id, name) in names {
-            request.push_str(&format!("; topic {id} is {name:?}"));
+            description.push_str(&format!("; topic {id} is {name:?}"));
         }
     }
 }

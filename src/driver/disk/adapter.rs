@@ -15,23 +15,23 @@ use crate::node::{Input, JobWork, NodeInput, NodeJob, StoreOperation, StoreTask,
 
 pub(crate) struct DiskWorkers<D> {
     disk: D,
-    node: NodeId,
+    node_id: NodeId,
     /// Results that need no waiting.
-    ready_results: VecDeque<NodeInput>,
+    ready_inputs: VecDeque<NodeInput>,
     /// The results of the jobs and upkeep tasks that are running.
     pending_inputs: Vec<PendingInput>,
 }
 
 impl<D> DiskWorkers<D> {
-    pub(crate) fn new(disk: D, node: NodeId) -> DiskWorkers<D> {
-        DiskWorkers { disk, node, ready_results: VecDeque::new(), pending_inputs: Vec::new() }
+    pub(crate) fn new(disk: D, node_id: NodeId) -> DiskWorkers<D> {
+        DiskWorkers { disk, node_id, ready_inputs: VecDeque::new(), pending_inputs: Vec::new() }
     }
 }
 
 impl<D: Disk> Workers for DiskWorkers<D> {
     fn start_task(&mut self, task: StoreTask, kind: OperationKind) {
         let (operation, receipt) = task.unpack_for_disk();
-        self.ready_results.push_back(receipt);
+        self.ready_inputs.push_back(receipt);
         match operation {
             StoreOperation::Write(batch) if kind == OperationKind::LoneWrite => {
                 self.disk.submit_while_idle(batch)
@@ -40,13 +40,14 @@ impl<D: Disk> Workers for DiskWorkers<D> {
             StoreOperation::Read { id, read } => self.disk.read(id, read),
             StoreOperation::Save(snapshot) => self.disk.save(snapshot),
             StoreOperation::Upkeep(task) => {
-                let node = self.node;
+                let node_id = self.node_id;
                 let result = self.disk.upkeep(task);
-                self.pending_inputs.push(Box::pin(async move { Input::upkeep_done(node, result.await) }));
+                self.pending_inputs.push(Box::pin(async move { Input::upkeep_done(node_id, result.await) }));
             }
             StoreOperation::CheckFreeSpace if self.disk.regains_room() => {
                 // The time only becomes the job ID of the input.
-                self.ready_results.push_back(compat::input::room_is_back(self.node, Instant::ORIGIN).into());
+                self.ready_inputs
+                    .push_back(compat::input::room_is_back(self.node_id, Instant::ORIGIN).into());
             }
             StoreOperation::CheckFreeSpace | StoreOperation::Tidy => {}
             StoreOperation::Finish => self.pending_inputs.clear(),
@@ -55,7 +56,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
 
     fn start_job(&mut self, job: NodeJob) {
         let (work, receipt) = job.unpack_for_disk();
-        self.ready_results.push_back(receipt);
+        self.ready_inputs.push_back(receipt);
         match work {
             JobWork::BuildSnapshot(job) => self.disk.build(job),
             JobWork::SaveSnapshot(snapshot) => self.disk.save(snapshot),
@@ -64,11 +65,11 @@ impl<D: Disk> Workers for DiskWorkers<D> {
     }
 
     fn next_result(&mut self) -> impl Future<Output = NodeInput> + Send {
-        let ready_results = &mut self.ready_results;
+        let ready_inputs = &mut self.ready_inputs;
         let pending_inputs = &mut self.pending_inputs;
         let next_completion = self.disk.completed();
         async move {
-            if let Some(input) = ready_results.pop_front() {
+            if let Some(input) = ready_inputs.pop_front() {
                 return input;
             }
             tokio::select! {

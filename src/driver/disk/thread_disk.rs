@@ -30,10 +30,10 @@ pub struct ThreadDisk {
     threads: Threads<StoreCall>,
     shared: Arc<Shared>,
     /// Whether the store can save snapshots on another thread than its own.
-    has_saver: bool,
-    results: mpsc::UnboundedReceiver<Completion>,
+    has_detached_saver: bool,
+    completion_receiver: mpsc::UnboundedReceiver<Completion>,
     /// Result of the check for free space that is in progress.
-    space_check: Option<oneshot::Receiver<bool>>,
+    free_space_check: Option<oneshot::Receiver<bool>>,
 }
 
 /// An operation for the storage thread. It returns its completion, unless its result has a channel of its own.
@@ -51,19 +51,23 @@ impl Operation for StoreCall {
 
 struct Shared {
     /// Fails all operations after the store has failed once.
-    guard: StoreGuard,
+    store_guard: StoreGuard,
     /// Whether a failed write was sent to the node.
     is_failure_reported: AtomicBool,
-    outbox: mpsc::UnboundedSender<Completion>,
+    completion_sender: mpsc::UnboundedSender<Completion>,
 }
 
 impl Shared {
     /// Performs an operation that is no write, and reports the failure of the store as that of a write.
-    fn perform<T>(&self, operation: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
-        self.guard.perform(operation).inspect_err(|error| {
+    fn perform_non_write<T>(
+        &self,
+        operation: impl FnOnce() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        self.store_guard.perform(operation).inspect_err(|error| {
             let was_reported = self.is_failure_reported.swap(true, Ordering::Relaxed);
             if !was_reported {
-                let _ = self.outbox.send(Completion::Written(WriteId::default(), Err(error.clone())));
+                let _ =
+                    self.completion_sender.send(Completion::Written(WriteId::default(), Err(error.clone())));
             }
         })
     }
@@ -80,16 +84,19 @@ impl ThreadDisk {
     }
 
     fn start_boxed(mut storage: Box<dyn Storage>) -> std::io::Result<ThreadDisk> {
-        let (outbox, results) = mpsc::unbounded_channel();
-        let guard = StoreGuard::default();
-        let has_saver = guard.detach_saver(&mut *storage);
-        let shared =
-            Arc::new(Shared { guard, is_failure_reported: AtomicBool::new(false), outbox: outbox.clone() });
+        let (completion_sender, completion_receiver) = mpsc::unbounded_channel();
+        let store_guard = StoreGuard::default();
+        let has_detached_saver = store_guard.detach_saver(&mut *storage);
+        let shared = Arc::new(Shared {
+            store_guard,
+            is_failure_reported: AtomicBool::new(false),
+            completion_sender: completion_sender.clone(),
+        });
         let shared_state = Arc::clone(&shared);
         let maintenance =
-            move |storage: &mut dyn Storage| shared_state.perform(|| storage.tidy()) == Ok(true);
-        let threads = Threads::start(storage, outbox, Box::new(maintenance))?;
-        Ok(ThreadDisk { threads, shared, has_saver, results, space_check: None })
+            move |storage: &mut dyn Storage| shared_state.perform_non_write(|| storage.tidy()) == Ok(true);
+        let threads = Threads::start(storage, completion_sender, Box::new(maintenance))?;
+        Ok(ThreadDisk { threads, shared, has_detached_saver, completion_receiver, free_space_check: None })
     }
 
     fn run_on_storage_thread(
@@ -102,13 +109,13 @@ impl ThreadDisk {
     }
 
     /// Queues an operation whose result has a channel of its own. The channel closes if the store has failed.
-    fn submit_with_result<T: Send + 'static>(
+    fn submit_with_own_channel<T: Send + 'static>(
         &self,
         run: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError> + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, result) = oneshot::channel();
         self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
-            if let Ok(value) = shared.perform(|| run(storage)) {
+            if let Ok(value) = shared.perform_non_write(|| run(storage)) {
                 let _ = sender.send(value);
             }
             None
@@ -116,9 +123,9 @@ impl ThreadDisk {
         result
     }
 
-    fn write(&self, kind: OperationKind, batch: WriteBatch) {
+    fn submit_write(&self, kind: OperationKind, batch: WriteBatch) {
         self.run_on_storage_thread(kind, move |shared, storage| {
-            let result = shared.guard.perform(|| storage.write(&batch));
+            let result = shared.store_guard.perform(|| storage.write(&batch));
             shared.is_failure_reported.fetch_or(result.is_err(), Ordering::Relaxed);
             Some(Completion::Written(batch.id, result))
         });
@@ -128,13 +135,13 @@ impl ThreadDisk {
         let shared = Arc::clone(&self.shared);
         let uses_state_machine = false;
         self.threads.run(uses_state_machine, move |_should_continue| {
-            let _ = shared.outbox.send(job(&shared));
+            let _ = shared.completion_sender.send(job(&shared));
         });
     }
 
-    fn finish(&self) {
+    fn submit_finish(&self) {
         self.run_on_storage_thread(OperationKind::Last, |shared, storage| {
-            shared.guard.finish(storage);
+            shared.store_guard.finish(storage);
             None
         });
     }
@@ -142,34 +149,36 @@ impl ThreadDisk {
 
 impl Drop for ThreadDisk {
     fn drop(&mut self) {
-        self.finish();
+        self.submit_finish();
     }
 }
 
 impl Disk for ThreadDisk {
     fn submit(&mut self, batch: WriteBatch) {
-        self.write(OperationKind::Write, batch);
+        self.submit_write(OperationKind::Write, batch);
     }
 
     fn submit_while_idle(&mut self, batch: WriteBatch) {
-        self.write(OperationKind::LoneWrite, batch);
+        self.submit_write(OperationKind::LoneWrite, batch);
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
         self.run_on_storage_thread(OperationKind::Read, move |shared, storage| {
             // The inner `Ok` keeps a failed read from failing the whole store.
-            Some(Completion::Read(id, shared.perform(|| Ok(storage.read(&read))).flatten()))
+            Some(Completion::Read(id, shared.perform_non_write(|| Ok(storage.read(&read))).flatten()))
         });
     }
 
     fn save(&mut self, snapshot: Snapshot) {
-        if self.has_saver {
+        if self.has_detached_saver {
             return self.run_in_pool(move |shared| {
-                Completion::Saved(shared.perform(|| Ok(shared.guard.save_detached(&snapshot))).flatten())
+                Completion::Saved(
+                    shared.perform_non_write(|| Ok(shared.store_guard.save_detached(&snapshot))).flatten(),
+                )
             });
         }
         self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
-            Some(Completion::Saved(shared.perform(|| Ok(storage.save(&snapshot))).flatten()))
+            Some(Completion::Saved(shared.perform_non_write(|| Ok(storage.save(&snapshot))).flatten()))
         });
     }
 
@@ -196,33 +205,33 @@ impl Disk for ThreadDisk {
     }
 
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
-        let result = self.submit_with_result(move |storage| storage.upkeep(&task));
+        let result = self.submit_with_own_channel(move |storage| storage.upkeep(&task));
         Box::pin(async move { result.await.unwrap_or(UpkeepResult::Declined) })
     }
 
     fn regains_room(&mut self) -> bool {
         // This must not block, so it returns the result of the previous check, and starts the next one.
-        let previous_check = self.space_check.as_mut().map(oneshot::Receiver::try_recv);
+        let previous_check = self.free_space_check.as_mut().map(oneshot::Receiver::try_recv);
         let is_check_running = previous_check == Some(Err(oneshot::error::TryRecvError::Empty));
         if !is_check_running {
-            self.space_check = Some(self.submit_with_result(|storage| Ok(storage.regains_room())));
+            self.free_space_check = Some(self.submit_with_own_channel(|storage| Ok(storage.regains_room())));
         }
         previous_check == Some(Ok(true))
     }
 
     fn verify_at_next_start(&mut self) {
-        drop(self.submit_with_result(|storage| {
+        drop(self.submit_with_own_channel(|storage| {
             storage.verify_at_next_start();
             Ok(())
         }));
     }
 
     async fn completed(&mut self) -> Completion {
-        self.results.recv().await.expect("the disk has a sender")
+        self.completion_receiver.recv().await.expect("the disk has a sender")
     }
 
     async fn close(&mut self) {
-        self.finish();
+        self.submit_finish();
         self.threads.close().await;
     }
 }

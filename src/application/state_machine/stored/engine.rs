@@ -426,7 +426,7 @@ impl Engine {
         changes.push((HEADER_RECORD, Some(encode_checksummed(&self.header))));
         self.views.clear_cache();
         if must_sync {
-            self.views.record_sync();
+            self.views.on_sync_starting();
         }
         self.database()?.commit(&changes, must_sync)?;
         self.unsynced_bytes = self.unsynced_bytes.max(NOMINAL_UNSYNCED_BYTES);

@@ -212,7 +212,7 @@ impl DatabaseHandle {
         let fragment_bytes_max = plan.fragment_bytes_max(target_bytes);
         // After a failed read, release the receiver's view: a later view may no longer have the unreadable row.
         let whole_chunk = catch_failure(|| plan.read(&request, target_bytes))
-            .inspect_err(|_| self.lock().transfer_source.on_unreadable(receiver_id))?;
+            .inspect_err(|_| self.lock().transfer_source.on_read_failed(receiver_id))?;
         let chunk_length = whole_chunk.bytes.len();
         // An offset beyond the end belongs to another chunk, so start this one from its beginning.
         let offset = if request.offset < chunk_length { request.offset } else { 0 };

@@ -189,7 +189,7 @@ impl Engine {
         }
         spool.append_rows(self.space.directory()?, chunk)?;
         spool.completed_for_snapshot = chunk.is_last.then_some(self.position.revision());
-        spool.save_progress(self.space.directory()?)?;
+        spool.save_progress_if_due(self.space.directory()?)?;
         Ok(true)
     }
 
@@ -351,10 +351,10 @@ impl Engine {
         if spool.content != content || spool.length() != chunk.offset {
             return Ok(false);
         }
-        spool.append(self.space.directory()?, &chunk.bytes)?;
+        spool.append_chunk(self.space.directory()?, &chunk.bytes)?;
         let is_complete = spool.length() >= chunk.file.length;
         spool.completed_for_snapshot = is_complete.then_some(self.position.revision());
-        spool.save_progress(self.space.directory()?)?;
+        spool.save_progress_if_due(self.space.directory()?)?;
         Ok(true)
     }
 

@@ -23,7 +23,7 @@ use crate::base::primitives::to_usize;
 
 pub(super) const COPY_FILE: &str = "state.copy";
 const PROGRESS_FILE: &str = "state.progress";
-const NEXT_PROGRESS_FILE: &str = "state.progress.new";
+const TEMPORARY_PROGRESS_FILE: &str = "state.progress.new";
 /// Bytes after which the progress is saved. A restart fetches at most so many again.
 const UNSAVED_BYTES_MAX: usize = 16 * 1024 * 1024;
 const LENGTH_PREFIX_BYTES: usize = 8;
@@ -111,12 +111,14 @@ impl Spool {
 
     /// Reads the progress of an earlier process.
     pub(super) fn load(directory: &dyn Directory) -> io::Result<Option<Spool>> {
-        let Some(length) = directory.length(PROGRESS_FILE)? else { return Ok(None) };
-        Ok(decode_checksummed(&directory.read(PROGRESS_FILE, 0, to_usize(length))?))
+        let Some(file_length) = directory.length(PROGRESS_FILE)? else { return Ok(None) };
+        Ok(decode_checksummed(&directory.read(PROGRESS_FILE, 0, to_usize(file_length))?))
     }
 
     pub(super) fn remove(directory: &dyn Directory) -> io::Result<()> {
-        [PROGRESS_FILE, NEXT_PROGRESS_FILE, COPY_FILE].into_iter().try_for_each(|name| directory.remove(name))
+        [PROGRESS_FILE, TEMPORARY_PROGRESS_FILE, COPY_FILE]
+            .into_iter()
+            .try_for_each(|name| directory.remove(name))
     }
 
     /// Returns the number of bytes that have been appended.
@@ -131,17 +133,17 @@ impl Spool {
 
     /// Returns whether the file has everything that the progress claims.
     pub(super) fn has_all_saved_bytes(&self, directory: &dyn Directory) -> io::Result<bool> {
-        Ok(directory.length(COPY_FILE)?.is_some_and(|length| length >= self.end.offset))
+        Ok(directory.length(COPY_FILE)?.is_some_and(|file_length| file_length >= self.end.offset))
     }
 
     pub(super) fn append_rows(&mut self, directory: &dyn Directory, chunk: &RowsChunk) -> io::Result<()> {
         let encoded = encode_checksummed(chunk);
-        self.append(directory, &[&len_u64(&encoded).to_le_bytes()[..], &encoded].concat())?;
+        self.append_chunk(directory, &[&len_u64(&encoded).to_le_bytes()[..], &encoded].concat())?;
         self.content = SpoolContent::Rows(chunk.last_key());
         Ok(())
     }
 
-    pub(super) fn append(&mut self, directory: &dyn Directory, chunk: &[u8]) -> io::Result<()> {
+    pub(super) fn append_chunk(&mut self, directory: &dyn Directory, chunk: &[u8]) -> io::Result<()> {
         directory.write(COPY_FILE, self.end.offset, chunk)?;
         self.end.advance(chunk);
         self.unsaved_bytes += chunk.len();
@@ -149,16 +151,16 @@ impl Spool {
     }
 
     /// Saves the progress, if the spool is complete or has grown enough.
-    pub(super) fn save_progress(&mut self, directory: &dyn Directory) -> io::Result<()> {
+    pub(super) fn save_progress_if_due(&mut self, directory: &dyn Directory) -> io::Result<()> {
         if !self.is_complete() && self.unsaved_bytes < Knob::UnsyncedBytes.or(UNSAVED_BYTES_MAX) {
             return Ok(());
         }
         self.unsaved_bytes = 0;
         directory.sync(COPY_FILE)?;
-        directory.create(NEXT_PROGRESS_FILE)?;
-        directory.write(NEXT_PROGRESS_FILE, 0, &encode_checksummed(self))?;
-        directory.sync(NEXT_PROGRESS_FILE)?;
-        directory.rename(NEXT_PROGRESS_FILE, PROGRESS_FILE)
+        directory.create(TEMPORARY_PROGRESS_FILE)?;
+        directory.write(TEMPORARY_PROGRESS_FILE, 0, &encode_checksummed(self))?;
+        directory.sync(TEMPORARY_PROGRESS_FILE)?;
+        directory.rename(TEMPORARY_PROGRESS_FILE, PROGRESS_FILE)
     }
 
     /// Reads the next chunk back.
@@ -166,7 +168,7 @@ impl Spool {
         if self.verified.offset == self.end.offset {
             return Ok(if self.verified == self.end { Verification::Intact } else { Verification::Damaged });
         }
-        let Some(chunk) = self.chunk_at(directory, self.verified.offset)? else {
+        let Some(chunk) = self.read_chunk_at(directory, self.verified.offset)? else {
             return Ok(Verification::Damaged);
         };
         self.verified.advance(&chunk);
@@ -175,27 +177,28 @@ impl Spool {
 
     /// Reads the next rows. Returns `None` if they are damaged.
     pub(super) fn read_next_rows(&mut self, directory: &dyn Directory) -> io::Result<Option<RowsChunk>> {
-        let Some(chunk) = self.chunk_at(directory, self.installed.offset)? else { return Ok(None) };
+        let Some(chunk) = self.read_chunk_at(directory, self.installed.offset)? else { return Ok(None) };
         self.installed.advance(&chunk);
         Ok(decode_checksummed(&chunk[LENGTH_PREFIX_BYTES..]))
     }
 
     /// Returns `None` if no chunk fits between this offset and the end.
-    fn chunk_at(&self, directory: &dyn Directory, offset: u64) -> io::Result<Option<Vec<u8>>> {
+    fn read_chunk_at(&self, directory: &dyn Directory, offset: u64) -> io::Result<Option<Vec<u8>>> {
         let remaining_bytes = to_usize(self.end.offset - offset);
-        let length = match &self.content {
+        let chunk_length = match &self.content {
             SpoolContent::File(file) => to_usize(file.chunk_bytes).min(remaining_bytes),
             SpoolContent::Rows(_) => {
-                let prefix = directory.read(COPY_FILE, offset, LENGTH_PREFIX_BYTES.min(remaining_bytes))?;
-                let Ok(length_prefix) = <[u8; LENGTH_PREFIX_BYTES]>::try_from(prefix) else {
+                let prefix_bytes =
+                    directory.read(COPY_FILE, offset, LENGTH_PREFIX_BYTES.min(remaining_bytes))?;
+                let Ok(length_prefix) = <[u8; LENGTH_PREFIX_BYTES]>::try_from(prefix_bytes) else {
                     return Ok(None);
                 };
                 to_usize(u64::from_le_bytes(length_prefix)).saturating_add(LENGTH_PREFIX_BYTES)
             }
         };
-        if length == 0 || length > remaining_bytes {
+        if chunk_length == 0 || chunk_length > remaining_bytes {
             return Ok(None);
         }
-        directory.read(COPY_FILE, offset, length).map(Some)
+        directory.read(COPY_FILE, offset, chunk_length).map(Some)
     }
 }

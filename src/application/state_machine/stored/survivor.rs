@@ -23,17 +23,17 @@ impl Engine {
         self.is_anchored() && self.header.phase == Phase::Complete && self.header.head.has_calls()
     }
 
-    /// Returns the last revision before the calls of the entry at `index`.
-    fn revision_before(&mut self, index: LogIndex) -> DatabaseResult<Revision> {
+    /// Returns the last revision before the calls of the entry at `entry_index`.
+    fn revision_before_entry(&mut self, entry_index: LogIndex) -> DatabaseResult<Revision> {
         let view = self.commit_and_view()?;
         let mut revision = self.header.head;
-        while revision.index == index
+        while revision.index == entry_index
             && let Some(record) = journal::record_after(&view, revision.call_count - 1)?
         {
             revision = record
                 .calls
                 .iter()
-                .take_while(|call| call.index != index)
+                .take_while(|call| call.index != entry_index)
                 .fold(record.start, Revision::after_call);
         }
         Ok(revision)
@@ -68,8 +68,8 @@ impl DatabaseHandle {
         self.run_guarded(|engine| {
             engine.began_with_recovery = true;
             if engine.has_fallback_state() {
-                let log_gap = engine.find_gap(resume_index)?;
-                engine.position.allow_skipping(log_gap);
+                let recovered_log_gap = engine.find_gap(resume_index)?;
+                engine.position.allow_skipping(recovered_log_gap);
             }
             engine.position.on_gap_checked(gap);
             Ok(gap)
@@ -92,18 +92,19 @@ impl DatabaseHandle {
     pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
         self.run_guarded(|engine| {
             let mismatch_policy = engine.position.stop_skipping();
-            let rows_revision = engine.revision_before(context.index)?;
-            let has_log_led_to_rows = match mismatch_policy {
+            let rows_revision = engine.revision_before_entry(context.index)?;
+            let has_replay_reached_rows = match mismatch_policy {
                 MismatchPolicy::Fail => true,
                 MismatchPolicy::SkipFromMismatch => engine.position.revision() == rows_revision,
                 MismatchPolicy::SkipAll => false,
             };
-            if has_log_led_to_rows {
+            if has_replay_reached_rows {
                 return Ok(None);
             }
             engine.position.adopt(rows_revision);
-            let was_raised = engine.next_journaled_call()?.is_some_and(|next| next.kind == CallKind::Raise);
-            if was_raised || engine.head_version() < context.version {
+            let is_raise_journaled =
+                engine.next_journaled_call()?.is_some_and(|call| call.kind == CallKind::Raise);
+            if is_raise_journaled || engine.head_version() < context.version {
                 engine.execute_or_replay(Call::new(context, CallKind::Raise))?;
             }
             Ok(Some(rows_revision.index))

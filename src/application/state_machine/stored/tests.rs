@@ -555,7 +555,7 @@ fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
         let directory = engine.space.directory().unwrap();
         let mut spool = Spool::create(directory, snapshot, 2, None, content).unwrap();
         spool.completed_for_snapshot = Some(snapshot);
-        spool.save_progress(directory).unwrap();
+        spool.save_progress_if_due(directory).unwrap();
         engine.resume_spool().unwrap();
         assert_eq!(engine.is_installing(), is_resumed, "{spool:?}");
         assert_eq!(engine.space.directory().unwrap().length(COPY_FILE).unwrap().is_some(), is_resumed);

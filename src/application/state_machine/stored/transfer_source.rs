@@ -8,9 +8,9 @@ use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 
 /// Ticks after a revoked reader in which no copy begins, so that the storage engine can reclaim its pages.
-const COPY_COOLDOWN_TICKS: u32 = 2;
+const REVOCATION_COOLDOWN_TICKS: u32 = 2;
 /// Number of ticks after a failed read in which no copy begins.
-const UNREADABLE_COOLDOWN_TICKS: u32 = 10;
+const FAILED_READ_COOLDOWN_TICKS: u32 = 10;
 /// Number of ticks without a request after which a source releases what it has kept for a receiver.
 const IDLE_TICKS_MAX: u32 = 120;
 
@@ -21,17 +21,17 @@ pub(super) struct TransferSource {
     /// The receiver for which the journal is longer than its limit.
     pub(super) receiver_blocking_trim: Option<NodeId>,
     /// Ticks before the next copy may begin.
-    cooldown_ticks: u32,
+    cooldown_ticks_left: u32,
 }
 
 impl TransferSource {
     pub(super) fn can_begin_copy(&self) -> bool {
-        self.cooldown_ticks == 0
+        self.cooldown_ticks_left == 0
     }
 
     /// Advances the timeouts by one tick, and forgets the receivers that have been idle for too long.
     pub(super) fn tick(&mut self) {
-        self.cooldown_ticks = self.cooldown_ticks.saturating_sub(1);
+        self.cooldown_ticks_left = self.cooldown_ticks_left.saturating_sub(1);
         for receiver in self.receivers.values_mut() {
             receiver.idle_ticks += 1;
         }
@@ -42,13 +42,13 @@ impl TransferSource {
     pub(super) fn on_readers_revoked(&mut self) {
         self.receivers
             .retain(|_, receiver| receiver.copy.as_ref().is_none_or(|copy| !copy.reader.is_revoked()));
-        self.cooldown_ticks = COPY_COOLDOWN_TICKS;
+        self.cooldown_ticks_left = REVOCATION_COOLDOWN_TICKS;
     }
 
     /// Releases the view of a receiver. It gets none for a while, so that it turns to another node.
-    pub(super) fn on_unreadable(&mut self, node: NodeId) {
+    pub(super) fn on_read_failed(&mut self, node: NodeId) {
         self.receivers.remove(&node);
-        self.cooldown_ticks = UNREADABLE_COOLDOWN_TICKS;
+        self.cooldown_ticks_left = FAILED_READ_COOLDOWN_TICKS;
     }
 }
 

@@ -26,9 +26,9 @@ pub(super) struct Views {
     /// Views of the last commit.
     cached: Vec<Arc<OpenView>>,
     /// A token for each view, oldest first, that lives until the view is closed.
-    tokens: Vec<Weak<()>>,
+    trackers: Vec<Weak<()>>,
     /// Token of the oldest view that was open at the last sync.
-    oldest_at_sync: Option<Weak<()>>,
+    oldest_at_last_sync: Option<Weak<()>>,
 }
 
 impl Views {
@@ -40,8 +40,8 @@ impl Views {
     /// Adds a new view of the last commit.
     pub(super) fn add(&mut self, view: Box<dyn View>) -> Arc<OpenView> {
         let token = Arc::new(());
-        self.tokens.retain(|token| token.strong_count() > 0);
-        self.tokens.push(Arc::downgrade(&token));
+        self.trackers.retain(|token| token.strong_count() > 0);
+        self.trackers.push(Arc::downgrade(&token));
         let view = Arc::new(OpenView { view, _token: token });
         self.cached.push(Arc::clone(&view));
         view
@@ -53,20 +53,20 @@ impl Views {
     }
 
     /// Records which view retains pages across the sync that is about to begin.
-    pub(super) fn record_sync(&mut self) {
-        self.oldest_at_sync = self.oldest_open_token().cloned();
+    pub(super) fn on_sync_starting(&mut self) {
+        self.oldest_at_last_sync = self.oldest_open().cloned();
     }
 
     /// Returns whether another sync may release pages, because the view that retained them has closed.
     pub(super) fn can_release_pages(&self) -> bool {
-        self.oldest_at_sync.as_ref().is_some_and(|token| token.strong_count() == 0)
+        self.oldest_at_last_sync.as_ref().is_some_and(|token| token.strong_count() == 0)
     }
 
     pub(super) fn are_all_closed(&self) -> bool {
-        self.oldest_open_token().is_none()
+        self.oldest_open().is_none()
     }
 
-    fn oldest_open_token(&self) -> Option<&Weak<()>> {
-        self.tokens.iter().find(|token| token.strong_count() > 0)
+    fn oldest_open(&self) -> Option<&Weak<()>> {
+        self.trackers.iter().find(|token| token.strong_count() > 0)
     }
 }

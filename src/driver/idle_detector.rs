@@ -11,17 +11,17 @@ use crate::node::{Input, Lane, Message, Output, Request, StoreTask, WriteBatch};
 use crate::raft::{Body, Indexes};
 
 /// Number of write batches for which a node counts as busy after a read, records or concurrent writes.
-const BUSY_BATCHES: u8 = 4;
+const BUSY_BATCH_COUNT: u8 = 4;
 /// Time after which the node no longer counts as busy, however few batches there were.
-const BUSY_TIME: Duration = Duration::from_millis(10);
+const BUSY_DURATION_MAX: Duration = Duration::from_millis(10);
 /// Maximum number of entries in the batch of an idle node. The slower of two followers often receives two at once.
-const ENTRIES_MAX: usize = 2;
+const SHORT_BATCH_ENTRIES_MAX: usize = 2;
 /// Maximum size of such an entry in bytes.
-const ENTRY_BYTES_MAX: usize = 16 * 1024;
+const SHORT_BATCH_ENTRY_BYTES_MAX: usize = 16 * 1024;
 
 /// The recent work of a node.
 #[derive(Default)]
-pub(crate) struct Demand {
+pub(crate) struct IdleDetector {
     /// Number of further batches for which the node counts as busy.
     busy_batches_left: u8,
     /// Time at which the node stops counting as busy, even if batches are left.
@@ -30,7 +30,7 @@ pub(crate) struct Demand {
     pending_write_kind: Option<OperationKind>,
 }
 
-impl Demand {
+impl IdleDetector {
     /// Records an input that a node with these indexes is about to handle.
     pub(super) fn on_input(
         &mut self,
@@ -43,20 +43,20 @@ impl Demand {
             !matches!(request, Request::Propose(_)) || has_uncommitted_entries()
         } else if let Input::Message { message, .. } = input {
             let is_proposal = matches!(message, Message::Forward { .. } | Message::Forwards { .. });
-            is_read_or_bulk(message) || (is_proposal && has_uncommitted_entries())
+            is_read_or_bulk_transfer(message) || (is_proposal && has_uncommitted_entries())
         } else {
             false
         };
         if is_busy {
-            self.busy_batches_left = BUSY_BATCHES;
-            self.busy_until = now + BUSY_TIME;
+            self.busy_batches_left = BUSY_BATCH_COUNT;
+            self.busy_until = now + BUSY_DURATION_MAX;
         }
     }
 
     /// Records an output that the node is about to return.
     pub(super) fn on_output(&mut self, now: Instant, output: &Output) {
         if let Output::Write(batch) = output {
-            let is_idle = self.predict_idle_during(now, batch);
+            let is_idle = self.count_batch_and_predict_idle(now, batch);
             self.pending_write_kind =
                 Some(if is_idle { OperationKind::LoneWrite } else { OperationKind::Write });
         }
@@ -72,9 +72,9 @@ impl Demand {
     }
 
     /// Counts a batch, and returns whether the node will probably be idle until it is durable.
-    fn predict_idle_during(&mut self, now: Instant, batch: &WriteBatch) -> bool {
-        let is_short = (1..=ENTRIES_MAX).contains(&batch.entries.len())
-            && batch.entries.iter().all(|entry| entry.length() <= ENTRY_BYTES_MAX);
+    fn count_batch_and_predict_idle(&mut self, now: Instant, batch: &WriteBatch) -> bool {
+        let is_short = (1..=SHORT_BATCH_ENTRIES_MAX).contains(&batch.entries.len())
+            && batch.entries.iter().all(|entry| entry.length() <= SHORT_BATCH_ENTRY_BYTES_MAX);
         let has_other_changes = batch.snapshot.is_some() || batch.compact.is_some() || !batch.logs.is_empty();
         let was_busy = self.busy_batches_left > 0 && now < self.busy_until;
         self.busy_batches_left = self.busy_batches_left.saturating_sub(1);
@@ -83,7 +83,7 @@ impl Demand {
 }
 
 /// Returns whether a message belongs to a read, or carries records or a snapshot. A heartbeat with a context confirms reads.
-fn is_read_or_bulk(message: &Message) -> bool {
+fn is_read_or_bulk_transfer(message: &Message) -> bool {
     if let Message::Raft(message) = message {
         return matches!(&message.body, Body::Heartbeat { context, .. } if !context.is_empty());
     }
@@ -107,11 +107,11 @@ mod tests {
     fn busy_for(input: &Input, uncommitted: u64) -> Option<u8> {
         let commit = LogIndex::new(7);
         let last = LogIndex::new(7 + uncommitted);
-        let mut demand = Demand::default();
-        demand.on_input(Instant::ORIGIN, input, || {
+        let mut detector = IdleDetector::default();
+        detector.on_input(Instant::ORIGIN, input, || {
             Some(Indexes { last, persisted: last, commit, applied: commit })
         });
-        (0..100).find(|_| demand.predict_idle_during(Instant::ORIGIN, &batch(1, 10)))
+        (0..100).find(|_| detector.count_batch_and_predict_idle(Instant::ORIGIN, &batch(1, 10)))
     }
 
     #[test]
@@ -119,8 +119,8 @@ mod tests {
         let request = |request| Input::Request { id: RequestId::new(1), from: Caller::Client, request };
         let write = request(Request::Propose(Proposal::Command("put".into())));
         assert_eq!(busy_for(&write, 0), Some(0));
-        assert_eq!(busy_for(&write, 1), Some(BUSY_BATCHES));
-        assert_eq!(busy_for(&request(Request::Query { query: "get".into() }), 0), Some(BUSY_BATCHES));
+        assert_eq!(busy_for(&write, 1), Some(BUSY_BATCH_COUNT));
+        assert_eq!(busy_for(&request(Request::Query { query: "get".into() }), 0), Some(BUSY_BATCH_COUNT));
         let heartbeat = |context: &'static str| {
             let from = NodeId::new(1).unwrap();
             let term = Term::new(1);
@@ -128,22 +128,30 @@ mod tests {
             Input::Message { from, message: Message::Raft(raft::Message { to: from, term, body }) }
         };
         assert_eq!(busy_for(&heartbeat(""), 1), Some(0));
-        assert_eq!(busy_for(&heartbeat("a read"), 1), Some(BUSY_BATCHES));
+        assert_eq!(busy_for(&heartbeat("a read"), 1), Some(BUSY_BATCH_COUNT));
     }
 
     #[test]
     fn occasional_request_does_not_keep_a_quiet_node_busy() {
         let input =
             Input::Request { id: RequestId::new(1), from: Caller::Operator, request: Request::Status };
-        let mut demand = Demand::default();
-        demand.on_input(Instant::ORIGIN, &input, || None);
-        assert!(!demand.predict_idle_during(Instant::ORIGIN + BUSY_TIME / 2, &batch(1, 10)));
-        assert!(demand.predict_idle_during(Instant::ORIGIN + BUSY_TIME, &batch(1, 10)));
+        let mut detector = IdleDetector::default();
+        detector.on_input(Instant::ORIGIN, &input, || None);
+        assert!(
+            !detector.count_batch_and_predict_idle(Instant::ORIGIN + BUSY_DURATION_MAX / 2, &batch(1, 10))
+        );
+        assert!(detector.count_batch_and_predict_idle(Instant::ORIGIN + BUSY_DURATION_MAX, &batch(1, 10)));
     }
 
     #[test]
     fn node_does_not_wait_for_a_large_batch() {
-        assert!(!Demand::default().predict_idle_during(Instant::ORIGIN, &batch(ENTRIES_MAX + 1, 10)));
-        assert!(!Demand::default().predict_idle_during(Instant::ORIGIN, &batch(1, ENTRY_BYTES_MAX + 1)));
+        assert!(
+            !IdleDetector::default()
+                .count_batch_and_predict_idle(Instant::ORIGIN, &batch(SHORT_BATCH_ENTRIES_MAX + 1, 10))
+        );
+        assert!(
+            !IdleDetector::default()
+                .count_batch_and_predict_idle(Instant::ORIGIN, &batch(1, SHORT_BATCH_ENTRY_BYTES_MAX + 1))
+        );
     }
 }
