@@ -457,7 +457,7 @@ impl LeaderRequest {
                         // `back_off` doubles this, so the next backoff is the minimum.
                         self.backoff = BACKOFF.min / 2;
                     }
-                    () = client.reached(Stage::Stopping) => {}
+                    () = client.wait_for_stage(Stage::Stopping) => {}
                 }
                 self.attempt(target);
                 return Ok(());

@@ -248,7 +248,7 @@ impl Lease {
     pub async fn lost(&self) {
         tokio::select! {
             biased;
-            () = self.session.client().reached(Stage::Draining) => {}
+            () = self.session.client().wait_for_stage(Stage::Draining) => {}
             () = self.lost_ignoring_shutdown() => {}
         }
     }

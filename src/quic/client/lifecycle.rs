@@ -69,7 +69,7 @@ impl Lifecycle {
     }
 
     /// Waits until the shutdown has reached `stage`.
-    pub(super) async fn reached(&self, stage: Stage) {
+    pub(super) async fn wait_for_stage(&self, stage: Stage) {
         wait_until(&self.stage_advanced, || self.has_reached(stage)).await;
     }
 
@@ -89,7 +89,7 @@ impl Lifecycle {
     pub(super) async fn unless_closed<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            () = self.reached(Stage::Closed) => None,
+            () = self.wait_for_stage(Stage::Closed) => None,
             output = work => Some(output),
         }
     }

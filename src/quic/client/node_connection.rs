@@ -122,7 +122,7 @@ impl NodeConnection {
         let error = match error {
             Some(error) => error.clone(),
             // The dial has succeeded, but the node may have refused the connection since.
-            None => self.main_stream.as_ref()?.refusal()?,
+            None => self.main_stream.as_ref()?.certificate_refusal()?,
         };
         Some(FailedDial { ended_at: *ended_at, certificate_generation: *certificate_generation, error })
     }
@@ -222,7 +222,7 @@ impl Dialer {
         let connection = main_stream.connection().clone();
         let certificate_generation = main_stream.certificate_generation();
         let weak_slot = Arc::downgrade(OwnedMutexGuard::mutex(locked_slot));
-        main_stream.spawn(async move {
+        main_stream.spawn_for_connection(async move {
             rotation::wait_until_outdated(&self.endpoint, certificate_generation, &connection).await;
             self.replace_connection(weak_slot).await;
         });

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::lease::Lease;
 use super::lifecycle::Stage;
 use super::session::{LeaveMode, RETRY_DELAY, Releasable};
-use super::watch::{Polled, Watch};
+use super::watch::{HandledAnswer, Watch};
 use crate::application::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
 use crate::base::id::LogIndex;
 use crate::client::{Answered, Holding, Place, Queue, Rule, is_queue_entry, is_shared_entry};
@@ -156,7 +156,7 @@ impl LockGuard {
     /// same time. Otherwise fails like [`ClientSession::transact`](crate::quic::ClientSession::transact), and the
     /// client retries the release in the background until the lease ends.
     pub async fn release(self) -> Result<(), ClientError> {
-        self.remove_entry(LeaveMode::AtOnce).await
+        self.remove_entry(LeaveMode::Immediately).await
     }
 
     /// Leaves a [barrier](Lease::barrier), and waits until all participants of this round have left it.
@@ -169,7 +169,7 @@ impl LockGuard {
     pub async fn leave(self) -> Result<(), ClientError> {
         let lease = self.key_guard.lease.clone();
         // Waiting for the other participants can take much longer than the lease lasts.
-        let lease_expiry = async {
+        let lease_lost = async {
             lease.lost_ignoring_shutdown().await;
             if lease.session().client().has_reached(Stage::Closed) {
                 // `remove_entry` reports a closed client itself.
@@ -178,15 +178,16 @@ impl LockGuard {
         };
         tokio::select! {
             biased;
-            result = self.remove_entry(LeaveMode::WithOthers) => result,
-            () = lease_expiry => Err(ClientError::LeaseLost),
+            result = self.remove_entry(LeaveMode::WaitForOthers) => result,
+            () = lease_lost => Err(ClientError::LeaseLost),
         }
     }
 
     async fn remove_entry(mut self, mode: LeaveMode) -> Result<(), ClientError> {
-        let existed = self.key_guard.lease.session().leave(self.key_guard.place.clone(), mode).await?;
+        let was_in_queue =
+            self.key_guard.lease.session().leave_queue(self.key_guard.place.clone(), mode).await?;
         self.key_guard.is_released = true;
-        if existed { Ok(()) } else { Err(ClientError::LeaseLost) }
+        if was_in_queue { Ok(()) } else { Err(ClientError::LeaseLost) }
     }
 }
 
@@ -197,13 +198,13 @@ impl Drop for LockGuard {
 }
 
 /// Watches the key of a guard until it is deleted, or until the client may no longer see whether it is.
-async fn watch_key(client: Client, mut holding: Holding, key_deleted: Signal<bool>) {
+async fn watch_key(client: Client, mut key_watch: Holding, key_deleted: Signal<bool>) {
     sleep(KEY_WATCH_DELAY).await;
     loop {
-        let query = holding.query();
+        let query = key_watch.query();
         let on_answer = |answer: &Answered| {
-            let has_changes = holding.answered(answer.applied, &answer.answer)?;
-            Ok(Polled { value: (), has_changes })
+            let has_changes = key_watch.answered(answer.applied, &answer.answer)?;
+            Ok(HandledAnswer { value: (), has_changes })
         };
         match client.query_or_watch_store(&query, on_answer).await {
             Ok(()) => {}
@@ -239,7 +240,7 @@ impl Drop for QueueKeyGuard {
         let place = self.place.clone();
         // This task keeps the lease alive until the key is removed, the lease is lost, or the removal is denied.
         self.lease.session().client().spawn_release(self.lease.runtime(), async move {
-            lease.session().release(Releasable::Place(Box::new(place))).await;
+            lease.session().release(Releasable::QueueEntry(Box::new(place))).await;
         });
     }
 }
@@ -351,10 +352,10 @@ impl Lease {
                     }
                 };
         let key_deleted = Signal::new(false);
-        let holding = Holding::new(key_guard.place.key().clone(), token);
+        let key_watch = Holding::new(key_guard.place.key().clone(), token);
         let client = session.client();
         let key_watcher =
-            client.spawn(self.runtime(), watch_key(client.clone(), holding, key_deleted.clone()));
+            client.spawn(self.runtime(), watch_key(client.clone(), key_watch, key_deleted.clone()));
         Ok(LockGuard { lease: self.with_key_deleted(key_deleted), key_guard, token, key_watcher })
     }
 
@@ -407,10 +408,10 @@ impl Client {
     ///
     /// Fails like [`Client::range`].
     #[doc(alias = "lock_holders")]
-    pub async fn lock_places(&self, lock: &str) -> Result<Vec<LockPlace>, ClientError> {
+    pub async fn lock_places(&self, name: &str) -> Result<Vec<LockPlace>, ClientError> {
         let mut places = Vec::new();
         let mut are_all_shared_so_far = true;
-        for (key, entry) in self.read_queue(Queue::Lock, lock).await? {
+        for (key, entry) in self.read_queue(Queue::Lock, name).await? {
             let is_shared = is_shared_entry(&key, &entry);
             are_all_shared_so_far &= is_shared;
             let description = match entry.session {

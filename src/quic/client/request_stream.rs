@@ -37,28 +37,28 @@ pub(in crate::quic) struct RequestStream(Arc<StreamOwner>);
 
 /// Ends the stream when its last user is dropped.
 struct StreamOwner {
-    shared_connection: Arc<SharedConnection>,
-    shared: Arc<Shared>,
+    connection_state: Arc<ConnectionState>,
+    state: Arc<StreamState>,
 }
 
 /// What the streams of one connection share.
-struct SharedConnection {
+struct ConnectionState {
     connection: Connection,
     writer_queue: WriterQueue,
     /// Generation of the client's certificate in the handshake.
     certificate_generation: u64,
     /// Raised when the last stream is dropped. It ends the tasks that would keep the connection open.
-    is_unused: SetOnDrop<bool>,
+    unused_guard: SetOnDrop<bool>,
 }
 
 /// What the callers share with the tasks of the stream.
 #[derive(Default)]
-struct Shared {
+struct StreamState {
     pending: Mutex<PendingRequests>,
     /// Wakes the writer.
     frames_queued: Notify,
     /// A fair lock, which serves as the FIFO queue of the callers that wait for space in the buffer.
-    waiters: tokio::sync::Mutex<()>,
+    space_waiters: tokio::sync::Mutex<()>,
     /// Wakes the first waiter.
     space_freed: Notify,
     /// Time at which the last chunk of a long reply has arrived.
@@ -87,22 +87,24 @@ impl RequestStream {
         certificate_generation: u64,
     ) -> Result<RequestStream, DialError> {
         let writer_queue = WriterQueue::default();
-        let is_unused = Signal::new(false).set_on_drop(true);
-        let shared_connection = SharedConnection {
+        let unused_guard = Signal::new(false).set_on_drop(true);
+        let connection_state = ConnectionState {
             connection: connection.clone(),
             writer_queue,
             certificate_generation,
-            is_unused,
+            unused_guard,
         };
-        let stream = RequestStream::open_on(Arc::new(shared_connection), DEFAULT_PRIORITY).await?;
-        stream.spawn(async move { trusted_peer.wait_until_untrusted().await.close(&connection) });
+        let stream = RequestStream::open_on(Arc::new(connection_state), DEFAULT_PRIORITY).await?;
+        stream.spawn_for_connection(
+            async move { trusted_peer.wait_until_untrusted().await.close(&connection) },
+        );
         Ok(stream)
     }
 
     /// Runs a task until the connection is closed or has no streams.
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn spawn_for_connection(&self, task: impl Future<Output = ()> + Send + 'static) {
         let connection = self.connection().clone();
-        let is_unused = self.0.shared_connection.is_unused.signal.clone();
+        let is_unused = self.0.connection_state.unused_guard.signal.clone();
         spawn(async move {
             tokio::select! {
                 biased;
@@ -114,65 +116,65 @@ impl RequestStream {
     }
 
     pub(super) fn connection(&self) -> &Connection {
-        &self.0.shared_connection.connection
+        &self.0.connection_state.connection
     }
 
     pub(super) fn certificate_generation(&self) -> u64 {
-        self.0.shared_connection.certificate_generation
+        self.0.connection_state.certificate_generation
     }
 
     /// Returns the reason if the node has rejected the client's certificate after the handshake.
-    pub(super) fn refusal(&self) -> Option<DialError> {
+    pub(super) fn certificate_refusal(&self) -> Option<DialError> {
         let error = self.connection().close_reason()?;
         was_rejected_for_certificate(&error).then(|| dial_error(&error))
     }
 
     async fn open_on(
-        shared_connection: Arc<SharedConnection>,
+        connection_state: Arc<ConnectionState>,
         priority: i32,
     ) -> Result<RequestStream, DialError> {
         let (send_stream, receive_stream) =
-            shared_connection.connection.open_bi().await.map_err(|error| dial_error(&error))?;
+            connection_state.connection.open_bi().await.map_err(|error| dial_error(&error))?;
         let _ = send_stream.set_priority(priority);
-        let shared = Arc::new(Shared::default());
+        let state = Arc::new(StreamState::default());
         let write_timeout = None;
         let frame_writer =
-            FrameWriter::new(send_stream, shared_connection.writer_queue.clone(), write_timeout);
-        spawn(Arc::clone(&shared).write_frames(frame_writer));
+            FrameWriter::new(send_stream, connection_state.writer_queue.clone(), write_timeout);
+        spawn(Arc::clone(&state).write_frames(frame_writer));
         let frame_reader = FrameReader::new(receive_stream, CHUNK_TIMEOUT, FRAME_BYTES_MAX)
-            .with_progress(Arc::clone(&shared.last_progress_at));
-        spawn(ReplyReader(Arc::clone(&shared)).deliver(frame_reader));
-        Ok(RequestStream(Arc::new(StreamOwner { shared_connection, shared })))
+            .with_progress(Arc::clone(&state.last_progress_at));
+        spawn(ReplyReader(Arc::clone(&state)).deliver(frame_reader));
+        Ok(RequestStream(Arc::new(StreamOwner { connection_state, state })))
     }
 
     /// Opens another stream on the same connection.
     pub(in crate::quic) async fn open_another(&self, priority: i32) -> Result<RequestStream, DialError> {
-        RequestStream::open_on(Arc::clone(&self.0.shared_connection), priority).await
+        RequestStream::open_on(Arc::clone(&self.0.connection_state), priority).await
     }
 
     /// Returns the number of requests that wait for an answer.
     pub(in crate::quic) fn pending_request_count(&self) -> usize {
-        lock(&self.0.shared.pending).reply_senders.len()
+        lock(&self.0.state.pending).reply_senders.len()
     }
 
     /// Returns the time at which the last chunk of a long reply has arrived.
     pub(super) fn last_progress_at(&self) -> Option<Instant> {
-        *lock(&self.0.shared.last_progress_at)
+        *lock(&self.0.state.last_progress_at)
     }
 
     pub(in crate::quic) fn is_open(&self) -> bool {
-        self.connection().close_reason().is_none() && !lock(&self.0.shared.pending).is_closed
+        self.connection().close_reason().is_none() && !lock(&self.0.state.pending).is_closed
     }
 
     /// Sends a request, and waits for its reply.
     pub(in crate::quic) async fn request(&self, request: Request) -> Result<Reply, Failure> {
-        let shared = &*self.0.shared;
-        if shared.must_wait_for_space() {
-            Box::pin(shared.wait_for_space()).await;
+        let state = &*self.0.state;
+        if state.must_wait_for_space() {
+            Box::pin(state.wait_for_space()).await;
         }
         let (reply_sender, reply_receiver) = oneshot::channel();
         let id = self.enqueue(request, reply_sender)?;
-        let guard = PendingRequestGuard { shared, id };
+        let guard = PendingRequestGuard { state, id };
         let reply = reply_receiver.await;
         // The reply reader has already removed the request, so the guard has nothing to do.
         core::mem::forget(guard);
@@ -182,16 +184,16 @@ impl RequestStream {
     /// Returns the failure of a queued request whose stream has ended.
     fn unanswered_failure(&self) -> Failure {
         let close_reason = self.connection().close_reason();
-        let has_received_goodbye = lock(&self.0.shared.pending).has_received_goodbye;
-        let is_unread =
+        let has_received_goodbye = lock(&self.0.state.pending).has_received_goodbye;
+        let is_unread_by_node =
             has_received_goodbye || close_reason.as_ref().is_some_and(was_rejected_before_request);
-        if is_unread { self.unsent_failure() } else { Failure::Lost(self.loss_reason()) }
+        if is_unread_by_node { self.unsent_failure() } else { Failure::Lost(self.loss_reason()) }
     }
 
     /// Passes a request to the writer, and returns its ID.
     fn enqueue(&self, request: Request, reply_sender: oneshot::Sender<Reply>) -> Result<u64, Failure> {
-        let shared = &self.0.shared;
-        let mut pending = lock(&shared.pending);
+        let state = &self.0.state;
+        let mut pending = lock(&state.pending);
         if pending.is_closed {
             return Err(self.unsent_failure());
         }
@@ -210,14 +212,14 @@ impl RequestStream {
         }
         pending.reply_senders.insert(id, reply_sender);
         if was_buffer_empty {
-            shared.frames_queued.notify_one();
+            state.frames_queued.notify_one();
         }
         Ok(id)
     }
 
     /// Returns the failure of a request that the node has not read.
     fn unsent_failure(&self) -> Failure {
-        match self.refusal() {
+        match self.certificate_refusal() {
             Some(refusal) => Failure::Refused(refusal.reason),
             None => Failure::NotSent(self.loss_reason()),
         }
@@ -237,41 +239,41 @@ fn dial_error(error: &ConnectionError) -> DialError {
 
 impl Drop for StreamOwner {
     fn drop(&mut self) {
-        self.shared.close();
+        self.state.close();
     }
 }
 
 /// Removes a request from the pending ones if its caller stops waiting.
 struct PendingRequestGuard<'a> {
-    shared: &'a Shared,
+    state: &'a StreamState,
     id: u64,
 }
 
 impl Drop for PendingRequestGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.shared.pending).reply_senders.remove(&self.id);
+        lock(&self.state.pending).reply_senders.remove(&self.id);
     }
 }
 
-impl Shared {
-    fn is_full(&self) -> bool {
+impl StreamState {
+    fn is_buffer_full(&self) -> bool {
         let pending = lock(&self.pending);
         pending.unwritten_frames.len() >= QUEUED_BYTES_MAX && !pending.is_closed
     }
 
     /// Checks whether a new caller has to wait for [space](Self::wait_for_space).
     fn must_wait_for_space(&self) -> bool {
-        self.is_full() || self.has_waiters()
+        self.is_buffer_full() || self.has_space_waiters()
     }
 
-    fn has_waiters(&self) -> bool {
-        self.waiters.try_lock().is_err()
+    fn has_space_waiters(&self) -> bool {
+        self.space_waiters.try_lock().is_err()
     }
 
     /// Waits until the buffer has space, behind the callers that wait already.
     async fn wait_for_space(&self) {
-        let _queue_position = self.waiters.lock().await;
-        while self.is_full() {
+        let _queue_position = self.space_waiters.lock().await;
+        while self.is_buffer_full() {
             self.space_freed.notified().await;
         }
     }
@@ -282,7 +284,7 @@ impl Shared {
         self.space_freed.notify_one();
     }
 
-    async fn write_frames(self: Arc<Shared>, mut writer: FrameWriter) {
+    async fn write_frames(self: Arc<StreamState>, mut writer: FrameWriter) {
         let mut batch = Vec::new();
         let mut is_closed = false;
         while !is_closed {
@@ -302,12 +304,12 @@ impl Shared {
 }
 
 /// The task that completes requests. When it ends or is dropped, all waiting calls fail.
-struct ReplyReader(Arc<Shared>);
+struct ReplyReader(Arc<StreamState>);
 
 impl ReplyReader {
     /// Delivers each reply to its caller, until the stream ends.
-    async fn deliver(self, mut replies: FrameReader) {
-        while let Ok(Some(Frame::Reply { id, reply })) = replies.next().await {
+    async fn deliver(self, mut frame_reader: FrameReader) {
+        while let Ok(Some(Frame::Reply { id, reply })) = frame_reader.next().await {
             if id == GOODBYE_ID {
                 lock(&self.0.pending).has_received_goodbye = true;
                 break;
@@ -335,19 +337,19 @@ mod tests {
 
     #[test]
     fn new_caller_does_not_overtake_those_that_wait_for_room() {
-        let shared = Shared::default();
+        let state = StreamState::default();
         let mut context = Context::from_waker(Waker::noop());
-        lock(&shared.pending).unwritten_frames.resize(QUEUED_BYTES_MAX, 0);
-        let mut callers = [(); 3].map(|()| Box::pin(shared.wait_for_space()));
+        lock(&state.pending).unwritten_frames.resize(QUEUED_BYTES_MAX, 0);
+        let mut callers = [(); 3].map(|()| Box::pin(state.wait_for_space()));
         assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));
-        lock(&shared.pending).unwritten_frames.clear();
-        shared.space_freed.notify_one();
+        lock(&state.pending).unwritten_frames.clear();
+        state.space_freed.notify_one();
         let [canceled, others @ ..] = callers;
         drop(canceled);
         for mut caller in others {
-            assert!(shared.must_wait_for_space());
+            assert!(state.must_wait_for_space());
             assert!(caller.as_mut().poll(&mut context).is_ready());
         }
-        assert!(!shared.must_wait_for_space());
+        assert!(!state.must_wait_for_space());
     }
 }

@@ -23,19 +23,19 @@ pub(super) struct Rounds(Mutex<Weak<Round>>);
 
 /// Batches that leave together. The round is complete when all of them have dropped it.
 pub(super) struct Round {
-    is_complete: SetOnDrop<bool>,
+    completion_guard: SetOnDrop<bool>,
     /// `None` if the previous round was complete when this one began.
-    is_previous_complete: Option<Signal<bool>>,
+    previous_completion: Option<Signal<bool>>,
     send_deadline: Instant,
     is_sent: AtomicBool,
 }
 
 impl Rounds {
     /// Waits until the next round leaves.
-    pub(super) async fn wait(&self) -> Arc<Round> {
-        let round = self.join();
-        if let Some(is_previous_complete) = &round.is_previous_complete {
-            let _ = timeout_at(round.send_deadline, is_previous_complete.raised()).await;
+    pub(super) async fn wait_to_send(&self) -> Arc<Round> {
+        let round = self.join_open_round();
+        if let Some(previous_completion) = &round.previous_completion {
+            let _ = timeout_at(round.send_deadline, previous_completion.raised()).await;
         }
         // The callers that were just acknowledged queue their next records, and then their writers join.
         yield_now().await;
@@ -45,18 +45,18 @@ impl Rounds {
     }
 
     /// Returns the round that has not been sent yet, and begins one if there is none.
-    fn join(&self) -> Arc<Round> {
+    fn join_open_round(&self) -> Arc<Round> {
         let mut last_round = lock(&self.0);
-        let is_previous_complete = match last_round.upgrade() {
+        let previous_completion = match last_round.upgrade() {
             Some(open_round) if !open_round.is_sent.load(Ordering::Relaxed) => return open_round,
-            Some(sent_round) => Some(sent_round.is_complete.signal.clone()),
+            Some(sent_round) => Some(sent_round.completion_guard.signal.clone()),
             None => None,
         };
-        let is_complete = Signal::new(false).set_on_drop(true);
+        let completion_guard = Signal::new(false).set_on_drop(true);
         let send_deadline = Instant::now() + PREVIOUS_ROUND_TIMEOUT;
         let round = Arc::new(Round {
-            is_complete,
-            is_previous_complete,
+            completion_guard,
+            previous_completion,
             send_deadline,
             is_sent: AtomicBool::new(false),
         });
@@ -73,11 +73,11 @@ mod tests {
     async fn batches_are_sent_together_and_a_stalled_batch_delays_them_once() {
         let rounds = Rounds::default();
         let began = Instant::now();
-        let _stuck = rounds.wait().await;
+        let _stuck = rounds.wait_to_send().await;
         assert_eq!(began.elapsed(), Duration::ZERO);
-        let (first, second) = tokio::join!(rounds.wait(), rounds.wait());
+        let (first, second) = tokio::join!(rounds.wait_to_send(), rounds.wait_to_send());
         assert!(Arc::ptr_eq(&first, &second));
-        tokio::join!(rounds.wait(), async { drop((first, second)) });
+        tokio::join!(rounds.wait_to_send(), async { drop((first, second)) });
         assert_eq!(began.elapsed(), PREVIOUS_ROUND_TIMEOUT);
     }
 }

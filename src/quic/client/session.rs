@@ -9,7 +9,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 
 use super::lifecycle::{PendingGuard, Stage};
-use super::watch::Polled;
+use super::watch::HandledAnswer;
 use super::{RequestKind, expect_committed};
 use crate::application::kv::Query;
 use crate::base::id::LogIndex;
@@ -25,22 +25,22 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The command of an entry that only renews or ends its session.
 const NO_COMMAND: Bytes = Bytes::new();
 /// Delay before a denied release is repeated.
-const DENIED_RETRY_DELAY: Duration = Duration::from_secs(1);
+const BACKGROUND_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Something that a client releases in the background.
 pub(super) enum Releasable {
     Session,
     /// An entry in the queue of a lock or another recipe.
-    Place(Box<Place>),
+    QueueEntry(Box<Place>),
 }
 
 /// When a participant that leaves a queue continues.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum LeaveMode {
     /// As soon as its entry is removed.
-    AtOnce,
+    Immediately,
     /// When the other participants of its barrier have left, too.
-    WithOthers,
+    WaitForOthers,
 }
 
 /// A session, in which each command is applied exactly once despite retries.
@@ -141,7 +141,7 @@ impl ClientSession {
                 if session.try_release(&releasable).await.is_ok() {
                     return;
                 }
-                sleep(DENIED_RETRY_DELAY).await;
+                sleep(BACKGROUND_RETRY_DELAY).await;
             }
         });
     }
@@ -149,8 +149,8 @@ impl ClientSession {
     async fn try_release(&self, releasable: &Releasable) -> Result<(), ClientError> {
         match releasable {
             Releasable::Session => self.end().await,
-            Releasable::Place(place) => {
-                self.leave(Place::clone(place), LeaveMode::AtOnce).await?;
+            Releasable::QueueEntry(place) => {
+                self.leave_queue(Place::clone(place), LeaveMode::Immediately).await?;
                 Ok(())
             }
         }
@@ -172,13 +172,13 @@ impl ClientSession {
     ///
     /// Fails like [`ClientSession::propose`]. The session then expires after its lifetime.
     pub async fn end(&self) -> Result<(), ClientError> {
-        let _release = self.client.begin_release();
+        let _release_guard = self.client.begin_release();
         self.client.fail_if_reached(Stage::Stopping).await?;
         if lock(&self.sequence_numbers).is_finished() {
             return Ok(());
         }
         let deadline = self.client.now() + self.client.request_timeout();
-        self.send(Ticket::END, &NO_COMMAND, deadline).await?;
+        self.send_command(Ticket::END, &NO_COMMAND, deadline).await?;
         lock(&self.sequence_numbers).mark_finished();
         self.number_freed.notify_waiters();
         Ok(())
@@ -229,29 +229,29 @@ impl ClientSession {
     async fn propose_unchecked(&self, command: Bytes) -> Result<Committed, ClientError> {
         let _write_guard =
             if self.is_releasing { self.client.begin_release() } else { self.client.begin_write().await? };
-        let mut is_retry = false;
+        let mut is_renumbered = false;
         // The timeout starts once the command has a sequence number, and a retry under a new number does not restart it.
         let mut first_deadline = None;
         loop {
-            let in_flight = self.assign_number(is_retry).await?;
+            let number_guard = self.assign_sequence_number(is_renumbered).await?;
             let deadline =
                 *first_deadline.get_or_insert_with(|| self.client.now() + self.client.request_timeout());
-            if let Some(reply) = self.send(in_flight.number, &command, deadline).await? {
+            if let Some(reply) = self.send_command(number_guard.number, &command, deadline).await? {
                 return expect_committed(reply);
             }
-            is_retry = true;
+            is_renumbered = true;
         }
     }
 
     /// Renews a lease. Waits for no other command.
     pub(super) async fn renew_lease(&self) -> Result<(), ClientError> {
         let deadline = self.client.now() + self.client.request_timeout();
-        self.send(Numbers::RENEWAL, &NO_COMMAND, deadline).await?;
+        self.send_command(Numbers::RENEWAL, &NO_COMMAND, deadline).await?;
         Ok(())
     }
 
     /// Sends a command until it is answered. Returns `None` if it has to be sent again under another number.
-    async fn send(
+    async fn send_command(
         &self,
         number: u64,
         command: &Bytes,
@@ -266,21 +266,24 @@ impl ClientSession {
     }
 
     /// Assigns the next sequence number, as soon as the limit on commands in flight allows.
-    async fn assign_number(&self, is_retry: bool) -> Result<InFlightGuard<'_>, ClientError> {
-        let _guard = self.numbering_lock.lock().await;
+    async fn assign_sequence_number(
+        &self,
+        is_renumbered: bool,
+    ) -> Result<SequenceNumberGuard<'_>, ClientError> {
+        let _numbering_guard = self.numbering_lock.lock().await;
         loop {
             let number_freed = self.number_freed.notified();
-            let number = lock(&self.sequence_numbers).begin(is_retry)?;
+            let number = lock(&self.sequence_numbers).begin(is_renumbered)?;
             if let Some(number) = number {
-                return Ok(InFlightGuard { session: self, number });
+                return Ok(SequenceNumberGuard { session: self, number });
             }
             number_freed.await;
         }
     }
 
     /// Removes a queue entry, as soon as no earlier command can recreate it. Returns whether the entry still existed.
-    pub(super) async fn leave(&self, mut place: Place, mode: LeaveMode) -> Result<bool, ClientError> {
-        let waits_for_others = mode == LeaveMode::WithOthers;
+    pub(super) async fn leave_queue(&self, mut place: Place, mode: LeaveMode) -> Result<bool, ClientError> {
+        let waits_for_others = mode == LeaveMode::WaitForOthers;
         self.client.fail_if_reached(Stage::Stopping).await?;
         let session = self.clone_for_release();
         place.leave(&lock(&self.sequence_numbers));
@@ -297,7 +300,7 @@ impl ClientSession {
             Err(ClientError::SessionExpired) => return Ok(false),
             result => result?,
         };
-        let existed = place.removed(&transacted, waits_for_others).is_ok();
+        let was_in_queue = place.removed(&transacted, waits_for_others).is_ok();
         // Finish leaving. At a barrier, this can wait for the other participants.
         let wait_timeout = None;
         match session.wait_for_turn(&mut place, wait_timeout).await {
@@ -307,7 +310,7 @@ impl ClientSession {
             )),
             Err(error) if waits_for_others => Err(error),
             // For a participant that does not wait for others, the steps after the removal are only cleanup, and may fail.
-            Ok(()) | Err(_) => Ok(existed),
+            Ok(()) | Err(_) => Ok(was_in_queue),
         }
     }
 
@@ -327,7 +330,7 @@ impl ClientSession {
             } else if let Some(query) = place.query() {
                 let on_answer = |answer: &Answered| {
                     let has_changes = place.answered(answer.applied, &answer.answer)?;
-                    Ok(Polled { value: (), has_changes })
+                    Ok(HandledAnswer { value: (), has_changes })
                 };
                 let response = self.client.query_or_watch_store(&query, on_answer);
                 if matches!(query, Query::Watch { .. })
@@ -366,12 +369,12 @@ impl ClientSession {
 }
 
 /// Number of a command in flight. It is released when the caller stops waiting, whatever the outcome.
-struct InFlightGuard<'a> {
+struct SequenceNumberGuard<'a> {
     session: &'a ClientSession,
     number: u64,
 }
 
-impl Drop for InFlightGuard<'_> {
+impl Drop for SequenceNumberGuard<'_> {
     fn drop(&mut self) {
         lock(&self.session.sequence_numbers).end(self.number);
         self.session.number_freed.notify_waiters();

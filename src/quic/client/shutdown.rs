@@ -32,7 +32,7 @@ impl Client {
     ///    barrier's `leave` that still waits for the others.
     pub async fn shutdown(&self) {
         if let Some(endpoint) = self.drain_and_close().await {
-            endpoint.notify_nodes().await;
+            endpoint.notify_peers().await;
         }
     }
 
@@ -41,17 +41,17 @@ impl Client {
     /// The outcome of writes in flight is unknown, and locks are held until their leases expire. Later calls fail with
     /// [`ClientError::Closed`].
     pub fn close(&self) {
-        self.close_now();
+        self.abort_and_close();
     }
 
     pub(in crate::quic) async fn drain_and_close(&self) -> Option<ClosedEndpoint> {
         self.shared.lifecycle.drain().await;
-        self.close_now()
+        self.abort_and_close()
     }
 
-    fn close_now(&self) -> Option<ClosedEndpoint> {
+    fn abort_and_close(&self) -> Option<ClosedEndpoint> {
         self.shared.lifecycle.advance_to(Stage::Closed);
-        self.shared.reloader.end();
+        self.shared.reloader.release_endpoints();
         #[cfg(feature = "config-base")]
         crate::base::primitives::lock(&self.shared.tasks).abort_all();
         match &self.shared.transport {
@@ -68,20 +68,20 @@ impl Client {
     }
 
     /// Waits until the shutdown has reached a stage.
-    pub(super) async fn reached(&self, stage: Stage) {
-        self.shared.lifecycle.reached(stage).await;
+    pub(super) async fn wait_for_stage(&self, stage: Stage) {
+        self.shared.lifecycle.wait_for_stage(stage).await;
     }
 
     /// Fails if the shutdown has reached a stage.
     pub(super) async fn fail_if_reached(&self, stage: Stage) -> Result<(), ClientError> {
-        if self.has_reached(stage) { closed_error().await } else { Ok(()) }
+        if self.has_reached(stage) { yield_then_fail().await } else { Ok(()) }
     }
 
     /// Admits a new write. A shutdown waits until the result is dropped.
     pub(super) async fn begin_write(&self) -> Result<PendingGuard, ClientError> {
         match self.shared.lifecycle.admit_write() {
             Some(write) => Ok(write),
-            None => closed_error().await,
+            None => yield_then_fail().await,
         }
     }
 
@@ -133,7 +133,7 @@ impl Client {
 }
 
 /// Returns the error of a closed client. It yields first, so that a caller that retries every error cannot block its thread.
-async fn closed_error<T>() -> Result<T, ClientError> {
+async fn yield_then_fail<T>() -> Result<T, ClientError> {
     yield_now().await;
     Err(ClientError::Closed)
 }

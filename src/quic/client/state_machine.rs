@@ -44,7 +44,7 @@ impl Client {
             Some(health) => Ok(Some(health)),
             None => {
                 // This fails unless the reply is the answer of an earlier release.
-                machine_status_of(reply)?;
+                decode_machine_status(reply)?;
                 Ok(None)
             }
         }
@@ -61,7 +61,7 @@ impl Client {
         &self,
         address: &PeerName,
     ) -> Result<Option<MachineStatus>, ClientError> {
-        machine_status_of(self.request(address, NodeRequest::Health.into()).await?)
+        decode_machine_status(self.request(address, NodeRequest::Health.into()).await?)
     }
 
     /// Asks one node to take a snapshot, waits until it is durable, and returns its log index.
@@ -87,7 +87,7 @@ impl Client {
         loop {
             let reply = self.request(address, request.into()).await?;
             let unreadable_index = Health::of_reply(&reply).and_then(|health| health.unreadable_state);
-            let status = machine_status_of(reply)?.ok_or_else(not_upgraded)?;
+            let status = decode_machine_status(reply)?.ok_or_else(not_upgraded)?;
             let target_index = *first_applied_index.get_or_insert(status.applied);
             if status.snapshot >= target_index {
                 return Ok(status.snapshot);
@@ -170,7 +170,7 @@ impl Client {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
-fn machine_status_of(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
+fn decode_machine_status(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
     match reply {
         Reply::Answer { .. } => Ok(reply.node_answer()),
         Reply::Rejected(rejection) => Err(rejection.into()),

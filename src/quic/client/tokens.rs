@@ -60,7 +60,7 @@ impl Client {
     pub async fn create_token(&self, uses: u32, lifetime: Duration) -> Result<JoinToken, TokenError> {
         let token = self.random_token()?;
         let pinned_ca_hash = token.authority;
-        self.enroll(EnrollmentRequest::Change(Change::Create {
+        self.send_enrollment_request(EnrollmentRequest::Change(Change::Create {
             key: token.public_key(),
             authority: pinned_ca_hash,
             uses,
@@ -78,7 +78,7 @@ impl Client {
     ///
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn tokens(&self) -> Result<Vec<TokenStatus>, TokenError> {
-        let response = self.enroll(EnrollmentRequest::Tokens).await?;
+        let response = self.send_enrollment_request(EnrollmentRequest::Tokens).await?;
         if let EnrollmentResponse::Tokens(tokens) = response {
             Ok(tokens)
         } else {
@@ -95,11 +95,11 @@ impl Client {
         let (_, response) = self.query_access(AccessQuery::TokenAuthorities).await?;
         let AccessAnswer::TokenAuthorities(tokens) = response else { return Err(unexpected(&response)) };
         let credentials = self.credentials();
-        let trusted_hashes: Vec<_> =
+        let trusted_ca_hashes: Vec<_> =
             credentials.authorities.iter().chain(&credentials.chain).filter_map(authority_hash).collect();
         Ok(tokens
             .into_iter()
-            .filter(|(_, pinned_hash)| !trusted_hashes.contains(pinned_hash))
+            .filter(|(_, pinned_ca_hash)| !trusted_ca_hashes.contains(pinned_ca_hash))
             .map(|(id, _)| id)
             .collect())
     }
@@ -117,7 +117,7 @@ impl Client {
             Ok(token) => token.id(),
             Err(_) => displayable_id(id),
         };
-        self.enroll(EnrollmentRequest::Change(Change::Revoke(id))).await?;
+        self.send_enrollment_request(EnrollmentRequest::Change(Change::Revoke(id))).await?;
         Ok(())
     }
 
@@ -130,7 +130,7 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request, if a certificate cannot be signed, or if nodes wait
     /// only for other CAs. It is safe to retry.
     pub async fn sign_pending_joins(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
-        let response = self.enroll(EnrollmentRequest::Uncertified).await?;
+        let response = self.send_enrollment_request(EnrollmentRequest::Uncertified).await?;
         let EnrollmentResponse::Uncertified(mut uncertified_joins) = response else {
             return Err(unexpected(&response));
         };
@@ -145,10 +145,11 @@ impl Client {
         }
         let client = self.begin_compound_operation().await?;
         for (node, join) in &uncertified_joins {
-            let root =
+            let root_ca =
                 authority.root_for(join.authority, &credentials).ok_or(TokenError::OtherAuthority(*node))?;
-            let chain = authority.certify(*node, &credentials.identity().cluster, join.joiner.key, root)?;
-            client.enroll(EnrollmentRequest::Change(Change::Certify(*node, chain))).await?;
+            let chain =
+                authority.certify(*node, &credentials.identity().cluster, join.joiner.key, root_ca)?;
+            client.send_enrollment_request(EnrollmentRequest::Change(Change::Certify(*node, chain))).await?;
         }
         Ok(uncertified_joins.into_iter().map(|(node, _)| node).collect())
     }
@@ -184,14 +185,14 @@ impl Client {
         if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) =
             pending_join
         {
-            let votes = false;
-            client.add_member(node, address, votes).await?;
+            let becomes_voter = false;
+            client.add_member(node, address, becomes_voter).await?;
         }
         client.change_members(vec![Step::Remove(node)]).await
     }
 
     /// Asks the node of this process whether a join would be accepted, and which member it would replace.
-    pub(in crate::quic) async fn preview(
+    pub(in crate::quic) async fn preview_join(
         &self,
         joiner: JoiningNode,
     ) -> Result<Option<ReplacedMember>, TokenError> {
@@ -232,7 +233,7 @@ impl Client {
         let tls_error = |reason: &str| CredentialsError::Tls(reason.to_owned());
         let credentials = self.credentials();
         let mut secret = Secret::default();
-        let pinned_hash = match &self.shared.transport {
+        let pinned_ca_hash = match &self.shared.transport {
             Transport::Quic(connections) => {
                 let endpoint = connections.endpoint().ok_or(ClientError::Closed)?;
                 endpoint
@@ -245,13 +246,13 @@ impl Client {
                 credentials.authorities.first().and_then(authority_hash)
             }
         };
-        let pinned_hash =
-            pinned_hash.ok_or_else(|| tls_error("none of the trusted CAs has signed this certificate"))?;
-        Ok(JoinToken::new(credentials.identity().cluster.clone(), pinned_hash, secret))
+        let pinned_ca_hash =
+            pinned_ca_hash.ok_or_else(|| tls_error("none of the trusted CAs has signed this certificate"))?;
+        Ok(JoinToken::new(credentials.identity().cluster.clone(), pinned_ca_hash, secret))
     }
 
     /// Sends a request about tokens or joins, and repeats it for as long as the leader reports it as pending.
-    pub(in crate::quic) async fn enroll(
+    pub(in crate::quic) async fn send_enrollment_request(
         &self,
         enrollment: EnrollmentRequest,
     ) -> Result<EnrollmentResponse, TokenError> {

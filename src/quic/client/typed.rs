@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::RequestKind;
 use super::lifecycle::Stage;
 use super::session::RETRY_DELAY;
-use super::watch::EMPTY_ANSWER_INTERVAL;
+use super::watch::POLL_INTERVAL_MIN;
 use super::{LONG_POLL_DURATION_MAX, expect_committed};
 use crate::application::kv::Answer;
 use crate::application::typed::encoding::{
@@ -258,10 +258,10 @@ impl<T: Messages> TypedClient<'_, T> {
     /// Fails like [`apply`](TypedClient::apply).
     pub async fn apply_indexed(&self, command: &T::Command) -> Result<(LogIndex, T::Answer), ClientError> {
         let deadline = Instant::now() + self.client.request_timeout();
-        let encoded = encoding::command::<T>(command)
+        let encoded_command = encoding::command::<T>(command)
             .map_err(|error| encoding_error("the command cannot be encoded", &error))?;
         loop {
-            let Committed { at, answer } = self.propose(encoded.clone()).await?;
+            let Committed { at, answer } = self.propose(encoded_command.clone()).await?;
             let describe_problem = |problem: &str| {
                 format!("the command was applied at index {}, but its answer {problem}", at.index)
             };
@@ -270,7 +270,7 @@ impl<T: Messages> TypedClient<'_, T> {
                 Ok(CommandResult::TooEarly(active_version)) => (T::version_for(command), active_version),
                 Ok(CommandResult::NoMachine) => {
                     // The cluster runs only the key-value store, so the command needs at least the next version.
-                    let active_version = self.version_without_machine().await?;
+                    let active_version = self.active_version_of_store().await?;
                     (T::version_for(command).max(active_version.saturating_add(1)), active_version)
                 }
                 Ok(CommandResult::Malformed) => return Err(Self::undecodable_error("command", command)),
@@ -287,7 +287,7 @@ impl<T: Messages> TypedClient<'_, T> {
     }
 
     /// Returns the active version of a cluster that has only the key-value store. Fails if no later version can add `T`.
-    async fn version_without_machine(&self) -> Result<u16, ClientError> {
+    async fn active_version_of_store(&self) -> Result<u16, ClientError> {
         let reply = self.client.call(|| NodeRequest::Health.into()).await?;
         let status: Option<MachineStatus> = reply.node_answer();
         let Some(active_rules) = status.and_then(|status| status.in_force) else { return Ok(FIRST_VERSION) };
@@ -348,7 +348,7 @@ impl<T: Messages> TypedClient<'_, T> {
     /// Fails like [`query`](TypedClient::query).
     pub async fn watch(&self, query: &T::Query) -> Result<T::Reply, ClientError> {
         loop {
-            let next_poll_at = Instant::now() + EMPTY_ANSWER_INTERVAL;
+            let next_poll_at = Instant::now() + POLL_INTERVAL_MIN;
             if let Some(reply) =
                 self.send_query(query, Mode::Watch, |query| self.client.watch_query(query)).await?
             {

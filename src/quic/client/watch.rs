@@ -14,7 +14,7 @@ use crate::client::{Answered, WatchPosition};
 use crate::quic::{Client, ClientError};
 
 /// Minimum interval between two empty answers. Only an overloaded node answers sooner.
-pub(super) const EMPTY_ANSWER_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// A stream of the changes in a range of keys, created by [`Client::watch`].
 ///
@@ -57,7 +57,7 @@ pub struct Watch {
 }
 
 /// What a caller has made of the answer to a query of the store.
-pub(super) struct Polled<T> {
+pub(super) struct HandledAnswer<T> {
     pub(super) value: T,
     /// Whether the answer had changes. After a long poll without any, the next one is delayed.
     pub(super) has_changes: bool,
@@ -96,13 +96,13 @@ impl Client {
     pub(super) async fn query_or_watch_store<T>(
         &self,
         query: &Query,
-        on_answer: impl FnOnce(&Answered) -> Result<Polled<T>, ClientError>,
+        on_answer: impl FnOnce(&Answered) -> Result<HandledAnswer<T>, ClientError>,
     ) -> Result<T, ClientError> {
         let Query::Watch { .. } = query else {
             return on_answer(&self.query(query.encode()).await?).map(|polled| polled.value);
         };
-        let next_poll_at = Instant::now() + EMPTY_ANSWER_INTERVAL;
-        let Polled { value, has_changes } = on_answer(&self.watch_query(query.encode()).await?)?;
+        let next_poll_at = Instant::now() + POLL_INTERVAL_MIN;
+        let HandledAnswer { value, has_changes } = on_answer(&self.watch_query(query.encode()).await?)?;
         if !has_changes {
             sleep_until(next_poll_at).await;
         }
@@ -115,7 +115,7 @@ impl Client {
         let on_answer = |answer: &Answered| {
             let changes = position.answered(answer.applied, &answer.answer)?;
             let has_changes = !changes.changes.is_empty();
-            Ok(Polled { value: changes, has_changes })
+            Ok(HandledAnswer { value: changes, has_changes })
         };
         self.query_or_watch_store(&query, on_answer).await
     }

@@ -246,7 +246,7 @@ impl CertificateReloader {
     }
 
     /// Releases the endpoints, which are about to be closed.
-    pub(in crate::quic) fn end(&self) {
+    pub(in crate::quic) fn release_endpoints(&self) {
         lock(&self.endpoints).clear();
     }
 }

@@ -415,7 +415,7 @@ impl SwimNode {
 impl Drop for SwimNode {
     fn drop(&mut self) {
         self.controls.task.abort();
-        self.reloader.end();
+        self.reloader.release_endpoints();
         self.gossip.close();
     }
 }

@@ -62,7 +62,7 @@ pub(super) async fn inspect(
     settings: Vec<Setting>,
 ) -> Result<Inspection, JoinOutcome> {
     // Asks the leader for the member that the node would replace, without admitting the node.
-    let preview = async |joiner: &JoiningNode| match client.preview(joiner.clone()).await {
+    let preview = async |joiner: &JoiningNode| match client.preview_join(joiner.clone()).await {
         Ok(replaced_member) => Ok(replaced_member),
         Err(TokenError::Refused(refusal)) => Err(JoinOutcome::Refused(refusal)),
         Err(TokenError::Client(_) | TokenError::Credentials(_) | TokenError::OtherAuthority(_)) => {

@@ -142,11 +142,11 @@ pub(super) async fn admit(
 ) -> JoinOutcome {
     // A leader of an earlier release cannot decode the proof, so it is sent only on request.
     let round_trip = async {
-        let response = client.enroll(EnrollmentRequest::Admit(joiner.clone())).await;
+        let response = client.send_enrollment_request(EnrollmentRequest::Admit(joiner.clone())).await;
         if matches!(response, Ok(EnrollmentResponse::NeedsProof))
             && let Some(proof) = proof
         {
-            return client.enroll(EnrollmentRequest::AdmitProved(joiner, proof)).await;
+            return client.send_enrollment_request(EnrollmentRequest::AdmitProved(joiner, proof)).await;
         }
         response
     };

@@ -63,7 +63,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
         tokio::select! {
             biased;
-            () = client.reached(Stage::Draining) => {}
+            () = client.wait_for_stage(Stage::Draining) => {}
             () = wait_to_rejoin(&shared) => {}
         }
     }
@@ -176,7 +176,7 @@ impl SessionDriver<'_> {
                         next_input = Some(request_result?);
                     }
                 }
-                () = client.reached(Stage::Draining), if shutdown_guard.is_none() => {
+                () = client.wait_for_stage(Stage::Draining), if shutdown_guard.is_none() => {
                     shutdown_guard = Some(client.begin_release());
                     next_input = Some(GroupInput::Leave);
                 }

@@ -28,7 +28,7 @@ use super::budget::{Budget, MemoryShare};
 use super::events::Events;
 use super::exchanges::Exchanges;
 use crate::base::features::{EXCHANGES, FENCING};
-use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
+use crate::base::id::{LeaderEpoch, NodeId, PartitionId, PeerName, TopicId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::{saturating_u32, to_usize, unpoisoned};
 use crate::base::sorted_map::SortedMap;

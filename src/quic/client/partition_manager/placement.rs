@@ -17,13 +17,19 @@ impl PartitionManager {
     ///
     /// # Errors
     ///
-    /// Returns [`Refusal::FactorBelowMinInSync`] if `replicas` is below the topic's minimum ISR size,
+    /// Returns [`Refusal::FactorBelowMinInSync`] if `replication_factor` is below the topic's minimum ISR size,
     /// [`AssignError::TooFewNodes`] if the factor would grow beyond the number of nodes, and [`Refusal::FeatureLevelTooLow`]
     /// below feature level 7. Otherwise fails like [`PartitionManager::configure_topic`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
-    pub async fn set_replication_factor(&self, name: &str, replicas: u16) -> Result<(), PartitionError> {
+    pub async fn set_replication_factor(
+        &self,
+        topic_name: &str,
+        replication_factor: u16,
+    ) -> Result<(), PartitionError> {
         let client = self.begin_change_and_refresh().await?;
-        let Some(change) = self.with_metadata(|metadata| factor_change(metadata, name, replicas))? else {
+        let Some(change) =
+            self.with_metadata(|metadata| plan_factor_change(metadata, topic_name, replication_factor))?
+        else {
             return Ok(());
         };
         match client.call(|| NodeRequest::SetFactor(change).into()).await? {
@@ -43,9 +49,9 @@ impl PartitionManager {
         }
         self.refresh().await.map_err(|error| ClientError::Unknown(error.to_string()))?;
         self.with_metadata(|metadata| match metadata.topic(change.topic) {
-            Some(topic) if topic.spec.replicas == replicas => Ok(()),
+            Some(topic) if topic.spec.replicas == replication_factor => Ok(()),
             Some(topic) => Err(Refusal::TopicVersionStale { current: topic.version }.into()),
-            None => Err(PartitionError::TopicUnknown(name.to_owned())),
+            None => Err(PartitionError::TopicUnknown(topic_name.to_owned())),
         })
     }
 
@@ -64,19 +70,22 @@ impl PartitionManager {
 }
 
 /// Returns the change that gives a topic this factor, or `None` if it has it.
-fn factor_change(
+fn plan_factor_change(
     metadata: &Metadata,
-    name: &str,
-    replicas: u16,
+    topic_name: &str,
+    replication_factor: u16,
 ) -> Result<Option<FactorChange>, PartitionError> {
-    let (topic_id, topic) =
-        metadata.topic_named(name).ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
-    let node_count = metadata.nodes().filter(|(_, node)| !node.is_draining).count();
-    if replicas > topic.spec.replicas && usize::from(replicas) > node_count {
-        return Err(AssignError::TooFewNodes { replicas, nodes: node_count }.into());
+    let (topic_id, topic) = metadata
+        .topic_named(topic_name)
+        .ok_or_else(|| PartitionError::TopicUnknown(topic_name.to_owned()))?;
+    let usable_node_count = metadata.nodes().filter(|(_, node)| !node.is_draining).count();
+    if replication_factor > topic.spec.replicas && usize::from(replication_factor) > usable_node_count {
+        return Err(
+            AssignError::TooFewNodes { replicas: replication_factor, nodes: usable_node_count }.into()
+        );
     }
-    if replicas == topic.spec.replicas {
+    if replication_factor == topic.spec.replicas {
         return Ok(None);
     }
-    Ok(Some(FactorChange { topic: topic_id, version: topic.version, replicas }))
+    Ok(Some(FactorChange { topic: topic_id, version: topic.version, replicas: replication_factor }))
 }

@@ -23,7 +23,7 @@ pub(super) struct InFlightBatch {
     /// The senders of the batch's last records, which have no outcome yet, each with its deadline.
     callers: VecDeque<(Instant, Caller)>,
     /// Number of the records at the start of the batch that have expired, and whose senders have their result.
-    expired_count: u64,
+    expired_record_count: u64,
     /// Keeps the round of this batch from completing.
     _round: Option<Arc<Round>>,
 }
@@ -36,7 +36,7 @@ impl InFlightBatch {
         callers: VecDeque<(Instant, Caller)>,
         round: Option<Arc<Round>>,
     ) -> InFlightBatch {
-        InFlightBatch { request, producer_slot, bytes, callers, expired_count: 0, _round: round }
+        InFlightBatch { request, producer_slot, bytes, callers, expired_record_count: 0, _round: round }
     }
 
     /// Returns the producer ID and sequence number of the batch, if the producer is idempotent.
@@ -53,11 +53,11 @@ impl InFlightBatch {
     /// batch still has records.
     pub(super) fn expire_records(&mut self, target: &TargetPartition) -> bool {
         let now = Instant::now();
-        let newly_expired = self.callers.iter().take_while(|(deadline, _)| *deadline <= now).count();
-        if newly_expired == 0 {
+        let newly_expired_count = self.callers.iter().take_while(|(deadline, _)| *deadline <= now).count();
+        if newly_expired_count == 0 {
             return true;
         }
-        let kept_count = self.callers.len() - newly_expired;
+        let kept_count = self.callers.len() - newly_expired_count;
         let unwritten_reason = self.request.trim_if_unwritten(target, kept_count);
         let is_trimmed = unwritten_reason.is_some();
         let result = match (unwritten_reason, self.request.outcome()) {
@@ -66,9 +66,10 @@ impl InFlightBatch {
             (None, Some(outcome)) => first_record_result(&outcome),
             (None, None) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
         };
-        notify_callers(self.callers.drain(..newly_expired), self.expired_count, &result);
+        notify_callers(self.callers.drain(..newly_expired_count), self.expired_record_count, &result);
         // Trimming has removed all expired records from the batch.
-        self.expired_count = if is_trimmed { 0 } else { self.expired_count + to_u64(newly_expired) };
+        self.expired_record_count =
+            if is_trimmed { 0 } else { self.expired_record_count + to_u64(newly_expired_count) };
         let is_empty = is_trimmed && kept_count == 0;
         !is_empty
     }
@@ -80,7 +81,7 @@ impl InFlightBatch {
         if let Err(error) = &result {
             tracing::debug!("a batch of {} bytes: {error}", self.bytes);
         }
-        notify_callers(self.callers.into_iter(), self.expired_count, &result);
+        notify_callers(self.callers.into_iter(), self.expired_record_count, &result);
         outcome.result
     }
 }
@@ -149,8 +150,10 @@ mod tests {
                 NewBatch { payload, predecessor: None, retry_window: SECOND, is_batch_refused: false };
             let request = LeaderRequest::begin_batch(&target, question, client.now() + SECOND, batch);
             let (result_sender, mut written) = oneshot::channel();
-            let callers =
-                [(Instant::now(), Caller { result_sender, _write: client.begin_write().await.unwrap() })];
+            let callers = [(
+                Instant::now(),
+                Caller { result_sender, _write_guard: client.begin_write().await.unwrap() },
+            )];
             let mut batch = InFlightBatch::new(request, None, 0, callers.into(), None);
             if is_sent {
                 sleep(SECOND).await;

@@ -32,7 +32,7 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
-use self::queued::{Caller, Claim, Content, Queued};
+use self::queued::{Caller, Claim, Content, QueuedRecord};
 use self::writer::Writer;
 use super::connections::CLOSED_REASON;
 use super::leader_request::TargetPartition;
@@ -115,7 +115,7 @@ struct Queues {
 }
 
 struct PartitionQueue {
-    sender: mpsc::Sender<Queued>,
+    sender: mpsc::Sender<QueuedRecord>,
     /// Set by the writer while its attempts fail. Records without a key then avoid the partition.
     is_failing: Arc<AtomicBool>,
 }
@@ -124,11 +124,11 @@ impl Producer {
     /// Creates a producer for a topic. It sends no request until the first record.
     #[must_use]
     pub fn new(
-        partitions: Arc<PartitionManager>,
+        manager: Arc<PartitionManager>,
         topic: impl Into<String>,
         settings: ProducerSettings,
     ) -> Producer {
-        let rng = partitions.client().random_stream("producer");
+        let rng = manager.client().random_stream("producer");
         let queues =
             Mutex::new(Queues { by_partition: SortedMap::new(), rng, last_round_robin_partition: 0 });
         let timeout = settings.timeout.min(TIMEOUT_MAX);
@@ -140,7 +140,7 @@ impl Producer {
         }
         let settings = ProducerSettings { timeout, patience, ..settings };
         Producer {
-            manager: partitions,
+            manager,
             topic: topic.into(),
             settings,
             queues,
@@ -181,7 +181,7 @@ impl Producer {
     ///
     /// Fails like [`Producer::send`].
     pub async fn send_batch(&self, partition: u32, batch: OpaqueBatch) -> Result<Written, ProduceFailure> {
-        self.write(Some(partition), Content::Batch(batch)).await
+        self.write(Some(partition), Content::OpaqueBatch(batch)).await
     }
 
     /// Queues a record or batch, and waits for its outcome. Without a `requested_partition`, its key or round-robin decides.
@@ -191,7 +191,7 @@ impl Producer {
         content: Content,
     ) -> Result<Written, ProduceFailure> {
         let client = self.manager.client();
-        let _write = client.begin_write().await.map_err(PartitionError::from)?;
+        let _write_guard = client.begin_write().await.map_err(PartitionError::from)?;
         let (result_sender, mut result_receiver) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
         // The fast path takes no lock, but must not overtake a record that waits for the metadata.
@@ -206,8 +206,8 @@ impl Producer {
             (partition, Some(metadata_guard))
         };
         let claim = Claim::default();
-        let caller = Caller { result_sender, _write };
-        let queued_record = Queued { content, deadline, claim: claim.clone(), caller };
+        let caller = Caller { result_sender, _write_guard };
+        let queued_record = QueuedRecord { content, deadline, claim: claim.clone(), caller };
         let queue = self.queue_sender(partition);
         let enqueue_result = timeout_at(deadline, queue.send(queued_record)).await;
         drop(metadata_guard);
@@ -245,14 +245,14 @@ impl Producer {
     /// Selects the partition by the local copy of the metadata. A partition that the caller names is checked by its writer.
     fn select_partition(&self, partition: Option<u32>, content: &Content) -> Result<u32, PartitionError> {
         match (partition, content) {
-            (_, Content::Batch(_)) if !self.manager.supports_exchanges() => {
+            (_, Content::OpaqueBatch(_)) if !self.manager.supports_exchanges() => {
                 Err(ClientError::NotUpgraded("opaque batches need feature level 5".to_owned()).into())
             }
             (Some(partition), _) => Ok(partition),
             (None, Content::Record(Record { key: Some(key), .. })) => {
                 self.manager.partition_for(&self.topic, RouteBy::Key(key))
             }
-            (None, _) => self.next_round_robin(),
+            (None, _) => self.next_round_robin_partition(),
         }
     }
 
@@ -282,7 +282,7 @@ impl Producer {
     }
 
     /// Advances the round-robin to the next partition that accepts records, or simply to the next one if none does.
-    fn next_round_robin(&self) -> Result<u32, PartitionError> {
+    fn next_round_robin_partition(&self) -> Result<u32, PartitionError> {
         let partition_count = self.manager.partitions(&self.topic)?.max(1);
         let mut queues = lock(&self.queues);
         let is_failing = |number| {
@@ -307,7 +307,7 @@ impl Producer {
     }
 
     /// Returns the queue of a partition. Starts its writer if there is none.
-    fn queue_sender(&self, partition: u32) -> mpsc::Sender<Queued> {
+    fn queue_sender(&self, partition: u32) -> mpsc::Sender<QueuedRecord> {
         let mut queues = lock(&self.queues);
         let Queues { by_partition, rng, .. } = &mut *queues;
         let start_writer = || {
@@ -320,7 +320,7 @@ impl Producer {
             let rng = Seed::new(rng.draw()).stream("producer of a partition", 0);
             let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), rng);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
-            let is_failing = writer.failing_flag();
+            let is_failing = writer.is_failing_flag();
             self.manager.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
             PartitionQueue { sender, is_failing }
         };

@@ -55,7 +55,7 @@ impl ProduceFailure {
 }
 
 /// A record or an opaque batch that waits to be written.
-pub(super) struct Queued {
+pub(super) struct QueuedRecord {
     pub(super) content: Content,
     pub(super) deadline: Instant,
     pub(super) claim: Claim,
@@ -64,14 +64,14 @@ pub(super) struct Queued {
 
 pub(super) enum Content {
     Record(Record),
-    Batch(OpaqueBatch),
+    OpaqueBatch(OpaqueBatch),
 }
 
 /// The call that waits for the result.
 pub(super) struct Caller {
     pub(super) result_sender: oneshot::Sender<Result<Written, ProduceFailure>>,
     /// Makes a shutdown wait for the record, even if the call is cancelled.
-    pub(super) _write: PendingGuard,
+    pub(super) _write_guard: PendingGuard,
 }
 
 /// Claim on a record: either the writer puts it into a batch, or its sender times out.

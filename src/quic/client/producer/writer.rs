@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::in_flight::InFlightBatch;
-use super::queued::{Content, Queued};
+use super::queued::{Content, QueuedRecord};
 use super::settings::ProducerSettings;
 use crate::base::flow::Window;
 use crate::base::primitives::to_usize;
@@ -52,7 +52,7 @@ pub(super) struct Writer {
     /// The producer IDs and sequence numbers by which the leader drops duplicates.
     producer_state: ProducerState,
     /// Records for the next batch. Their senders can still time out.
-    open_batch: VecDeque<Queued>,
+    open_batch: VecDeque<QueuedRecord>,
     open_batch_bytes: usize,
     /// The batches that were sent and have no reported result, oldest first.
     in_flight: VecDeque<InFlightBatch>,
@@ -86,12 +86,12 @@ impl Writer {
     }
 
     /// Returns the flag that tells the producer whether this partition fails.
-    pub(super) fn failing_flag(&self) -> Arc<AtomicBool> {
+    pub(super) fn is_failing_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.is_failing)
     }
 
     /// Writes the records of a queue until the producer is dropped.
-    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Queued>) {
+    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<QueuedRecord>) {
         loop {
             self.fill_open_batch(&mut queue);
             let can_send_batch = self.in_flight.is_empty() || self.can_pipeline();
@@ -103,21 +103,21 @@ impl Writer {
                 let wait_timeout = None;
                 tokio::select! {
                     biased;
-                    _ = oldest.request.advance(&self.target, wait_timeout) => self.on_progress(),
+                    _ = oldest.request.advance(&self.target, wait_timeout) => self.on_oldest_batch_event(),
                     () = sleep_until_or_forever(first_expiry_at) => self.expire_records(),
-                    Some(queued) = queue.recv(), if can_send_batch => self.push(queued),
+                    Some(queued) = queue.recv(), if can_send_batch => self.add_to_open_batch(queued),
                     () = sleep_until_or_forever(linger_deadline) => self.send_batch_now(),
                 }
             } else if self.open_batch.is_empty() {
                 let next_record = tokio::select! {
                     biased;
                     next_record = queue.recv() => next_record,
-                    () = self.wait_until_accepting(), if self.is_failing.load(Ordering::Relaxed) => continue,
+                    () = self.probe_partition(), if self.is_failing.load(Ordering::Relaxed) => continue,
                 };
                 let Some(queued) = next_record else { return };
-                self.push(queued);
+                self.add_to_open_batch(queued);
             } else {
-                let round = self.rounds.wait().await;
+                let round = self.rounds.wait_to_send().await;
                 self.fill_open_batch(&mut queue);
                 self.send_batch(Some(round));
             }
@@ -127,7 +127,7 @@ impl Writer {
     /// Sends dry runs until the partition accepts records again or the probe times out, and updates `is_failing`.
     ///
     /// If the cluster does not support dry runs, this clears the flag, so that the next record tests the partition.
-    async fn wait_until_accepting(&self) {
+    async fn probe_partition(&self) {
         if !self.target.manager.supports_batch_fencing() {
             self.is_failing.store(false, Ordering::Relaxed);
             return;
@@ -143,31 +143,31 @@ impl Writer {
         self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
     }
 
-    fn push(&mut self, queued: Queued) {
+    fn add_to_open_batch(&mut self, queued: QueuedRecord) {
         self.open_batch_bytes += self.encoded_bytes(&queued);
         self.open_batch.push_back(queued);
     }
 
     /// Returns the encoded size of a record. An opaque batch counts as a full batch.
-    fn encoded_bytes(&self, queued: &Queued) -> usize {
+    fn encoded_bytes(&self, queued: &QueuedRecord) -> usize {
         match &queued.content {
             Content::Record(record) => records::length(record),
             // The cap keeps sums of sizes from overflowing.
-            Content::Batch(_) => self.settings.batch_bytes.saturating_add(1).min(usize::MAX / 2),
+            Content::OpaqueBatch(_) => self.settings.batch_bytes.saturating_add(1).min(usize::MAX / 2),
         }
     }
 
-    fn fill_open_batch(&mut self, queue: &mut mpsc::Receiver<Queued>) {
+    fn fill_open_batch(&mut self, queue: &mut mpsc::Receiver<QueuedRecord>) {
         while !self.is_open_batch_full()
             && let Ok(queued) = queue.try_recv()
         {
-            self.push(queued);
+            self.add_to_open_batch(queued);
         }
     }
 
     fn is_open_batch_full(&self) -> bool {
         let ends_with_opaque =
-            self.open_batch.back().is_some_and(|last| matches!(last.content, Content::Batch(_)));
+            self.open_batch.back().is_some_and(|last| matches!(last.content, Content::OpaqueBatch(_)));
         ends_with_opaque
             || self.open_batch_bytes > self.settings.batch_bytes
             || self.open_batch.len() >= self.settings.batch_records.max(1)
@@ -193,10 +193,10 @@ impl Writer {
     }
 
     /// Claims the records of the next batch.
-    fn take_batch(&mut self) -> Vec<Queued> {
-        let mut batch = Vec::<Queued>::new();
+    fn claim_batch(&mut self) -> Vec<QueuedRecord> {
+        let mut batch = Vec::<QueuedRecord>::new();
         let mut batch_bytes = 0;
-        let is_opaque = |queued: &Queued| matches!(queued.content, Content::Batch(_));
+        let is_opaque = |queued: &QueuedRecord| matches!(queued.content, Content::OpaqueBatch(_));
         while let Some(candidate) = self.open_batch.front() {
             let record_bytes = self.encoded_bytes(candidate);
             // The first record always fits. An opaque batch is sent alone.
@@ -228,17 +228,17 @@ impl Writer {
         let ProducerSettings { acks, timeout, .. } = self.settings;
         let has_backlog = self.is_open_batch_full() || !self.in_flight.is_empty();
         self.is_pipelining = has_backlog && acks == Acks::All && self.target.manager.supports_exchanges();
-        let claimed_records = self.take_batch();
+        let claimed_records = self.claim_batch();
         let Some(latest_deadline) = claimed_records.iter().map(|queued| queued.deadline).max() else {
             return;
         };
         let mut records = Vec::with_capacity(claimed_records.len());
         let mut opaque_payload = None;
         let mut callers = VecDeque::with_capacity(claimed_records.len());
-        for Queued { content, deadline, caller, .. } in claimed_records {
+        for QueuedRecord { content, deadline, caller, .. } in claimed_records {
             match content {
                 Content::Record(record) => records.push(record),
-                Content::Batch(opaque_batch) => opaque_payload = Some(Payload::Opaque(opaque_batch)),
+                Content::OpaqueBatch(opaque_batch) => opaque_payload = Some(Payload::Opaque(opaque_batch)),
             }
             callers.push_back((deadline, caller));
         }
@@ -277,7 +277,7 @@ impl Writer {
     }
 
     /// Handles an event of the oldest batch in flight. If the batch has ended, reports its result to its senders.
-    fn on_progress(&mut self) {
+    fn on_oldest_batch_event(&mut self) {
         let Some(mut ended_batch) = self.in_flight.pop_front_if(|oldest| oldest.request.result().is_some())
         else {
             let has_failed = self.in_flight.front().is_some_and(|oldest| oldest.request.has_failed());
@@ -309,8 +309,8 @@ impl Writer {
     fn resend_failed_batches(&mut self) {
         let mut predecessor = None;
         for batch in &mut self.in_flight {
-            let is_on_its_way = batch.request.resend_if_failed(&self.target, predecessor);
-            if !is_on_its_way {
+            let is_sent_or_written = batch.request.resend_if_failed(&self.target, predecessor);
+            if !is_sent_or_written {
                 break;
             }
             predecessor = batch.stamp();

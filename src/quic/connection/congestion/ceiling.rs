@@ -7,49 +7,61 @@
 use core::time::Duration;
 use std::time::Instant;
 
-use super::floor::scale;
+use super::floor::prorate;
 
 /// Longest queue that a connection builds.
-const QUEUE_MAX: Duration = Duration::from_millis(250);
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
 /// Bytes that a connection may have in flight beyond that queue. They make the shares of several connections converge.
-const EXTRA_BYTES: u64 = 16 * 1024;
+const HEADROOM_BYTES: u64 = 16 * 1024;
 
 #[derive(Clone, Copy)]
 pub(super) struct Ceiling {
-    /// Start of the current measuring period, which lasts for the shortest round trip plus [`QUEUE_MAX`].
+    /// Start of the current measuring period, which lasts for the shortest round trip plus [`QUEUE_DELAY_MAX`].
     period_start: Instant,
     /// Bytes that were acknowledged in the current period.
-    period_bytes: u64,
+    period_acked_bytes: u64,
     /// Bytes that were acknowledged per period before that.
-    previous_period_bytes: u64,
+    previous_period_acked_bytes: u64,
     /// Whether the path has a queue of more than half the maximum.
-    has_queue: bool,
+    has_long_queue: bool,
 }
 
 impl Ceiling {
     pub(super) fn new(now: Instant) -> Ceiling {
-        Ceiling { period_start: now, period_bytes: 0, previous_period_bytes: 0, has_queue: false }
+        Ceiling {
+            period_start: now,
+            period_acked_bytes: 0,
+            previous_period_acked_bytes: 0,
+            has_long_queue: false,
+        }
     }
 
     /// Returns the upper bound of the window, which is unlimited while the path has no long queue.
     pub(super) fn bytes(&self) -> u64 {
-        if self.has_queue {
-            self.period_bytes.max(self.previous_period_bytes) + EXTRA_BYTES
+        if self.has_long_queue {
+            self.period_acked_bytes.max(self.previous_period_acked_bytes) + HEADROOM_BYTES
         } else {
             u64::MAX
         }
     }
 
     /// Counts acknowledged bytes, and decides from the round trips whether the path has a queue.
-    pub(super) fn on_ack(&mut self, now: Instant, bytes: u64, min_rtt: Duration, smoothed_rtt: Duration) {
-        let period = min_rtt + QUEUE_MAX;
+    pub(super) fn on_ack(
+        &mut self,
+        now: Instant,
+        acked_bytes: u64,
+        min_rtt: Duration,
+        smoothed_rtt: Duration,
+    ) {
+        let period = min_rtt + QUEUE_DELAY_MAX;
         if now >= self.period_start + period {
-            self.previous_period_bytes = scale(self.period_bytes, period, now - self.period_start);
+            self.previous_period_acked_bytes =
+                prorate(self.period_acked_bytes, period, now - self.period_start);
             self.period_start = now;
-            self.period_bytes = 0;
+            self.period_acked_bytes = 0;
         }
-        self.period_bytes += bytes;
-        self.has_queue = smoothed_rtt > min_rtt + QUEUE_MAX / 2;
+        self.period_acked_bytes += acked_bytes;
+        self.has_long_queue = smoothed_rtt > min_rtt + QUEUE_DELAY_MAX / 2;
     }
 }
 
@@ -62,7 +74,7 @@ mod tests {
         let began = Instant::now();
         let min_rtt = Duration::from_millis(50);
         let mut ceiling = Ceiling::new(began);
-        for (queue_ms, expected) in [(100, u64::MAX), (3000, 75_000 + EXTRA_BYTES)] {
+        for (queue_ms, expected) in [(100, u64::MAX), (3000, 75_000 + HEADROOM_BYTES)] {
             let began = ceiling.period_start;
             for step in 1..=100 {
                 let now = began + Duration::from_millis(10) * step;

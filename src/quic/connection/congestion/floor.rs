@@ -11,86 +11,86 @@ const RECOVERY_ROUND_TRIPS: u32 = 4;
 /// Longest queue that the floor's margin may build. On a shorter path, the limit is a quarter of the round trip.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(30);
 /// Eighths of the delivered bytes that remain after a loss, and after a loss that follows another.
-const EIGHTHS_AFTER_LOSS: u64 = 7;
-const EIGHTHS_AFTER_REPEATED_LOSS: u64 = 5;
+const EIGHTHS_KEPT_AFTER_LOSS: u64 = 7;
+const EIGHTHS_KEPT_AFTER_REPEATED_LOSS: u64 = 5;
 
 #[derive(Clone, Copy)]
 pub(super) struct Floor {
     /// Bytes that the path delivers in its shortest round trip.
-    delivered_bytes: u64,
+    bdp_bytes: u64,
     /// Bytes of the margin. There is none just after a loss.
     margin_bytes: u64,
-    /// Value of `delivered_bytes` when the round-trip time last showed a queue, or `None` if it has not since the last loss.
+    /// Value of `bdp_bytes` when the round-trip time last showed a queue, or `None` if it has not since the last loss.
     ///
     /// If the path delivers clearly more without a queue, another flow has ended, and the floor doubles.
-    delivered_bytes_when_queued: Option<u64>,
+    bdp_bytes_at_last_queue: Option<u64>,
     /// Start of the current round trip.
     round_start: Instant,
     /// Bytes that were acknowledged in the current round trip.
-    round_bytes: u64,
+    round_acked_bytes: u64,
     /// Whether the sender had too little data in the current round trip, so that the path may deliver more.
     is_app_limited: bool,
     /// Time of the last loss, if there was one.
-    lost_at: Option<Instant>,
+    last_loss_at: Option<Instant>,
 }
 
 impl Floor {
     pub(super) fn new(now: Instant) -> Floor {
         Floor {
-            delivered_bytes: 0,
+            bdp_bytes: 0,
             margin_bytes: 0,
-            delivered_bytes_when_queued: None,
+            bdp_bytes_at_last_queue: None,
             round_start: now,
-            round_bytes: 0,
+            round_acked_bytes: 0,
             is_app_limited: false,
-            lost_at: None,
+            last_loss_at: None,
         }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.delivered_bytes + self.margin_bytes
+        self.bdp_bytes + self.margin_bytes
     }
 
     /// Counts acknowledged bytes, and updates the floor when a round trip has ended.
     pub(super) fn on_ack(
         &mut self,
         now: Instant,
-        bytes: u64,
+        acked_bytes: u64,
         is_app_limited: bool,
         min_rtt: Duration,
         smoothed_rtt: Duration,
     ) {
         if now > self.round_start + min_rtt {
-            let is_recovering =
-                self.lost_at.is_some_and(|lost_at| now <= lost_at + smoothed_rtt * RECOVERY_ROUND_TRIPS);
+            let is_recovering = self
+                .last_loss_at
+                .is_some_and(|last_loss_at| now <= last_loss_at + smoothed_rtt * RECOVERY_ROUND_TRIPS);
             if !is_recovering {
                 self.update_from_round(now, min_rtt, smoothed_rtt);
             }
             self.round_start = now;
-            self.round_bytes = 0;
+            self.round_acked_bytes = 0;
             self.is_app_limited = false;
         }
-        self.round_bytes += bytes;
+        self.round_acked_bytes += acked_bytes;
         self.is_app_limited |= is_app_limited;
     }
 
     /// Derives the delivered bytes and the margin from the round trip that has just ended.
     fn update_from_round(&mut self, now: Instant, min_rtt: Duration, smoothed_rtt: Duration) {
-        let measured_bytes = scale(self.round_bytes, min_rtt, now - self.round_start);
-        self.delivered_bytes =
-            if self.is_app_limited { measured_bytes.max(self.delivered_bytes) } else { measured_bytes };
+        let sample_bytes = prorate(self.round_acked_bytes, min_rtt, now - self.round_start);
+        self.bdp_bytes = if self.is_app_limited { sample_bytes.max(self.bdp_bytes) } else { sample_bytes };
         let queue_delay_max = QUEUE_DELAY_MAX.min(min_rtt / 4);
         let has_queue = smoothed_rtt > min_rtt + queue_delay_max / 2;
         if has_queue {
-            self.delivered_bytes_when_queued = Some(self.delivered_bytes);
+            self.bdp_bytes_at_last_queue = Some(self.bdp_bytes);
         }
         // A gain of up to a quarter proves nothing: the margin alone causes it while another flow stalls for one round trip.
         let has_spare_capacity =
-            self.delivered_bytes_when_queued.is_some_and(|bytes| bytes + bytes / 4 < self.delivered_bytes);
+            self.bdp_bytes_at_last_queue.is_some_and(|bytes| bytes + bytes / 4 < self.bdp_bytes);
         self.margin_bytes = if has_spare_capacity {
-            self.delivered_bytes
+            self.bdp_bytes
         } else {
-            scale(self.delivered_bytes, queue_delay_max, min_rtt)
+            prorate(self.bdp_bytes, queue_delay_max, min_rtt)
         };
     }
 
@@ -98,17 +98,18 @@ impl Floor {
     pub(super) fn on_loss(&mut self, now: Instant) {
         // A loss clears the margin, and only a round trip after the recovery restores it.
         let is_repeated_loss = self.margin_bytes == 0;
-        let eighths = if is_repeated_loss { EIGHTHS_AFTER_REPEATED_LOSS } else { EIGHTHS_AFTER_LOSS };
+        let eighths_kept =
+            if is_repeated_loss { EIGHTHS_KEPT_AFTER_REPEATED_LOSS } else { EIGHTHS_KEPT_AFTER_LOSS };
         *self = Floor {
-            delivered_bytes: self.delivered_bytes / 8 * eighths,
-            lost_at: Some(now),
+            bdp_bytes: self.bdp_bytes / 8 * eighths_kept,
+            last_loss_at: Some(now),
             ..Floor::new(now)
         };
     }
 }
 
 /// Converts `bytes` per `whole` into bytes per `part`.
-pub(super) fn scale(bytes: u64, part: Duration, whole: Duration) -> u64 {
+pub(super) fn prorate(bytes: u64, part: Duration, whole: Duration) -> u64 {
     u64::try_from(u128::from(bytes) * part.as_nanos() / whole.as_nanos().max(1)).unwrap_or(bytes)
 }
 

@@ -10,7 +10,7 @@
 
 mod ceiling;
 mod floor;
-mod shortest;
+mod min_rtt;
 
 use core::any::Any;
 use core::time::Duration;
@@ -22,7 +22,7 @@ use quinn_proto::RttEstimator;
 
 use self::ceiling::Ceiling;
 use self::floor::Floor;
-use self::shortest::ShortestRoundTrip;
+use self::min_rtt::MinRttEstimator;
 
 /// Maximum number of bytes in flight on a new connection until the network's capacity is known. quinn's default of
 /// 12,000 fits the internet. With it, a message of 100 KB waits for several acknowledgements, each of which the
@@ -30,16 +30,16 @@ use self::shortest::ShortestRoundTrip;
 pub(super) const INITIAL_WINDOW_BYTES: u64 = 128 * 1024;
 
 /// Creates the controller of each connection.
-pub(super) struct CongestionFactory;
+pub(super) struct CorrectedCubicFactory;
 
 struct CorrectedCubic {
     cubic: Box<dyn Controller>,
     floor: Floor,
     ceiling: Ceiling,
-    shortest_round_trip: ShortestRoundTrip,
+    min_rtt_estimator: MinRttEstimator,
     /// Time of the first acknowledgement.
     first_ack_at: Option<Instant>,
-    recovery: Option<Recovery>,
+    last_recovery: Option<Recovery>,
 }
 
 /// The last reduction of the window.
@@ -50,7 +50,7 @@ struct Recovery {
     surviving_bytes: u64,
 }
 
-impl ControllerFactory for CongestionFactory {
+impl ControllerFactory for CorrectedCubicFactory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let mut cubic = CubicConfig::default();
         cubic.initial_window(INITIAL_WINDOW_BYTES);
@@ -58,22 +58,29 @@ impl ControllerFactory for CongestionFactory {
             cubic: Arc::new(cubic).build(now, mtu),
             floor: Floor::new(now),
             ceiling: Ceiling::new(now),
-            shortest_round_trip: ShortestRoundTrip::new(now),
+            min_rtt_estimator: MinRttEstimator::new(now),
             first_ack_at: None,
-            recovery: None,
+            last_recovery: None,
         })
     }
 }
 
 impl Controller for CorrectedCubic {
-    fn on_ack(&mut self, now: Instant, sent_at: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent_at: Instant,
+        acked_bytes: u64,
+        app_limited: bool,
+        rtt: &RttEstimator,
+    ) {
         self.first_ack_at.get_or_insert(now);
-        let min_rtt = self.shortest_round_trip.on_ack(now, sent_at, app_limited, rtt.min());
-        self.ceiling.on_ack(now, bytes, min_rtt, rtt.get());
+        let min_rtt = self.min_rtt_estimator.on_ack(now, sent_at, app_limited, rtt.min());
+        self.ceiling.on_ack(now, acked_bytes, min_rtt, rtt.get());
         // A window that is not used must not grow.
         let is_window_unused = app_limited || self.ceiling.bytes() < self.cubic.window();
-        self.cubic.on_ack(now, sent_at, bytes, is_window_unused, rtt);
-        self.floor.on_ack(now, bytes, app_limited, min_rtt, rtt.get());
+        self.cubic.on_ack(now, sent_at, acked_bytes, is_window_unused, rtt);
+        self.floor.on_ack(now, acked_bytes, app_limited, min_rtt, rtt.get());
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent_at: Instant, is_persistent: bool, lost_bytes: u64) {
@@ -82,7 +89,7 @@ impl Controller for CorrectedCubic {
             return;
         }
         // The loss of a packet that was sent before the last reduction belongs to that recovery.
-        let ongoing_recovery = self.recovery.filter(|recovery| sent_at <= recovery.started_at);
+        let ongoing_recovery = self.last_recovery.filter(|recovery| sent_at <= recovery.started_at);
         if is_persistent {
             self.floor = Floor::new(now);
         } else if ongoing_recovery.is_none() {
@@ -91,7 +98,7 @@ impl Controller for CorrectedCubic {
         let mut recovery =
             ongoing_recovery.unwrap_or(Recovery { started_at: now, surviving_bytes: self.cubic.window() });
         recovery.surviving_bytes = recovery.surviving_bytes.saturating_sub(lost_bytes);
-        self.recovery = Some(recovery);
+        self.last_recovery = Some(recovery);
         self.cubic.on_congestion_event(now, sent_at, is_persistent, lost_bytes);
         let window = self.cubic.window();
         // One reduction leaves 70% of the window.

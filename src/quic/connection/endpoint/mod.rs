@@ -31,7 +31,7 @@ use socket2::{SockRef, Type};
 
 use self::acceptor::Acceptor;
 use self::keys::{ResetKey, secrets, server_config_with_tokens};
-use super::congestion::CongestionFactory;
+use super::congestion::CorrectedCubicFactory;
 use super::names::{NameCache, Resolver, SystemResolver};
 use super::timeouts::{KEEP_ALIVE_INTERVAL, Timeouts};
 use super::trust::{Trust, verify};
@@ -540,7 +540,7 @@ fn transport_config(role: &EndpointRole, timeouts: Timeouts) -> quinn::Transport
     let mut mtu_discovery = quinn::MtuDiscoveryConfig::default();
     mtu_discovery.upper_bound(UDP_PAYLOAD_BYTES_MAX);
     config
-        .congestion_controller_factory(Arc::new(CongestionFactory))
+        .congestion_controller_factory(Arc::new(CorrectedCubicFactory))
         .mtu_discovery_config(Some(mtu_discovery))
         .max_idle_timeout(Some(idle_timeout))
         .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
