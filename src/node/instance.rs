@@ -1,4 +1,4 @@
-//! [`Node`]: a core together with its state machine, and how it starts.
+//! [`Node`], which holds the protocol state of a node together with its state machine, and how it starts.
 
 use core::fmt;
 
@@ -16,7 +16,7 @@ use crate::application::state_machine::StateMachine;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
 
-/// The state of a cluster node, and its first sans-IO interface.
+/// The state of a cluster node, and the older of its two sans-IO interfaces.
 ///
 /// A new driver should use [`NodeMachine`](super::NodeMachine), which wraps this type and has the same read-only methods.
 ///
@@ -28,27 +28,38 @@ use crate::base::time::Instant;
 /// - It dials the configured [`peers`](Config::peers), and passes [`Input::WallClock`](super::Input::WallClock) at startup and every few seconds.
 /// - It performs the operations of the store. It passes [`Input::Written`](super::Input::Written) only for the batch in flight, once that is durable.
 ///   The node panics at any other ID. It also lets an idle store [tidy](super::Storage::tidy), and uses no store that has failed.
-/// - After each drain, it calls [`poll_job`](Node::poll_job) and [`poll_upkeep`](Node::poll_upkeep), and stops if the node
+/// - After it has drained the outputs, it calls [`poll_job`](Node::poll_job) and [`poll_upkeep`](Node::poll_upkeep), and stops if the node
 ///   has [`halted`](Node::halted).
 /// - It calls [`offload`](Node::offload). Otherwise the node calls its state machine inside `handle` and `poll`.
-/// - It passes [`Input::sender`](super::Input::sender) before the requests of each named caller, and follows [`policy`](Node::policy).
+/// - It passes [`Input::sender`](super::Input::sender) before the requests of each authenticated caller, and closes the
+///   connections of the certificates that the [`policy`](Node::policy) revokes.
 /// - While the node [accepts only deletions](Node::accepts_only_deletions), it checks the disk every few seconds.
 /// - After [`Input::Leave`](super::Input::Leave), it waits for [`has_left`](Node::has_left), with a timeout.
 ///
-/// Unlike a [`NodeMachine`](super::NodeMachine), the node counts a pause of its process toward the [`founding_delay`](super::Limits::founding_delay).
+/// Unlike a [`NodeMachine`](super::NodeMachine), the node counts a pause of its process toward the wait before a bootstrap, the
+/// [`founding_delay`](super::Limits::founding_delay).
 ///
-/// The node answers every query at once, so watches and lock waiters poll in a busy loop unless the driver holds a reply for
-/// which [`StateMachine::waits_for`] returns a prefix. It releases that query after a few seconds, or when
-/// [`changed_keys`](StateMachine::changed_keys) has a key with the prefix or returns `None`, and answers it with
-/// [`query_again`](StateMachine::query_again). This does not work together with `offload`.
+/// The node answers every query at once, so watches and lock waiters poll in a busy loop. To prevent that, the driver can hold
+/// back each reply for which [`StateMachine::waits_for`] returns a key prefix. The driver then repeats the query with
+/// [`query_again`](StateMachine::query_again) after a few seconds, or when [`changed_keys`](StateMachine::changed_keys) has a key
+/// with the prefix or returns `None`. This does not work together with `offload`.
 pub struct Node<S> {
+    /// The whole state of the node. The slot holds the state machine, unless a job has borrowed it.
     pub(super) core: CoreWith<TypedSlot<S>>,
 }
 
 impl<S> Node<S> {
     pub(super) fn from_parts(cx: Context, state: State, state_machine: S) -> Node<S> {
-        let host = Host::new(TypedSlot::new(state_machine));
-        Node { core: CoreWith { cx, state, halted: None, first_election_timeout: None, host } }
+        let state_machine_host = Host::new(TypedSlot::new(state_machine));
+        Node {
+            core: CoreWith {
+                cx,
+                state,
+                halted: None,
+                first_election_timeout: None,
+                host: state_machine_host,
+            },
+        }
     }
 }
 
@@ -104,6 +115,7 @@ impl<S: StateMachine> Node<S> {
         self.core().assert_invariants()
     }
 
+    /// Returns the core with the type `S` erased, so that its logic is compiled only once.
     pub(super) fn core(&self) -> &Core<'_> {
         &self.core
     }

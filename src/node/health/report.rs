@@ -1,13 +1,12 @@
-//! Collects the status and the health of a node from the parts.
+//! Collects the status and the health of a node from its [parts](crate::node::parts::Part).
 
-use crate::application::state_machine::StateGap;
 use crate::base::id::LogIndex;
 use crate::node::membership::changes::enrolling::pending_joins;
 use crate::node::membership::gossip::{gossip_status, has_left_gossip};
 use crate::node::partitions::heartbeat::has_left_partitions;
 use crate::node::parts::node_core::Core;
-use crate::node::parts::state::State;
 use crate::node::requests::full_disk;
+use crate::node::snapshots::state_transfer::FetchProgress;
 use crate::node::{Halt, Health, MachineStatus, NotReady, RaftStatus, Stats, Status};
 use crate::raft::{self, Raft};
 
@@ -19,7 +18,7 @@ impl Core<'_> {
             apply_lag: self.state.executor.lag(&self.cx),
             state_bytes: self.state.audits.state_bytes(),
             is_state_near_limit: self.state.audits.is_near_limit(&self.cx),
-            state_bytes_fetched: self.state_fetch_progress().map(|(_, bytes)| bytes),
+            state_bytes_fetched: self.state_fetch_progress().map(|progress| progress.received_bytes),
             state_bytes_sent: self.cx.state_bytes_sent,
             problems: self.state.diagnosis.problems(&self.cx),
             write_time: self.state.diagnosis.last_write_time(&self.cx),
@@ -29,54 +28,69 @@ impl Core<'_> {
             priority: self.state.leadership.priority,
             lineage: self.cx.cluster_state.lineage(),
             database: self.cx.has_database.then_some(self.cx.database.resources.usage),
+            // The driver measures these, and fills them in.
             vitals: None,
         }
     }
 
-    /// Returns why this member is fetching its state, and the bytes that it has received.
-    fn state_fetch_progress(&self) -> Option<(StateGap, u64)> {
+    /// Returns `None` unless this node is a member, and is fetching its state from another node.
+    fn state_fetch_progress(&self) -> Option<FetchProgress> {
         if self.cx.raft.is_some() { self.state.state_transfer.progress() } else { None }
     }
 
+    /// Returns the status of the state machine. Its *rules* are its name and its versions.
     pub(in crate::node) fn machine_status(&self) -> MachineStatus {
+        let supported_rules = self.state.binary_versions.own.clone();
+        let active_rules = self.cx.cluster_state.rules().cloned();
+        let first_divergence = self.state.comparison.difference.clone();
+        let snapshot_index = match &self.cx.snapshot {
+            Some(snapshot) => snapshot.at.index,
+            // The node is not a member yet.
+            None => LogIndex::default(),
+        };
         MachineStatus {
-            rules: self.state.binary_versions.own.clone(),
-            in_force: self.cx.cluster_state.rules().cloned(),
+            rules: supported_rules,
+            in_force: active_rules,
             waits_for: self.state.binary_versions.members_without_next_rules(&self.cx),
-            difference: self.state.comparison.difference.clone(),
+            difference: first_divergence,
             applied: self.cx.applied,
-            snapshot: self.cx.snapshot.as_ref().map_or(LogIndex::default(), |snapshot| snapshot.at.index),
+            snapshot: snapshot_index,
             address_conflicts: self.cx.cluster_state.directory().conflicts(),
         }
     }
 
     pub(in crate::node) fn status(&self) -> Status {
-        let raft_refusals = self.cx.raft.as_ref().map(|raft| raft.refusals().clone()).unwrap_or_default();
-        let refusal = self
+        let refused_message_counts =
+            self.cx.raft.as_ref().map(|raft| raft.refusals().clone()).unwrap_or_default();
+        // Why this node cannot bootstrap or join a cluster, or else its conflict with a peer.
+        let formation_refusal = self
             .cx
             .formation
             .refusal()
             .cloned()
-            .or_else(|| self.state.other_clusters.split_brain_refusal(&self.cx));
+            .or_else(|| self.state.other_clusters.split_brain_refusal(&self.cx))
+            .or_else(|| self.state.binary_versions.other_machine_refusal(&self.cx));
+        let formation_state = self.cx.formation.standing().clone();
         Status {
             node: self.cx.config.id,
             address: self.cx.config.address.clone(),
             boot: self.cx.boot,
-            formation: self.cx.formation.standing().clone(),
-            refusal: refusal.or_else(|| self.state.binary_versions.other_machine_refusal(&self.cx)),
+            formation: formation_state,
+            refusal: formation_refusal,
             raft: self.cx.raft.as_ref().map(raft_status),
             peers: self.cx.peer_status(),
             gossip: gossip_status(&self.cx),
-            stats: Stats { refused: raft_refusals, ..self.cx.stats.clone() },
+            stats: Stats { refused: refused_message_counts, ..self.cx.stats.clone() },
             halted: self.halted.clone(),
         }
     }
 
+    /// Returns whether the node rejects commands that grow its state, because its disk is full.
     pub(in crate::node) fn accepts_only_deletions(&self) -> bool {
         full_disk::is_local_disk_full(&self.cx, &self.state.snapshots)
     }
 
-    /// Returns why the node has halted, once its final batch is written.
+    /// Returns why the node has halted. If the halt must be recorded on disk, returns `None` until that final write is durable.
     pub(in crate::node) fn halted(&self) -> Option<&Halt> {
         if self.cx.gate.awaits_final_batch() { None } else { self.halted.as_ref() }
     }
@@ -84,17 +98,20 @@ impl Core<'_> {
     /// Returns whether a graceful shutdown is complete.
     pub(in crate::node) fn has_left(&self) -> bool {
         let cx = &self.cx;
-        let State { forwards, leaving, proposals, member_tracker: tracker, .. } = &self.state;
-        if leaving.since.is_none() {
+        let state = &self.state;
+        if state.leaving.since.is_none() {
             return false;
         }
-        let has_answered_all = proposals.in_flight() == 0 && forwards.waiting() == 0;
-        let has_left_groups = has_left_partitions(cx) && has_left_gossip(cx);
-        let must_hand_over = || cx.is_leader() && tracker.successor(cx, None).is_some();
-        has_answered_all
-            && has_left_groups
-            && self.state.lease_timer.is_cluster_time_durable(cx)
-            && !must_hand_over()
+        let has_answered_all_commands = state.proposals.in_flight() == 0 && state.forwards.waiting() == 0;
+        let has_left_partitions_and_gossip = has_left_partitions(cx) && has_left_gossip(cx);
+        if !has_answered_all_commands || !has_left_partitions_and_gossip {
+            return false;
+        }
+        if !state.lease_timer.is_cluster_time_durable(cx) {
+            return false;
+        }
+        let must_transfer_leadership = cx.is_leader() && state.member_tracker.best_successor(cx).is_some();
+        !must_transfer_leadership
     }
 
     /// Returns whether callers wait for commands that are committed, but that the state machine has not applied yet.
@@ -109,6 +126,8 @@ impl Core<'_> {
         if self.state.leaving.since.is_some() {
             return Err(NotReady::ShuttingDown);
         }
+        // The voters compare the hashes of their state machines. This node is outvoted if a quorum contradicts it, and
+        // suspect if it differs from the leader and no other voter agrees with it.
         if self.state.verdict.is_outvoted_and_replaceable(&self.cx) || self.state.verdict.is_suspect(&self.cx)
         {
             return Err(NotReady::Diverged);
@@ -116,11 +135,11 @@ impl Core<'_> {
         if self.cx.is_disk_stalled() {
             return Err(NotReady::DiskHung);
         }
-        if let Some(reason) = self.state.snapshots.refusal() {
-            return Err(reason);
+        if let Some(unusable_snapshot_reason) = self.state.snapshots.refusal() {
+            return Err(unusable_snapshot_reason);
         }
-        if let Some((gap, bytes)) = self.state_fetch_progress() {
-            return Err(NotReady::FetchingState { gap, bytes });
+        if let Some(FetchProgress { gap, received_bytes }) = self.state_fetch_progress() {
+            return Err(NotReady::FetchingState { gap, bytes: received_bytes });
         }
         self.state.readiness.check_ready(&self.cx, self.state.snapshots.is_store_full())
     }

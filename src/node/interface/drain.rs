@@ -1,16 +1,18 @@
 //! Merges the outputs of a node with the other duties of its driver.
 //!
-//! Each input or timeout begins a *drain*, whose outputs come in this order:
+//! Each input or timeout begins a *drain*: the driver calls `poll` until it returns `None`. The outputs come in this order:
 //!
-//! ```text
-//!   dials, lineage, wall clock, free space, maintenance ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job, violated duties ─► Stop
-//! ```
+//! | Phase | Outputs |
+//! |---|---|
+//! | `Preamble` | first dials, lineage (cluster ID), requests for the wall clock, free space and maintenance |
+//! | `Protocols` | the node's own outputs, such as messages, writes and replies |
+//! | `Background` | access policy, background jobs, upkeep (scrub and repair of records), and then `Settled` |
+//! | `Epilogue` | the state machine's job, violations of the driver's duties, `Stop` |
 //!
 //! The requests for the wall clock and the free space come first, so that a driver that responds at once does not interrupt
-//! the node's outputs. A flight recording could not replay such an interruption.
+//! the node's outputs. A [flight recording](crate::flight) could not replay such an interruption.
 //!
-//! The state machine's next job begins only after `Settled`, so that an observer can
-//! look at it between two jobs.
+//! The state machine's next job begins only after `Settled`, so that an observer can inspect the state machine between two jobs.
 
 use core::time::Duration;
 
@@ -43,7 +45,7 @@ const SHUTDOWN_EXTENSION: Duration = Duration::from_secs(8);
 #[derive(Debug)]
 pub(super) struct DriverAdapter {
     phase: Phase,
-    /// Configured peers for which there was no `Dial` yet.
+    /// Configured peers for which no `Dial` has been returned yet.
     undialed_peers: Vec<PeerName>,
     /// Revision of the last access policy that the driver was given.
     reported_policy_revision: Option<u64>,
@@ -51,27 +53,23 @@ pub(super) struct DriverAdapter {
     next_wall_clock_read_at: Instant,
     next_space_check_at: Instant,
     maintenance: MaintenanceSchedule,
-    /// Number of store tasks so far, apart from reads. It lets a task detect that it runs out of order.
+    /// Number of store tasks issued so far, apart from reads. It lets a task detect that it runs out of order.
     issued_non_read_count: u64,
     /// Whether the store has provided a [`SnapshotSaver`](super::storage::SnapshotSaver), so that a job saves each snapshot.
     has_saver: bool,
     watchdog: Watchdog,
-    /// Start of the graceful shutdown for which there was no `Stop` yet.
+    /// Start of the graceful shutdown. `None` again once its `Stop` has been returned.
     shutdown_started_at: Option<Instant>,
     is_halt_reported: bool,
 }
 
-/// The kind of output that comes next in a drain.
+/// The position in a drain. The module documentation lists the outputs of each phase.
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// The first dials, the lineage, and the periodic requests for the wall clock, the free space and maintenance.
     Preamble,
-    /// The outputs of the node itself.
-    Outputs,
-    /// The policy, background jobs and upkeep, followed by `Settled`.
-    Work,
-    /// The state machine's job, violated duties and `Stop`.
-    End,
+    Protocols,
+    Background,
+    Epilogue,
     Drained,
 }
 
@@ -103,15 +101,15 @@ impl DriverAdapter {
         }
         let incoming = match input.content {
             InputContent::Authenticated(incoming) => incoming,
-            InputContent::Input(input) => compat::input::decode(input, node.cx.config.id),
-            // The task has ended without a result for the node.
-            InputContent::None => return,
+            InputContent::Observable(observable) => compat::input::decode(observable, node.cx.config.id),
+            InputContent::ReceiptOnly => return,
         };
         self.phase = Phase::Preamble;
+        // The watchdog checks only the requests from `NodeInput::request`, which name their callers.
         if let Incoming::Request { id, from: Requester::Named(_), .. } = &incoming {
             self.watchdog.record_request(*id);
-        } else if let Incoming::Local(input) = &incoming {
-            self.on_local_input(now, input);
+        } else if let Incoming::Local(local_input) = &incoming {
+            self.on_local_input(now, local_input);
         }
         node.step(now, incoming);
     }
@@ -130,7 +128,7 @@ impl DriverAdapter {
         let is_for_this_node = self.watchdog.accept_result(receipt);
         if is_for_this_node && receipt.kind == WorkKind::Task {
             self.has_saver |= receipt.task_report.has_saver;
-            self.maintenance.on_task_ended(now, receipt.task_report.is_tidy);
+            self.maintenance.on_task_ended(now, receipt.task_report.maintenance_need);
         }
         is_for_this_node
     }
@@ -175,23 +173,23 @@ impl DriverAdapter {
                     if let Some(output) = self.poll_preamble(node) {
                         return Some(output);
                     }
-                    self.phase = Phase::Outputs;
+                    self.phase = Phase::Protocols;
                 }
-                Phase::Outputs => {
+                Phase::Protocols => {
                     if let Some(output) = node.next_output() {
                         observe(&output);
                         return Some(self.translate(node, output));
                     }
-                    self.phase = Phase::Work;
+                    self.phase = Phase::Background;
                 }
-                Phase::Work => {
-                    if let Some(work) = self.poll_background(node) {
-                        return Some(work);
+                Phase::Background => {
+                    if let Some(output) = self.poll_background(node) {
+                        return Some(output);
                     }
-                    self.phase = Phase::End;
+                    self.phase = Phase::Epilogue;
                     return Some(NodeOutput::Settled);
                 }
-                Phase::End => {
+                Phase::Epilogue => {
                     if let Some(work) = node.lend_state_machine() {
                         return Some(NodeOutput::Job(self.issue_background_job(node, work)));
                     }
@@ -203,6 +201,7 @@ impl DriverAdapter {
                     }
                     self.phase = Phase::Drained;
                 }
+                // An input that the node ignores begins no drain, but can still be a violation.
                 Phase::Drained => return self.watchdog.poll().map(NodeOutput::Event),
             }
         }
@@ -271,13 +270,9 @@ impl DriverAdapter {
             }
             Output::SaveSnapshot(snapshot) => self.store_output(StoreOperation::Save(snapshot)),
             Output::BuildSnapshot => {
-                let job = node
-                    .cx
-                    .jobs
-                    .waiting_snapshot_job
-                    .take()
-                    .expect("one snapshot job waits for each `BuildSnapshot`");
-                NodeOutput::Job(self.issue_job(JobWork::BuildSnapshot(job)))
+                let waiting_job = node.cx.jobs.waiting_snapshot_job.take();
+                let frozen_state = waiting_job.expect("one snapshot job waits for each `BuildSnapshot`");
+                NodeOutput::Job(self.issue_job(JobWork::BuildSnapshot(frozen_state)))
             }
             Output::Send { to, message } => {
                 let sender = node.cx.lineage_for_messages().map(|lineage| (node.cx.config.id, lineage));
@@ -306,7 +301,8 @@ impl DriverAdapter {
         if let Some(work) = node.take_background_work() {
             return Some(NodeOutput::Job(self.issue_background_job(node, work)));
         }
-        node.take_upkeep().map(|task| self.store_output(StoreOperation::Upkeep(task)))
+        let upkeep = node.take_upkeep()?;
+        Some(self.store_output(StoreOperation::Upkeep(upkeep)))
     }
 
     fn poll_stop(&mut self, node: &Core<'_>) -> Option<NodeOutput> {

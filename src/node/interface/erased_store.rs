@@ -1,4 +1,4 @@
-//! Lends any store as a trait object, so that an application does not compile the tasks again for its own.
+//! Turns any store into a `dyn Storage`, so that the code of the store tasks is not monomorphized for each type of store.
 
 use super::storage::{SnapshotSaver, Storage, StorageError};
 use crate::base::id::PartitionId;
@@ -8,7 +8,7 @@ use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::Snapshot;
 
-/// A reference to a store that may be unsized, and so cannot be coerced itself.
+/// A sized wrapper that forwards to a store. Unlike `&mut S` with `S: ?Sized`, a reference to it coerces to `&mut dyn Storage`.
 pub(super) struct ErasedStore<'a, S: ?Sized>(pub(super) &'a mut S);
 
 #[deny(clippy::missing_trait_methods, reason = "a default would replace the method of the store")]

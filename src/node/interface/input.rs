@@ -17,24 +17,27 @@ use crate::swim;
 #[derive(Debug)]
 pub struct NodeInput {
     pub(super) content: InputContent,
-    /// The task or job whose result this is.
+    /// Identifies the task or job whose result this is. `None` for all other inputs.
     pub(super) receipt: Option<Receipt>,
 }
 
 #[derive(Debug)]
 pub(super) enum InputContent {
-    /// A message with the lineage of its sender, or a request with the name of its caller.
+    /// A message with the lineage (cluster ID) of its sender, or a request with the name of its caller. An [`Input`] cannot
+    /// carry either.
     Authenticated(Incoming),
-    Input(Input),
-    /// A task has ended without a result for the node.
-    None,
+    /// An input in the form that observers and flight recordings use.
+    Observable(Input),
+    /// A task or a job has ended without a result for the node.
+    ReceiptOnly,
 }
 
 impl NodeInput {
     /// Reports a message from a peer. The node trusts `from`, so the driver must authenticate it.
     #[must_use]
     pub fn message(from: NodeId, message: OpaqueMessage) -> NodeInput {
-        NodeInput::authenticated(message.0.into_incoming(from))
+        let OpaqueMessage(message_with_lineage) = message;
+        NodeInput::authenticated(message_with_lineage.into_incoming(from))
     }
 
     /// Reports a request, to which the node responds with one [`NodeOutput::Reply`](crate::node::NodeOutput::Reply).
@@ -45,8 +48,9 @@ impl NodeInput {
     /// driver must authenticate it.
     #[must_use]
     pub fn request(id: RequestId, from: impl Into<Sender>, request: OpaqueRequest) -> NodeInput {
-        let from = Requester::Named(Arc::new(from.into()));
-        NodeInput::authenticated(Incoming::Request { id, from, request: Request::from(request).into() })
+        let requester = Requester::Named(Arc::new(from.into()));
+        let public_request = Request::from(request);
+        NodeInput::authenticated(Incoming::Request { id, from: requester, request: public_request.into() })
     }
 
     /// Reports that the connection of a [`NodeOutput::Dial`](crate::node::NodeOutput::Dial) came up or went down.
@@ -86,27 +90,33 @@ impl NodeInput {
         Input::Leave.into()
     }
 
-    /// Returns the input as observers and flight recordings know it, unless it has no such form.
+    /// Returns the equivalent [`Input`], which is the form that observers and flight recordings use.
     ///
-    /// That excludes the inputs of [`message`](NodeInput::message) and [`request`](NodeInput::request), so a driver that
-    /// records its node creates those from an [`Input`]. It also excludes results that do not change the node.
+    /// Returns `None` for the result of a task that does not change the node, and for the inputs of
+    /// [`message`](NodeInput::message) and [`request`](NodeInput::request). A driver that records its node must therefore create
+    /// messages and requests from an [`Input`].
     #[must_use]
     pub fn observed(&self) -> Option<&Input> {
-        if let InputContent::Input(input) = &self.content { Some(input) } else { None }
+        if let InputContent::Observable(input) = &self.content { Some(input) } else { None }
     }
 
     fn authenticated(incoming: Incoming) -> NodeInput {
         NodeInput { content: InputContent::Authenticated(incoming), receipt: None }
     }
 
-    pub(super) fn from_result(receipt: Receipt, input: Option<Input>) -> NodeInput {
-        NodeInput { content: input.map_or(InputContent::None, InputContent::Input), receipt: Some(receipt) }
+    /// Reports the end of a task or a job. `result` is `None` if the node has nothing to handle.
+    pub(super) fn from_result(receipt: Receipt, result: Option<Input>) -> NodeInput {
+        let content = match result {
+            Some(input) => InputContent::Observable(input),
+            None => InputContent::ReceiptOnly,
+        };
+        NodeInput { content, receipt: Some(receipt) }
     }
 }
 
 /// Converts an input of a transport that was written for [`Node`](crate::node::Node).
 impl From<Input> for NodeInput {
     fn from(input: Input) -> NodeInput {
-        NodeInput { content: InputContent::Input(input), receipt: None }
+        NodeInput { content: InputContent::Observable(input), receipt: None }
     }
 }

@@ -1,11 +1,14 @@
-//! Read-only accessors for a node's status, its state machine and its protocols.
+//! Accessors for a node's status, its state machine and its protocols, and the switches that drivers and recorders set.
+
+use bytes::Bytes;
 
 use crate::application::access::Policy;
 use crate::application::state_machine::{RulesInForce, StateMachine};
 use crate::base::id::{LogIndex, Term};
 use crate::base::time::Instant;
+use crate::cluster_state::ledger::ClusterState;
 use crate::node::instance::Node;
-use crate::node::{Halt, Health, MachineStatus, Said, Status};
+use crate::node::{Halt, Health, Lineage, MachineStatus, Said, Status};
 use crate::partition::metadata::Metadata;
 use crate::partition::replicas::Replicas;
 use crate::raft::{self, Raft};
@@ -24,7 +27,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the replicated state of the cluster itself, for the simulator.
     #[must_use]
     #[doc(hidden)]
-    pub fn cluster_state(&self) -> &crate::cluster_state::ledger::ClusterState {
+    pub fn cluster_state(&self) -> &ClusterState {
         &self.core.cx.cluster_state
     }
 
@@ -39,7 +42,7 @@ impl<S: StateMachine> Node<S> {
         )
     }
 
-    /// Checks whether the state may have changed since the nodes last compared it.
+    /// Returns whether a command may have been applied since the last *mark*, the entry at which the nodes compare their hashes.
     #[cfg(feature = "quic-base")]
     pub(crate) fn awaits_comparison(&self) -> bool {
         self.core().state.comparison.is_mark_due
@@ -79,7 +82,7 @@ impl<S: StateMachine> Node<S> {
         self.core.cx.cluster_state.rules()
     }
 
-    /// Returns whether the node ignores Raft appends, because its database is not known to have the state machine's state.
+    /// Returns whether the node ignores Raft appends, because it must first verify or fetch the state in its database.
     #[must_use]
     pub fn lacks_state(&self) -> bool {
         self.core.cx.lacks_state
@@ -88,7 +91,8 @@ impl<S: StateMachine> Node<S> {
     /// Returns the nodes to which this node has a connection, and this node itself.
     #[cfg(feature = "quic-base")]
     pub(crate) fn connected_nodes(&self) -> std::collections::BTreeSet<crate::base::id::NodeId> {
-        self.core.cx.links.connected_nodes().into_iter().chain([self.core.cx.config.id]).collect()
+        let own_id = self.core.cx.config.id;
+        self.core.cx.links.connected_nodes().into_iter().chain([own_id]).collect()
     }
 
     /// Returns whether this node is the leader and has committed an entry in its term.
@@ -131,19 +135,20 @@ impl<S: StateMachine> Node<S> {
         self.core().halted()
     }
 
-    /// Returns the lineage of the cluster, or `None` until the node has applied the entry that begins it.
+    /// Returns the lineage of the cluster: its ID, and the generation that a forced recovery or a restore changes.
     ///
-    /// It never changes while the node runs.
+    /// This is `None` until the node has applied the entry that records the lineage. It then never changes while the node runs.
     #[must_use]
-    pub fn lineage(&self) -> Option<crate::node::Lineage> {
+    pub fn lineage(&self) -> Option<Lineage> {
         self.core.cx.cluster_state.lineage()
     }
 
-    /// Returns the lineage once a restart would keep it.
+    /// Returns the lineage, or `None` while a restart could still change it.
     ///
-    /// After a forced recovery, each start draws a new lineage, until the first write of one of them is durable.
+    /// After a forced recovery, each start draws a new lineage. The first write of a start, which holds the boot number, makes
+    /// that lineage permanent.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn durable_lineage(&self) -> Option<crate::node::Lineage> {
+    pub(crate) fn durable_lineage(&self) -> Option<Lineage> {
         if self.core.cx.gate.is_boot_durable() { self.lineage() } else { None }
     }
 
@@ -212,25 +217,25 @@ impl<S: StateMachine> Node<S> {
         self.core.state.transfers.bytes_received()
     }
 
-    /// Iterates over the states of the snapshots in memory: the latest one, and those being saved or sent.
-    pub(crate) fn snapshot_states(&self) -> impl Iterator<Item = &bytes::Bytes> {
-        let snapshots = self.core.cx.snapshot.iter().chain(self.core.state.snapshots.saving());
-        snapshots.map(|snapshot| &snapshot.state).chain(self.core.state.transfers.outgoing_states())
+    /// Iterates over the encoded states of the snapshots in memory: the latest snapshot, and those being saved or sent.
+    pub(crate) fn snapshot_states(&self) -> impl Iterator<Item = &Bytes> {
+        let latest_and_saving = self.core.cx.snapshot.iter().chain(self.core.state.snapshots.saving());
+        latest_and_saving.map(|snapshot| &snapshot.state).chain(self.core.state.transfers.outgoing_states())
     }
 }
 
 impl<S> Node<S> {
-    /// Returns the access policy that the node has applied, and a number that grows when it changes.
+    /// Returns a revision number, which grows with each change, and the access policy that the node has applied.
     ///
     /// The node enforces the policy for requests. A transport needs it to close the connections of revoked certificates.
-    /// A change that is not committed must close none, since the node may need them to learn that the change was lost.
+    /// An uncommitted change must close no connection, since the node may need that connection to learn that the change was lost.
     #[must_use]
     pub fn policy(&self) -> (u64, &Policy) {
         (self.core.cx.access.revision, self.core.cx.cluster_state.policy())
     }
 
-    /// Restarts the wait before a bootstrap whenever the process has been paused, as [`NodeMachine`](crate::node::NodeMachine) does.
-    pub(crate) fn detect_pauses(&mut self) {
+    /// From now on, a pause of the process restarts the wait before a bootstrap, as in a [`NodeMachine`](crate::node::NodeMachine).
+    pub(crate) fn enable_pause_detection(&mut self) {
         self.core.cx.formation.detect_pauses();
     }
 
@@ -244,7 +249,7 @@ impl<S> Node<S> {
         self.core.host.capture.start();
     }
 
-    /// Takes the state machine's return values since the last call, in order.
+    /// Takes the state machine's return values that were [captured](Node::overhear) since the last call, in order.
     #[must_use]
     pub fn take_said(&self) -> Vec<Said> {
         self.core.host.capture.take()

@@ -20,8 +20,9 @@ pub struct NodeJob {
 
 /// The content of a [`NodeJob`].
 pub(crate) enum JobWork {
+    /// Encodes this point-in-time copy of the state.
     BuildSnapshot(Frozen),
-    /// Uses the saver that a task has detached from the store.
+    /// Writes the snapshot with the store's [`SnapshotSaver`](super::storage::SnapshotSaver), concurrently with store tasks.
     SaveSnapshot(Snapshot),
     Background(BackgroundJob),
 }
@@ -35,25 +36,27 @@ impl NodeJob {
 
     /// Runs the job like [`run`](NodeJob::run), but calls `should_continue` between two commands or queries.
     ///
-    /// If that returns `false`, the job ends and leaves the rest to the next one. End it after about 10 ms, so that the
+    /// If the callback returns `false`, the job ends and leaves the rest to the next job. End it after about 10 ms, so that the
     /// first commands of a batch are answered without waiting for the last ones.
     #[must_use]
     pub fn run_while(self, mut should_continue: impl FnMut() -> bool) -> NodeInput {
         self.run_erased(&mut should_continue)
     }
 
-    /// Encodes the result here, because observers need it as an [`Input`], and a large one would delay the node.
+    /// The non-generic body of [`run_while`](NodeJob::run_while).
+    ///
+    /// Observers need the result as an [`Input`]. It is encoded on this thread, because encoding a large result would delay the node.
     fn run_erased(self, should_continue: &mut dyn FnMut() -> bool) -> NodeInput {
         let store_guard = &self.receipt.issuer.store_guard;
         let input = self.receipt.while_running(|| match self.work {
-            JobWork::BuildSnapshot(frozen_copy) => match catch_panic(|| frozen_copy.write()) {
-                Ok(state) => Input::SnapshotBuilt(state),
+            JobWork::BuildSnapshot(frozen_state) => match catch_panic(|| frozen_state.write()) {
+                Ok(encoded_state) => Input::SnapshotBuilt(encoded_state),
                 Err(panic) => {
                     Input::SnapshotFailed { reason: format!("a panic while building a snapshot: {panic}") }
                 }
             },
             JobWork::SaveSnapshot(snapshot) => {
-                // The inner `Ok` keeps a failed save from counting as a final error of the store.
+                // The guard disables the store after an `Err`. A failed save must not do that, so it is wrapped in `Ok`.
                 let result = store_guard.perform(|| Ok(store_guard.save_detached(&snapshot)));
                 save_result_to_input(result.flatten())
             }
@@ -62,7 +65,7 @@ impl NodeJob {
         NodeInput::from_result(self.receipt, Some(input))
     }
 
-    /// Returns whether the job has the state machine. There is at most one such job at a time.
+    /// Returns whether the job has borrowed the state machine. There is at most one such job at a time.
     ///
     /// These jobs are frequent and usually short, and callers wait for them, so keep one thread for them.
     #[must_use]
@@ -70,16 +73,16 @@ impl NodeJob {
         matches!(&self.work, JobWork::Background(job) if job.uses_state_machine())
     }
 
-    /// Returns what a simulator needs to choose the duration or the fault of the job.
+    /// Returns the background job, from which a simulator chooses a duration or a fault. `None` for the jobs of snapshots.
     #[must_use]
     #[doc(hidden)]
     pub fn observe(&self) -> Option<&BackgroundJob> {
         if let JobWork::Background(job) = &self.work { Some(job) } else { None }
     }
 
-    /// Opens the job for a [`Disk`](crate::driver::Disk), which reports its result as an [`Input`].
+    /// Unpacks the job for a [`Disk`](crate::driver::Disk), which does the work and reports the result as an [`Input`].
     ///
-    /// The returned input tells the node not to wait for another one.
+    /// The returned input has only the receipt: it tells the node that the job itself will deliver no result.
     #[cfg(feature = "driver-core")]
     pub(crate) fn unpack_for_disk(self) -> (JobWork, NodeInput) {
         (self.work, NodeInput::from_result(self.receipt, None))

@@ -144,13 +144,15 @@ impl<S: StateMachine> NodeMachine<S> {
         Ok(NodeMachine::new(node))
     }
 
-    /// Runs a job like [`NodeJob::run_while`], with the state machine that [`start_local`](NodeMachine::start_local) has kept here.
+    /// Runs a job like [`NodeJob::run_while`], for a node from [`start_local`](NodeMachine::start_local), which keeps its state machine.
     ///
     /// The node sends no heartbeat meanwhile, so end the job after a few milliseconds.
     #[must_use]
     pub fn run_local(&mut self, job: NodeJob, mut should_continue: impl FnMut() -> bool) -> NodeInput {
-        let is_local = job.uses_state_machine() && self.adapter.has_issued(&job);
-        if is_local && let Some(result) = self.node.core_mut().run_local(&mut should_continue) {
+        // For a local state machine, the job is only a placeholder, and the node holds the work.
+        let needs_own_state_machine = job.uses_state_machine() && self.adapter.has_issued(&job);
+        if needs_own_state_machine && let Some(result) = self.node.core_mut().run_local(&mut should_continue)
+        {
             return NodeInput::from_result(job.receipt, Some(result));
         }
         job.run_while(should_continue)
@@ -162,14 +164,14 @@ impl<S: StateMachine> NodeMachine<S> {
     #[must_use]
     pub fn new(mut node: Node<S>) -> NodeMachine<S> {
         node.allow_waiting_queries();
-        node.detect_pauses();
+        node.enable_pause_detection();
         let adapter = DriverAdapter::new(node.core());
         NodeMachine { node, adapter }
     }
 
     /// Leaves the [maintenance](crate::node::Storage::tidy) of the store to the driver, so that the node returns no tasks for it.
     ///
-    /// This is optional. If the thread of the store does the steps by itself, that saves two wake-ups of the node after an isolated write.
+    /// This is optional. If the thread of the store schedules the maintenance, the node wakes up twice less after an isolated write.
     #[must_use = "the store needs its maintenance"]
     pub fn detach_maintenance(&mut self) -> StoreMaintenance {
         self.adapter.detach_maintenance()
@@ -187,18 +189,18 @@ impl<S: StateMachine> NodeMachine<S> {
     ///
     /// Use this on a thread that must not block, because dropping a large state or closing a database takes time.
     pub fn finish_in_background(mut self) -> (StoreTask, Option<NodeJob>) {
-        let work = self.node.core_mut().release_state_machine();
-        let job = work.map(|work| self.adapter.issue_background_job(self.node.core(), work));
-        (self.finish(), job)
+        let drop_work = self.node.core_mut().release_state_machine();
+        let drop_job = drop_work.map(|work| self.adapter.issue_background_job(self.node.core(), work));
+        (self.finish(), drop_job)
     }
 
-    /// Reports what a driver needs in order to measure latencies, as far as it has happened since the last call.
+    /// Passes each [`RequestTiming`] since the last call to `report`, so that the driver can measure latencies.
     ///
-    /// Call this after each [`NodeOutput::Settled`], or never: the node keeps these facts only after the first call.
+    /// Call this after each [`NodeOutput::Settled`], or never: the node collects timings only after the first call.
     pub fn drain_timings(&mut self, mut report: impl FnMut(RequestTiming)) {
         let state = &mut self.node.core_mut().state;
-        for id in state.waiting_queries.take_new_request_ids() {
-            report(RequestTiming::QueryWaits(id));
+        for newly_waiting_id in state.waiting_queries.take_new_request_ids() {
+            report(RequestTiming::QueryWaits(newly_waiting_id));
         }
         if let Some(replicas) = &mut state.replica_host.replicas {
             for arrived_at in replicas.drain_arrivals() {
@@ -219,7 +221,9 @@ impl<S: StateMachine> NodeMachine<S> {
         self.node.core.cx.config.id
     }
 
-    /// Like `poll`, but if the output stems from an [`Output`] of the node, first passes that to `observe`, for observers and flight recordings.
+    /// Like `poll`, but first calls `observe` with the [`Output`] from which the result is translated, if there is one.
+    ///
+    /// Observers and flight recordings use this.
     pub fn poll_observed(&mut self, mut observe: impl FnMut(&Output)) -> Option<NodeOutput> {
         self.adapter.poll(self.node.core_mut(), &mut observe)
     }
@@ -229,7 +233,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// No job may hold the state machine at this time.
     #[doc(hidden)]
     pub fn replace_node(&mut self, mut restored_node: Node<S>) {
-        // Only jobs read the data of running exports, so an image does not contain it.
+        // An image lacks the data of running backup exports, because only jobs read it. So the old node passes it on.
         restored_node.core_mut().cx.jobs.exports = core::mem::take(&mut self.node.core_mut().cx.jobs.exports);
         self.node = restored_node;
         self.node.offload_locally();
@@ -245,9 +249,10 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        // A clock that has gone back does not reach the deadline. The node must see it and panic, or it would hang silently.
+        let Some(deadline) = self.deadline() else { return };
+        // A clock that has gone back would not reach the deadline, and the node would hang silently. `fire_timers` panics instead.
         let has_clock_gone_back = now < self.node.core.cx.now;
-        if self.deadline().is_some_and(|deadline| deadline <= now || has_clock_gone_back) {
+        if deadline <= now || has_clock_gone_back {
             self.adapter.fire_timers(self.node.core_mut(), now);
         }
     }

@@ -1,13 +1,13 @@
-//! Decides when a store does a step of its maintenance.
+//! Decides when a store does a step of its maintenance, which is one call of [`Storage::tidy`].
 //!
-//! A step can sync the disk, which would delay the next write. So it begins only after the store has been idle for a while, and
-//! steps end when the store has nothing left to do, until its next change.
+//! A step can sync the disk, which would delay the next write. So it begins only after the store has been idle for a while.
+//! When the store has nothing left to do, the steps pause until it is modified again.
 
 use core::time::Duration;
 use std::sync::Arc;
 
 use super::input::NodeInput;
-use super::receipt::Issuer;
+use super::receipt::{Issuer, MaintenanceNeed};
 use super::storage::Storage;
 use crate::base::id::WriteId;
 use crate::base::time::Instant;
@@ -24,7 +24,7 @@ impl StoreMaintenance {
     /// Time for which the store must have been idle before each step.
     pub const IDLE_TIME: Duration = IDLE_TIME;
 
-    /// Does one step, between two tasks. Returns whether another one is needed.
+    /// Does one step of maintenance, between two store tasks. Returns whether another step is needed.
     ///
     /// A step is also needed at the start, and after each task other than a [read](crate::node::StoreTask::is_read).
     ///
@@ -32,8 +32,9 @@ impl StoreMaintenance {
     ///
     /// If the store has failed, returns the input that halts the node.
     pub fn step(&self, storage: &mut dyn Storage) -> Result<bool, Box<NodeInput>> {
-        self.0.store_guard.perform(|| storage.tidy()).map_err(|error| {
-            // No batch has the default ID.
+        let StoreMaintenance(issuer) = self;
+        issuer.store_guard.perform(|| storage.tidy()).map_err(|error| {
+            // `WriteFailed` reports every fatal error of the store. The default ID stands for no batch.
             let failure = Input::WriteFailed { id: WriteId::default(), reason: error.to_string() };
             Box::new(failure.into())
         })
@@ -43,12 +44,13 @@ impl StoreMaintenance {
 /// The schedule of [`Storage::tidy`](crate::node::Storage::tidy).
 #[derive(Clone, Debug, Default)]
 pub(super) struct MaintenanceSchedule {
-    /// Whether the store has had nothing to do since its last change.
-    is_tidy: bool,
-    /// Whether the driver has the schedule.
+    /// Whether the store has no maintenance left to do.
+    is_complete: bool,
+    /// Whether the driver schedules the maintenance itself, with a [`StoreMaintenance`].
     pub(super) is_detached: bool,
-    /// Number of tasks without a result.
+    /// Number of store tasks without a result.
     running_task_count: usize,
+    /// Time at which the last store task ended.
     idle_since: Instant,
 }
 
@@ -57,16 +59,19 @@ impl MaintenanceSchedule {
         self.running_task_count += 1;
     }
 
-    /// Records the end of a task, which may have found out whether the store is tidy.
-    pub(super) fn on_task_ended(&mut self, now: Instant, is_tidy: Option<bool>) {
+    pub(super) fn on_task_ended(&mut self, now: Instant, need: MaintenanceNeed) {
         self.running_task_count -= 1;
         self.idle_since = now;
-        self.is_tidy = is_tidy.unwrap_or(self.is_tidy);
+        match need {
+            MaintenanceNeed::Unchanged => {}
+            MaintenanceNeed::Needed => self.is_complete = false,
+            MaintenanceNeed::NotNeeded => self.is_complete = true,
+        }
     }
 
     /// Returns the time of the next step.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        if self.is_detached || self.is_tidy || self.running_task_count > 0 {
+        if self.is_detached || self.is_complete || self.running_task_count > 0 {
             return None;
         }
         Some(self.idle_since + IDLE_TIME)

@@ -14,8 +14,10 @@ use crate::raft::Snapshot;
 /// forgets its votes and its log can make the cluster lose acknowledged writes.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStorage {
+    /// The state that a restart recovers, which includes no records.
     durable: Durable,
-    records: Logs<Bytes>,
+    /// The partition logs with their records.
+    partition_logs: Logs<Bytes>,
 }
 
 impl Storage for MemoryStorage {
@@ -25,17 +27,17 @@ impl Storage for MemoryStorage {
 
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
         self.durable.apply(batch);
-        for change in &batch.logs {
-            self.records.apply(change);
+        for log_change in &batch.logs {
+            self.partition_logs.apply(log_change);
         }
         Ok(())
     }
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
-        Ok(self.records.read(read))
+        Ok(self.partition_logs.read(read))
     }
 
-    /// Does nothing, because the batch that refers to a snapshot also contains it.
+    /// Does nothing, because the later [`WriteBatch`] that installs the snapshot contains all of it.
     fn save(&mut self, _snapshot: &Snapshot) -> Result<(), StorageError> {
         Ok(())
     }

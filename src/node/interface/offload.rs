@@ -1,4 +1,6 @@
-//! Moves the calls of the state machine out of the steps of a node.
+//! Moves the calls of the state machine out of a node's `handle` and `poll`.
+//!
+//! The node's executor groups these calls into *tasks*. A job borrows the state machine, and runs one task.
 
 use crate::application::state_machine::StateMachine;
 use crate::node::executor::TaskKind;
@@ -8,18 +10,19 @@ impl<S: StateMachine> Node<S> {
     /// Makes the node run its state machine in [jobs](Node::poll_job), so that slow code delays no heartbeat and no vote.
     ///
     /// Call this before the first input. The driver must then run all jobs for which
-    /// [`uses_state_machine`](crate::node::BackgroundJob::uses_state_machine) is `true`, preferably on one thread that it keeps. There is at most one at a
-    /// time. The leader admits commands only as fast as they are applied.
+    /// [`uses_state_machine`](crate::node::BackgroundJob::uses_state_machine) is `true`, preferably on one dedicated thread.
+    /// There is at most one such job at a time. The leader admits commands only as fast as they are applied.
     ///
-    /// This call itself may call the state machine. There are no such jobs if that [runs inline](StateMachine::runs_inline).
+    /// This call itself may call the state machine. A state machine that [runs inline](StateMachine::runs_inline) gets no jobs.
     pub fn offload(&mut self)
     where
         S: Send + 'static,
     {
+        // Even a state machine that runs inline can be dropped on another thread.
         self.core.host.slot.allow_disposal();
         if !self.state_machine().runs_inline() {
             self.core_mut().defer_calls();
-            // The first call takes the authorizer from the state machine, which must happen before a job borrows that.
+            // Caches the state machine's authorizer, which the node also needs while a job has borrowed the state machine.
             self.core().host.authorizer();
             self.core.host.slot.allow_lending();
         }
@@ -33,7 +36,9 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Returns whether a task has the state machine or waits for it, and if so, whether it applies entries.
+    /// Describes the task that has the state machine or waits for it, for the simulator.
+    ///
+    /// Returns `Some(true)` if the task applies log entries, `Some(false)` for any other task, and `None` if there is no task.
     #[must_use]
     #[doc(hidden)]
     pub fn pending_task(&self) -> Option<bool> {
@@ -55,7 +60,9 @@ impl<S: StateMachine> Node<S> {
         mut should_continue: impl FnMut() -> bool,
     ) -> Option<crate::node::Input> {
         self.core_mut().host.keep_local();
-        drop(self.core_mut().lend_state_machine());
+        // This prepares the task for `run_local`. The job is only a placeholder, because the state machine stays local.
+        let placeholder_job = self.core_mut().lend_state_machine();
+        drop(placeholder_job);
         self.core_mut().run_local(&mut should_continue)
     }
 }

@@ -6,9 +6,9 @@ use crate::base::codec::{self, CodecError};
 use crate::node::compat::lineage::MessageWithLineage;
 use crate::node::{Lane, Message, Reply, Request};
 
-/// Defines an opaque value around a type that has the encoding of a released one.
+/// Defines `$name` as an opaque wrapper of `$inner`, and a conversion from `$public`, the public type with a compatible encoding.
 macro_rules! opaque {
-    ($(#[$doc:meta])* $name:ident($inner:ident) from $released:ident) => {
+    ($(#[$doc:meta])* $name:ident($inner:ident) from $public:ident) => {
         $(#[$doc])*
         ///
         /// It can be a field of a value that [`codec`] encodes.
@@ -33,8 +33,8 @@ macro_rules! opaque {
             }
         }
 
-        impl From<$released> for $name {
-            fn from(value: $released) -> $name {
+        impl From<$public> for $name {
+fn from(value: $public) -> $name {
                 $name(value.into())
             }
         }
@@ -44,8 +44,8 @@ macro_rules! opaque {
 opaque! {
     /// A message from one node to another.
     ///
-    /// From feature level 7, it has the lineage of its sender, by which the recipient tells a member from a node of another
-    /// cluster with the same ID. A conversion to [`Message`] drops that.
+    /// From feature level 7, it carries the [lineage](crate::node::Lineage) (cluster ID) of its sender. The recipient uses it to
+/// distinguish a member from a node of another cluster with the same node ID. A conversion to [`Message`] drops the lineage.
     OpaqueMessage(MessageWithLineage) from Message
 }
 

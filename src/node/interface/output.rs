@@ -26,7 +26,7 @@ pub enum NodeOutput {
     Dial(PeerName),
     /// Close the connection to this address, and stop reconnecting.
     HangUp(PeerName),
-    /// Send the reply to a request. A watch or a lock waiter gets it only after a change, or after some seconds.
+    /// Send the reply to a request. For a watch or a lock waiter, this output comes only after a change or a timeout of some seconds.
     Reply {
         /// ID of the request.
         id: RequestId,
@@ -37,7 +37,9 @@ pub enum NodeOutput {
     Store(StoreTask),
     /// Run this job on another thread, and pass its result to the node.
     Job(NodeJob),
-    /// Pass [`NodeInput::wall_clock`](crate::node::NodeInput::wall_clock). Without it, the node neither gossips nor knows the age of records.
+    /// Read the wall clock, and pass [`NodeInput::wall_clock`](crate::node::NodeInput::wall_clock).
+    ///
+    /// Without the time, the node neither gossips nor knows the age of records.
     ReadWallClock,
     /// Perform an output of SWIM. It occurs only if gossip is configured.
     Gossip(swim::Output),
@@ -46,18 +48,18 @@ pub enum NodeOutput {
     /// The node checks every request itself. If your transport uses certificates, close the connections that fail
     /// [`Policy::check_revocations`].
     Policy(Policy),
-    /// The lineage of the cluster, once the node knows it. A driver may ignore it.
+    /// The lineage of the cluster (its ID and its recovery generation), once the node knows it. A driver may ignore it.
     ///
-    /// The node filters the messages of other lineages itself. A driver must deliver them, because some tell a superseded
-    /// node that it must stop.
+    /// The node filters the messages of other lineages itself. A driver must deliver these messages, because they can tell a node
+    /// that a recovery or a restore has superseded its cluster, so that it must stop.
     Lineage(Lineage),
     /// An event for the operator or the application. A driver may ignore it.
     Event(Event),
     /// The node has handled all inputs so far. This is a good moment to read its status. A driver may ignore it.
     Settled,
-    /// Stop driving the node: its graceful shutdown has ended, or it has halted for this reason.
+    /// Stop driving the node: its graceful shutdown has ended (`Ok`), or it has halted (`Err`).
     ///
-    /// Requests that have no reply yet get none, so tell their callers that the outcome is unknown. Then call
+    /// Pending requests will get no reply, so tell their callers that the outcome is unknown. Then call
     /// [`finish`](crate::node::NodeMachine::finish).
     Stop(Result<(), Halt>),
 }

@@ -1,4 +1,6 @@
-//! The first interface of a node: an adapter that translates [`Input`]s, and hands out jobs and upkeep through separate methods.
+//! The older interface of a node, which is kept for compatibility: [`Node`] itself as a [`Machine`].
+//!
+//! Unlike a [`NodeMachine`](crate::node::NodeMachine), it returns jobs and upkeep (scrub and repair) through separate methods.
 
 use crate::application::state_machine::{Frozen, StateMachine};
 use crate::base::machine::Machine;
@@ -48,12 +50,12 @@ impl<S: StateMachine> Node<S> {
             return Some(Job::Snapshot(job));
         }
         let core = self.core_mut();
-        let work = match core.take_background_work() {
-            Some(work) => work,
-            None if core.host.slot.allows_lending() => core.lend_state_machine()?,
-            None => return None,
-        };
-        Some(Job::Background(BackgroundJob::new(self.core.cx.config.id, work)))
+        let mut work = core.take_background_work();
+        // Only an offloaded node lends its state machine to jobs.
+        if work.is_none() && core.host.slot.allows_lending() {
+            work = core.lend_state_machine();
+        }
+        work.map(|work| Job::Background(BackgroundJob::new(self.core.cx.config.id, work)))
     }
 
     /// Like [`poll_job`](Node::poll_job), but returns only snapshot jobs.
@@ -69,7 +71,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Like [`poll_job`](Node::poll_job), but returns only background jobs.
     ///
-    /// If a driver calls neither method, the node does this work itself, which blocks it for seconds when there are
+    /// If a driver calls neither this method nor `poll_job`, the node does this work itself, which blocks it for seconds when there are
     /// many thousands of partitions.
     #[doc(hidden)]
     #[deprecated(note = "use `poll_job`")]
@@ -77,7 +79,9 @@ impl<S: StateMachine> Node<S> {
         self.core_mut().take_background_work().map(|work| BackgroundJob::new(self.core.cx.config.id, work))
     }
 
-    /// Takes the background jobs after a drain, if the recorded driver did. Their results are among the recorded inputs.
+    /// Drops the waiting background jobs, for the replay of a flight recording.
+    ///
+    /// If the recorded driver ran such jobs, their results are among the recorded inputs.
     pub(crate) fn discard_jobs(&mut self) {
         if self.core.cx.driver.runs_jobs {
             while self.core_mut().take_background_work().is_some() {}

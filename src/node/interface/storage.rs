@@ -26,7 +26,7 @@ pub struct Owner {
 ///
 /// # Contract
 ///
-/// Raft's safety depends on the first four rules.
+/// A *batch* in this section is a [`WriteBatch`]. Raft's safety depends on the first four rules.
 ///
 /// - **Durability.** Once [`write`](Storage::write) returns `Ok`, the batch survives a crash or power loss.
 /// - **Atomicity.** After a crash, [`recover`](Storage::recover) finds either all of a batch or none of it.
@@ -43,9 +43,9 @@ pub struct Owner {
 /// `rivven_sim::storage_suite!` tests the contract.
 ///
 /// - Lock the store before you recover it. Recovery writes, so a second process could destroy the data of a running node.
-/// - Write each snapshot only once. After [`save`](Storage::save), a later batch contains the same snapshot with its whole
-///   state. Either write it with the batch and do nothing in `save`, which is simple but delays the log, or write it in `save` and
-///   only a reference with the batch.
+/// - Write each snapshot only once, although the store receives it twice: in [`save`](Storage::save), and in a later batch. Either
+///   write it with the batch and do nothing in `save`, which is simple but delays the log, or write it in `save` and only a
+///   reference to it with the batch.
 /// - [`Durable`] does not implement `Serialize`. Without partitions, you can compact a log by copying its fields into one batch.
 /// - Decode batches with [`decode_state`](crate::wire::codec::decode_state), because `decode` rejects values above 64 MiB.
 pub trait Storage: Send {
@@ -77,7 +77,7 @@ pub trait Storage: Send {
 
     /// Reads record batches from the log of a partition, including those of all earlier writes.
     ///
-    /// Returns the same batches as [`Logs::read`], or a prefix of them that is empty only if there are none.
+    /// Returns the same record batches as [`Logs::read`], or a non-empty prefix of them.
     ///
     /// [`Logs::read`]: crate::partition::log::Logs::read
     ///
@@ -87,7 +87,9 @@ pub trait Storage: Send {
     /// replica, and passes them to [`upkeep`](Storage::upkeep).
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError>;
 
-    /// Passes every batch of the recovered `logs` to `visit`, until that returns `false`. Backups use this.
+    /// Passes every record batch of the recovered `logs` to `visit`, until `visit` returns `false`. Backups use this.
+    ///
+    /// `logs` describes the partition logs, without their records.
     ///
     /// The batches of one log come in order, but the logs may be interleaved. A batch whose `records` are empty stands for
     /// records that are damaged. The default implementation [reads](Storage::read) one log after the other.
@@ -101,10 +103,13 @@ pub trait Storage: Send {
         visit: &mut dyn FnMut(PartitionId, Batch) -> bool,
     ) -> Result<(), StorageError> {
         for (partition, log) in logs.iter() {
-            let mut read = Read { partition, from: log.start(), until: log.end(), bytes: BYTES_PER_READ };
-            while read.from < read.until {
+            let mut next_offset = log.start();
+            let end_offset = log.end();
+            while next_offset < end_offset {
+                let read = Read { partition, from: next_offset, until: end_offset, bytes: BYTES_PER_READ };
                 let batches = self.read(&read)?;
-                read.from = batches.last().map_or(read.until, Batch::end);
+                let Some(last_batch) = batches.last() else { break };
+                next_offset = last_batch.end();
                 for batch in batches {
                     let should_continue = visit(partition, batch);
                     if !should_continue {
@@ -150,10 +155,10 @@ pub trait Storage: Send {
         Ok(false)
     }
 
-    /// Returns `true`, once, when a disk that was [full](crate::partition::log::Room) has free space again.
+    /// Checks whether a disk that was [full](crate::partition::log::Room) has free space again.
     ///
-    /// Called every few seconds until then. The default implementation returns `false`, so only deletions or a restart
-    /// end the disk-full state.
+    /// Called every few seconds while the disk is full. Return `true` only once for each time that space returns. The default
+    /// implementation returns `false`, so only deletions or a restart end the disk-full state.
     fn regains_room(&mut self) -> bool {
         false
     }
@@ -177,7 +182,7 @@ pub trait Storage: Send {
 
     /// Returns a saver that stores snapshots on another thread, concurrently with writes.
     ///
-    /// Called once for each start of a node, which then saves its snapshots in jobs, without [`Storage::save`]. The default
+    /// Called once for each start of a node. With a saver, the node saves snapshots in jobs, not with [`Storage::save`]. The default
     /// implementation returns `None`, so saving a snapshot delays writes.
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
         None
@@ -247,7 +252,7 @@ pub enum StorageError {
     Damaged {
         /// Location of the store.
         place: String,
-        /// Description of the record.
+        /// Description of the damaged part of the store.
         record: String,
         /// Description of the damage.
         reason: String,

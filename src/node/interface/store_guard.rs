@@ -1,4 +1,4 @@
-//! What all operations of one store share: its first final error, and its saver of snapshots.
+//! The state that all operations of one store share: its first fatal error, and its [`SnapshotSaver`].
 
 use core::fmt;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -9,20 +9,21 @@ use crate::application::state_machine::catch_panic;
 use crate::base::primitives::lock;
 use crate::raft::Snapshot;
 
-/// Keeps every operation away from a store that has failed, including those that were queued before.
+/// Rejects all operations on a store after it has failed, including operations that were queued before the failure.
 #[derive(Default)]
 pub(crate) struct StoreGuard {
+    /// The first fatal error, which all later operations return.
     failure: OnceLock<StorageError>,
-    /// Whether the store has offered a saver, once it was asked.
+    /// Whether the store has provided a saver. Unset until the store has been asked for one.
     has_saver: OnceLock<bool>,
-    /// `None` again after the node has ended, because the saver may hold the lock of the store.
+    /// `None` again after the node has ended, because the saver may hold the file lock of the store.
     saver: Mutex<Option<Box<dyn SnapshotSaver>>>,
     /// Whether the node has ended, so that the saver is to be dropped as soon as no save uses it.
     is_saver_released: AtomicBool,
 }
 
 impl StoreGuard {
-    /// Performs an operation, unless the store has failed. Its error or panic is final.
+    /// Performs an operation, unless the store has failed. An error or a panic of the operation is fatal to the store.
     pub(crate) fn perform<T>(
         &self,
         operation: impl FnOnce() -> Result<T, StorageError>,
@@ -38,35 +39,37 @@ impl StoreGuard {
     /// Takes the saver of the store at the first call. Returns whether there is one.
     pub(crate) fn detach_saver(&self, storage: &mut dyn Storage) -> bool {
         *self.has_saver.get_or_init(|| {
-            self.with_saver(|saver| {
-                *saver = storage.detach_saver();
-                saver.is_some()
+            self.with_saver_slot(|slot| {
+                *slot = storage.detach_saver();
+                slot.is_some()
             })
         })
     }
 
     /// Saves a snapshot with the detached saver.
     pub(crate) fn save_detached(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.with_saver(|saver| {
-            let Some(saver) = saver else { return Err(store_error("it is closed".to_owned())) };
+        self.with_saver_slot(|slot| {
+            let Some(saver) = slot else { return Err(store_error("it is closed".to_owned())) };
             saver.save(snapshot)
         })
     }
 
-    fn with_saver<T>(&self, work: impl FnOnce(&mut Option<Box<dyn SnapshotSaver>>) -> T) -> T {
-        let result = work(&mut lock(&self.saver));
+    fn with_saver_slot<T>(&self, use_slot: impl FnOnce(&mut Option<Box<dyn SnapshotSaver>>) -> T) -> T {
+        let result = use_slot(&mut lock(&self.saver));
+        // `release_saver` could not drop the saver while the mutex was locked.
         if self.is_saver_released.load(Ordering::SeqCst) {
             self.release_saver();
         }
         result
     }
 
-    /// Drops the saver without waiting: now, or when its save ends.
+    /// Drops the saver without blocking: now, or when the save in progress ends.
     pub(super) fn release_saver(&self) {
         self.is_saver_released.store(true, Ordering::SeqCst);
         match self.saver.try_lock() {
-            Ok(mut saver) => *saver = None,
-            Err(TryLockError::Poisoned(saver)) => *saver.into_inner() = None,
+            Ok(mut slot) => *slot = None,
+            Err(TryLockError::Poisoned(poisoned)) => *poisoned.into_inner() = None,
+            // `with_saver_slot` holds the mutex, and calls this method again afterwards.
             Err(TryLockError::WouldBlock) => {}
         }
     }
@@ -77,7 +80,7 @@ impl StoreGuard {
         if let Err(error) = self.perform(|| storage.finish()) {
             tracing::warn!("the store was not closed cleanly: {error}");
         }
-        // A driver may still have reads.
+        // The driver may still have queued reads, which must not reach the closed store.
         self.failure.get_or_init(|| store_error("it is closed".to_owned()));
     }
 }

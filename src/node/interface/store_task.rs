@@ -2,7 +2,7 @@
 
 use super::erased_store::ErasedStore;
 use super::input::NodeInput;
-use super::receipt::Receipt;
+use super::receipt::{MaintenanceNeed, Receipt, TaskReport};
 use super::storage::{Storage, StorageError};
 use crate::base::id::{ReadId, WriteId};
 use crate::base::time::Instant;
@@ -13,12 +13,12 @@ use crate::raft::Snapshot;
 
 /// An operation of the store: a write, a read of records, a scrub, a repair, or its own maintenance.
 ///
-/// Run all tasks one at a time, in the order in which the node has returned them. Only a [read](StoreTask::is_read) may wait.
+/// Run all tasks one at a time, in the order in which the node has returned them. Only a [read](StoreTask::is_read) may be postponed.
 #[derive(Debug)]
 #[must_use = "the node waits for the result of each task"]
 pub struct StoreTask {
     pub(super) operation: StoreOperation,
-    /// Number of earlier tasks, apart from reads.
+    /// Number of tasks other than reads that the node has issued before this one. It shows whether the task runs in order.
     pub(super) preceding_non_read_count: u64,
     pub(super) receipt: Receipt,
 }
@@ -31,13 +31,15 @@ pub(crate) enum StoreOperation {
         id: ReadId,
         read: Read,
     },
-    /// Saves a snapshot. Once the node knows that the store has a saver, it uses a job instead.
+    /// Saves a snapshot. Once the node knows that the store has a [saver](super::storage::SnapshotSaver), it uses a job instead.
     Save(Snapshot),
+    /// Scrubs or repairs records, or measures the space for them.
     Upkeep(Upkeep),
     /// Checks whether a full disk has free space again.
     CheckFreeSpace,
-    /// Does one step of maintenance.
+    /// Does one step of the store's own maintenance, such as reclaiming space.
     Tidy,
+    /// Closes the store.
     Finish,
 }
 
@@ -59,10 +61,10 @@ impl StoreTask {
         self.run_erased(&mut ErasedStore(storage))
     }
 
+    /// The non-generic body of [`run`](StoreTask::run).
     fn run_erased(mut self, storage: &mut dyn Storage) -> NodeInput {
-        let mut task_report = self.receipt.task_report;
-        task_report.is_out_of_order =
-            !self.receipt.issuer.begin_task(self.preceding_non_read_count, self.is_read());
+        let is_in_order = self.receipt.issuer.begin_task(self.preceding_non_read_count, self.is_read());
+        let mut task_report = TaskReport { is_out_of_order: !is_in_order, ..self.receipt.task_report };
         let store_guard = &self.receipt.issuer.store_guard;
         let result = self.receipt.while_running(|| {
             if matches!(self.operation, StoreOperation::Finish) {
@@ -71,78 +73,83 @@ impl StoreTask {
             }
             store_guard.perform(|| {
                 task_report.has_saver = store_guard.detach_saver(storage);
-                self.perform(storage, task_report.has_saver, &mut task_report.is_tidy)
+                self.call_store(storage, &mut task_report)
             })
         });
-        let input = result.unwrap_or_else(|error| {
-            let id = if let StoreOperation::Write(batch) = &self.operation {
-                batch.id
-            } else {
-                // No batch has this ID.
-                WriteId::default()
-            };
-            Some(Input::WriteFailed { id, reason: error.to_string() })
-        });
+        let input = match result {
+            Ok(input) => input,
+            Err(error) => Some(self.fatal_error_to_input(&error)),
+        };
         self.receipt.task_report = task_report;
         NodeInput::from_result(self.receipt, input)
     }
 
     /// Calls the store, and returns the input for the node, if there is one. Only an error that halts the node is returned as `Err`.
     ///
-    /// Sets `is_tidy` if the operation shows whether the store needs maintenance.
-    fn perform(
+    /// Records in `task_report` whether the store needs maintenance now.
+    fn call_store(
         &self,
         storage: &mut dyn Storage,
-        has_saver: bool,
-        is_tidy: &mut Option<bool>,
+        task_report: &mut TaskReport,
     ) -> Result<Option<Input>, StorageError> {
         let issuer = &self.receipt.issuer;
-        Ok(match &self.operation {
+        let input = match &self.operation {
             StoreOperation::Write(batch) => {
                 storage.write(batch)?;
-                *is_tidy = Some(false);
+                task_report.maintenance_need = MaintenanceNeed::Needed;
                 Some(Input::Written(batch.id))
             }
             StoreOperation::Read { id, read } => Some(match storage.read(read) {
                 Ok(batches) => Input::Read { id: *id, batches },
                 Err(error) => Input::ReadFailed { id: *id, reason: error.to_string() },
             }),
-            StoreOperation::Save(snapshot) if has_saver => {
+            StoreOperation::Save(snapshot) if task_report.has_saver => {
                 Some(save_result_to_input(issuer.store_guard.save_detached(snapshot)))
             }
             StoreOperation::Save(snapshot) => Some(save_result_to_input(storage.save(snapshot))),
-            StoreOperation::Upkeep(task) => {
-                let result = storage.upkeep(task)?;
-                *is_tidy = Some(false);
+            StoreOperation::Upkeep(upkeep) => {
+                let result = storage.upkeep(upkeep)?;
+                task_report.maintenance_need = MaintenanceNeed::Needed;
                 Some(Input::upkeep_done(issuer.node, result))
             }
             StoreOperation::CheckFreeSpace => {
                 let has_free_space = storage.regains_room();
-                // The time only goes into the request ID of the input, so any value will do.
+                // The time only goes into an ID that the node ignores, so any value will do.
                 let any_time = Instant::ORIGIN;
                 has_free_space.then(|| compat::input::room_is_back(issuer.node, any_time))
             }
             StoreOperation::Tidy => {
                 let has_more_work = storage.tidy()?;
-                *is_tidy = Some(!has_more_work);
+                task_report.maintenance_need =
+                    if has_more_work { MaintenanceNeed::Needed } else { MaintenanceNeed::NotNeeded };
                 None
             }
+            // `run_erased` closes the store itself.
             StoreOperation::Finish => None,
-        })
+        };
+        Ok(input)
+    }
+
+    /// Returns the input that halts the node. `WriteFailed` serves for all operations, with the default ID if there is no batch.
+    fn fatal_error_to_input(&self, error: &StorageError) -> Input {
+        let id =
+            if let StoreOperation::Write(batch) = &self.operation { batch.id } else { WriteId::default() };
+        Input::WriteFailed { id, reason: error.to_string() }
     }
 
     /// Unpacks the task for a [`Disk`](crate::driver::Disk), which reports a result as an [`Input`] and does its own maintenance.
     ///
-    /// The returned input is the receipt: it tells the node that the task itself will deliver no result.
+    /// The returned input has only the receipt: it tells the node that the task itself will deliver no result.
     #[cfg(feature = "driver-core")]
     pub(crate) fn unpack_for_disk(mut self) -> (StoreOperation, NodeInput) {
-        self.receipt.task_report.is_tidy = Some(true);
+        self.receipt.task_report.maintenance_need = MaintenanceNeed::NotNeeded;
         (self.operation, NodeInput::from_result(self.receipt, None))
     }
 }
 
-/// Returns the input for the result of a save. The node decides whether an error is final, because the disk may have been full at
-/// startup.
+/// Returns the input for the result of saving a snapshot.
+///
+/// The node decides whether an error is fatal: for example, it tolerates one while its disk is full.
 pub(super) fn save_result_to_input(result: Result<(), StorageError>) -> Input {
     match result {
         Ok(()) => Input::SnapshotSaved,

@@ -13,19 +13,25 @@ use crate::node::compat::ids::is_reserved;
 
 /// Number of checks after which a result is overdue.
 ///
-/// The watchdog checks whenever the node requests the wall clock, every 10 s. So a long pause of the process counts as only one check.
+/// The watchdog checks whenever the node requests the wall clock, every 10 s, so these checks span at least 30 s. Counting checks
+/// instead of time keeps a long pause of the process from causing a report.
 const OVERDUE_AFTER_CHECKS: u8 = 4;
 
-/// A duty, with its number in the guide.
+/// A duty of the driver.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Duty {
+    /// Report link states only for the addresses that the node has dialed.
     DialedConnections,
+    /// Give each pending request a unique ID outside the reserved range.
     RequestIds,
+    /// Run the store tasks in the order in which the node has issued them.
     OrderOfTasks,
+    /// Pass every result to the node that has asked for it.
     Results,
 }
 
 impl Duty {
+    /// Returns the number of the duty in `docs/develop/custom-driver.md`.
     fn number(self) -> u8 {
         match self {
             Duty::DialedConnections => 4,
@@ -42,7 +48,7 @@ struct OutstandingWork {
     /// Number of its receipt.
     number: u64,
     kind: WorkKind,
-    /// Consecutive checks at which the driver ran nothing of this kind.
+    /// Number of consecutive checks at which the driver was running no work of this kind.
     idle_check_count: u8,
 }
 
@@ -55,22 +61,25 @@ pub(super) struct Watchdog {
     outstanding_work: VecDeque<OutstandingWork>,
     /// Number of requests for the wall clock since the driver last reported it.
     unanswered_clock_requests: u8,
+    /// The set of requests that have no reply yet.
     pending_requests: SortedMap<RequestId, ()>,
-    /// Every address that the node has dialed. One stays after its `HangUp`, because the driver may have queued a link state for it before.
+    /// Every address that the node has dialed. `HangUp` removes none, because the driver may have queued a link state before it.
     dialed_addresses: BTreeSet<PeerName>,
+    /// The duties whose first violation has been reported.
     violated_duties: Vec<Duty>,
+    /// The reports that `poll` has not returned yet.
     violation_events: VecDeque<Event>,
 }
 
 impl Watchdog {
-    pub(super) fn new(node: NodeId, peers: BTreeSet<PeerName>) -> Watchdog {
+    pub(super) fn new(node: NodeId, configured_peers: BTreeSet<PeerName>) -> Watchdog {
         Watchdog {
             issuer: Arc::new(Issuer::new(node)),
             last_receipt_number: 0,
             outstanding_work: VecDeque::new(),
             unanswered_clock_requests: 0,
             pending_requests: SortedMap::new(),
-            dialed_addresses: peers,
+            dialed_addresses: configured_peers,
             violated_duties: Vec::new(),
             violation_events: VecDeque::new(),
         }
@@ -119,11 +128,13 @@ impl Watchdog {
         true
     }
 
-    /// Records that the node asks for the wall clock, and looks for overdue results. Slow work is not the driver's fault.
+    /// Records that the node asks for the wall clock, and checks for overdue results.
+    ///
+    /// Slow work is not the driver's fault, so a check counts only if the driver is running no work of the same kind.
     pub(super) fn on_wall_clock_requested(&mut self) {
-        self.unanswered_clock_requests = (self.unanswered_clock_requests + 1).min(OVERDUE_AFTER_CHECKS);
+        self.unanswered_clock_requests = self.unanswered_clock_requests.saturating_add(1);
         let mut overdue_description = None;
-        if self.unanswered_clock_requests == OVERDUE_AFTER_CHECKS {
+        if self.unanswered_clock_requests >= OVERDUE_AFTER_CHECKS {
             overdue_description = Some("`ReadWallClock`");
         }
         for work in &mut self.outstanding_work {
@@ -136,10 +147,10 @@ impl Watchdog {
                 });
             }
         }
-        if let Some(work) = overdue_description {
+        if let Some(description) = overdue_description {
             self.report_violation(
                 Duty::Results,
-                format!("{work} has had no result for 30 s, and is not running"),
+                format!("{description} has had no result for 30 s, and is not running"),
             );
         }
     }
@@ -183,18 +194,18 @@ impl Watchdog {
     }
 
     fn report_violation(&mut self, duty: Duty, description: String) {
-        if !self.violated_duties.contains(&duty) {
-            self.violated_duties.push(duty);
-            let duty = duty.number();
-            let reason = format!(
-                "the driver has violated duty {duty} of docs/develop/custom-driver.md: {description}"
-            );
-            self.violation_events.push_back(Event::DutyViolated { duty, reason });
+        if self.violated_duties.contains(&duty) {
+            return;
         }
+        self.violated_duties.push(duty);
+        let number = duty.number();
+        let reason =
+            format!("the driver has violated duty {number} of docs/develop/custom-driver.md: {description}");
+        self.violation_events.push_back(Event::DutyViolated { duty: number, reason });
     }
 }
 
-/// The tasks and jobs of a node that has ended may stay in a queue, and must not keep its store locked.
+/// Queued tasks and jobs can keep the [`Issuer`] alive after the node has ended. Its saver must not keep the store locked.
 impl Drop for Watchdog {
     fn drop(&mut self) {
         self.issuer.store_guard.release_saver();

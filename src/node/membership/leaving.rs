@@ -51,7 +51,7 @@ impl Leaving {
         let is_done_with_commands = proposals.in_flight() == 0 || cx.now >= closed_at + COMMANDS_TIMEOUT;
         if is_done_with_commands
             && cx.is_leader()
-            && let Some(successor) = tracker.successor(cx, None)
+            && let Some(successor) = tracker.best_successor(cx)
         {
             cx.handle_raft(raft::Input::HandOver(successor));
         }

@@ -126,10 +126,18 @@ fn serialize_request<S: Serializer>(request: &Bytes, serializer: S) -> Result<S:
     payload::plain(request, serializer)
 }
 
+/// The progress of a node that fetches its state from another node.
+pub(in crate::node) struct FetchProgress {
+    /// Why the node needs the state.
+    pub(in crate::node) gap: StateGap,
+    pub(in crate::node) received_bytes: u64,
+}
+
 impl StateTransfer {
-    /// Returns why the node is fetching its state, and the bytes that it has received.
-    pub(in crate::node) fn progress(&self) -> Option<(StateGap, u64)> {
-        self.transfer.as_ref().map(|transfer| (transfer.gap, transfer.received_bytes))
+    /// Returns `None` unless the node is fetching its state.
+    pub(in crate::node) fn progress(&self) -> Option<FetchProgress> {
+        let transfer = self.transfer.as_ref()?;
+        Some(FetchProgress { gap: transfer.gap, received_bytes: transfer.received_bytes })
     }
 
     /// Returns whether the database is at the applied index, so that a view of it may be used.

@@ -404,43 +404,50 @@ impl MemberTracker {
         Ok(())
     }
 
-    /// Transfers the leadership on request of an operator.
+    /// Transfers the leadership on request of an operator: to `requested_successor`, or else to the best successor.
     pub(in crate::node) fn request_hand_over(
         &mut self,
         cx: &mut Context,
         request_id: RequestId,
         requested_successor: Option<NodeId>,
     ) {
-        let rejection = if cx.raft.is_none() {
-            Rejection::NotFormed
-        } else if !cx.is_leader() {
-            cx.not_leader_rejection()
-        } else if self.hand_over.is_some() {
-            Rejection::Busy
-        } else if requested_successor == Some(cx.config.id) {
+        if cx.raft.is_none() {
+            return cx.reject_request(request_id, Rejection::NotFormed);
+        }
+        if !cx.is_leader() {
+            return cx.reject_request(request_id, cx.not_leader_rejection());
+        }
+        if self.hand_over.is_some() {
+            return cx.reject_request(request_id, Rejection::Busy);
+        }
+        if requested_successor == Some(cx.config.id) {
             return reply_handed_over(cx, request_id);
-        } else if let Some(requested_successor) = self.successor(cx, requested_successor) {
-            self.hand_over =
-                Some(PendingHandOver { id: request_id, deadline: cx.now + activity_timeout(cx) });
-            return cx.handle_raft(raft::Input::HandOver(requested_successor));
-        } else {
-            Rejection::NoSuccessor
+        }
+        let successor = match requested_successor {
+            Some(node) => self.checked_successor(cx, node),
+            None => self.best_successor(cx),
         };
-        cx.reject_request(request_id, rejection);
+        let Some(successor) = successor else {
+            return cx.reject_request(request_id, Rejection::NoSuccessor);
+        };
+        self.hand_over = Some(PendingHandOver { id: request_id, deadline: cx.now + activity_timeout(cx) });
+        cx.handle_raft(raft::Input::HandOver(successor));
     }
 
-    /// Returns `requested_node` if it is an active voter that may take over. Without a request, returns the best successor.
-    pub(in crate::node) fn successor(&self, cx: &Context, requested_node: Option<NodeId>) -> Option<NodeId> {
+    /// Returns the node if it is an active voter that may take over the leadership.
+    fn checked_successor(&self, cx: &Context, node: NodeId) -> Option<NodeId> {
         let membership = cx.membership()?;
-        match requested_node {
-            Some(node) if !is_eligible_to_lead(cx, node) => None,
-            Some(node) => {
-                let is_active_voter =
-                    membership.voters().contains(&node) && self.acknowledging_members(cx).contains(&node);
-                is_active_voter.then_some(node)
-            }
-            None => self.best_successor_in(cx, membership),
+        if !is_eligible_to_lead(cx, node) {
+            return None;
         }
+        let is_active_voter =
+            membership.voters().contains(&node) && self.acknowledging_members(cx).contains(&node);
+        is_active_voter.then_some(node)
+    }
+
+    /// Returns the active voter that is best suited to take over the leadership.
+    pub(in crate::node) fn best_successor(&self, cx: &Context) -> Option<NodeId> {
+        self.best_successor_in(cx, cx.membership()?)
     }
 
     /// Returns the fittest of the active voters that are still voters in `next_membership`.
@@ -498,10 +505,10 @@ impl MemberTracker {
 
     /// Moves the leadership to a later term: to another voter, or to this node again if it is the only voter.
     pub(in crate::node) fn hand_over_or_step_down(&self, cx: &mut Context) {
-        let is_alone = |raft: &Raft| raft.membership().voters().iter().eq([&cx.config.id]);
-        if let Some(to) = self.successor(cx, None) {
-            cx.handle_raft(raft::Input::HandOver(to));
-        } else if cx.raft.as_ref().is_some_and(is_alone) {
+        let is_only_voter = |raft: &Raft| raft.membership().voters().iter().eq([&cx.config.id]);
+        if let Some(successor) = self.best_successor(cx) {
+            cx.handle_raft(raft::Input::HandOver(successor));
+        } else if cx.raft.as_ref().is_some_and(is_only_voter) {
             cx.handle_raft(raft::Input::StepDown);
         }
     }
