@@ -10,7 +10,7 @@ use rivven_cluster::client::{
     ClientError, GroupFailure, GroupKeys, GroupOptions, GroupPositions, GroupRecords, GroupSettings,
     RecordPosition, StartAt,
 };
-use rivven_cluster::id::LogIndex;
+use rivven_cluster::id::{LogIndex, Offset};
 use rivven_cluster::kv::{Operation, Transaction};
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::BoxFuture;
@@ -31,7 +31,7 @@ use crate::kit::runtime::choice::pick;
 /// Time that a member has for the records of a partition that is being revoked.
 const REVOCATION_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Returns what the calls of a group need.
+/// Returns what must be available for the calls of a group to succeed.
 pub(super) fn group_needs() -> Needs {
     Needs::Topic(FIRST_TOPIC.to_owned())
 }
@@ -51,32 +51,35 @@ enum Guarantee {
 
 /// A database beside the cluster, which no restore rolls back: one row for each partition number.
 #[derive(Clone, Default)]
-struct ExternalDatabase(Arc<Mutex<SortedMap<u32, PartitionRow>>>);
+struct ExternalDatabase {
+    rows: Arc<Mutex<SortedMap<u32, PartitionRow>>>,
+}
 
 #[derive(Default)]
 struct PartitionRow {
     /// The highest fencing token of any owner of the partition.
-    token: LogIndex,
+    fencing_token: LogIndex,
     /// `None` until a member has stored a position.
     position: Option<RecordPosition>,
 }
 
 impl ExternalDatabase {
-    /// Stores a token, and a position if there is one. Returns the stored position, or fails for a former owner.
+    /// Stores an owner's fencing token, and `new_position` if there is one. Returns the position that the row then has.
+    /// Fails for a former owner.
     fn update(
         &self,
         partition_number: u32,
         fencing_token: LogIndex,
-        position: Option<RecordPosition>,
+        new_position: Option<RecordPosition>,
     ) -> Result<Option<RecordPosition>, &'static str> {
-        let mut rows = lock(&self.0);
+        let mut rows = lock(&self.rows);
         let row = rows.entry(partition_number).or_default();
-        if fencing_token < row.token {
+        if fencing_token < row.fencing_token {
             return Err("the partition has a later owner");
         }
-        row.token = fencing_token;
-        if position.is_some() {
-            row.position = position;
+        row.fencing_token = fencing_token;
+        if new_position.is_some() {
+            row.position = new_position;
         }
         Ok(row.position.clone())
     }
@@ -89,7 +92,7 @@ struct ProcessedBatch {
     position: RecordPosition,
 }
 
-/// What all members of a run have in common.
+/// The settings and the external database that all members of a run share.
 #[derive(Clone)]
 pub(super) struct Plan {
     guarantee: Guarantee,
@@ -102,15 +105,9 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn draw(rng: &mut Stream) -> Plan {
-        let guarantee = *pick(
-            rng,
-            &[
-                Guarantee::AtLeastOnce,
-                Guarantee::AtMostOnce,
-                Guarantee::ExactlyOnce,
-                Guarantee::ExternalStore,
-            ],
-        );
+        let guarantees =
+            [Guarantee::AtLeastOnce, Guarantee::AtMostOnce, Guarantee::ExactlyOnce, Guarantee::ExternalStore];
+        let guarantee = *pick(rng, &guarantees);
         let begins_at_end = rng.chance(1, 3);
         let starts_late = rng.chance(1, 4);
         Plan { guarantee, begins_at_end, starts_late, database: ExternalDatabase::default() }
@@ -120,6 +117,7 @@ impl Plan {
     pub(super) fn program(self, actor: Actor) -> BoxFuture<()> {
         Box::pin(async move {
             actor.report(WorkloadEvent::Delivered(Delivery::Expected { begins_at_end: self.begins_at_end }));
+            // A group that begins at the end would skip the backlog.
             if self.starts_late && !self.begins_at_end {
                 actor.wait_until(actor.shape().faults_until / 2).await;
             }
@@ -144,17 +142,17 @@ impl Plan {
             hand_over_within: REVOCATION_TIMEOUT,
             ..GroupSettings::default()
         });
+        let random_records_max = actor.pick([4, 20, 500]).expect("there are three");
         // Once the work is over, large batches drain the backlog.
-        options.records_max = match actor.pick([4, 20, 500]) {
-            Some(records_max) if !actor.is_work_over() => records_max,
-            Some(_) | None => 500,
-        };
+        options.records_max = if actor.is_work_over() { 500 } else { random_records_max };
+        // A member that stalls in `process` exceeds this interval.
         options.poll_interval_max = actor.one_in(3).then_some(REVOCATION_TIMEOUT * 3 / 2);
         if self.guarantee != Guarantee::ExternalStore {
             return options;
         }
         let database = self.database.clone();
         let actor = actor.clone();
+        // The callback runs when the member gains a partition. It fences the former owner, and supplies the position.
         options.with_positions(move |partition_number, fencing_token| {
             let stored_position = database.update(partition_number, fencing_token, None);
             if matches!(stored_position, Ok(Some(_))) {
@@ -177,37 +175,36 @@ impl Plan {
         let mut last_batch: Option<ProcessedBatch> = None;
         // The member leaves for an idle period, but stays after the work is over to drain the backlog.
         while actor.is_active(Traffic::Log) || actor.is_work_over() {
-            // The next call marks the last records as processed. That is reported only if they were processed well within
-            // the revocation timeout.
+            // The next call marks the last batch as processed. The checkers then expect its position to be committed, so
+            // it is reported only if the member has stayed well within the revocation timeout.
             if let Some(ProcessedBatch { received_at, position }) = last_batch.take()
                 && received_at.elapsed() < REVOCATION_TIMEOUT / 8
                 && self.guarantee == Guarantee::AtLeastOnce
             {
-                let member = member_name.clone();
-                let at = actor.progress().last_index;
-                actor.report(WorkloadEvent::Delivered(Delivery::Finished { member, position, at }));
+                actor.report(WorkloadEvent::Delivered(Delivery::Finished {
+                    member: member_name.clone(),
+                    position,
+                    at: actor.progress().last_index,
+                }));
             }
-            match actor
-                .until_phase(Phase::Drained, actor.call_with(group_needs(), member.next_before_end()))
-                .await
-            {
-                // The backlog is drained.
-                None => break,
-                Some(Ok(Some(records))) => {
+            let next_batch = actor.call_with(group_needs(), member.next_before_end());
+            let Some(result) = actor.until_phase(Phase::Drained, next_batch).await else { break };
+            match result {
+                Ok(Some(batch)) => {
                     let received_at = Instant::now();
-                    last_batch = self
-                        .process(actor, &mut member, records)
-                        .await
-                        .map(|position| ProcessedBatch { received_at, position });
+                    let position = self.process(actor, &mut member, batch).await;
+                    last_batch = position.map(|position| ProcessedBatch { received_at, position });
                 }
-                // The call has returned no records, or has failed.
-                Some(Ok(None) | Err(_)) if actor.phase() >= Phase::Drained => break,
-                Some(Ok(None) | Err(_)) => sleep(actor.random_millis(20, 100)).await,
+                // The member has reached the end of its partitions, or the call has failed.
+                Ok(None) | Err(_) if actor.phase() >= Phase::Drained => break,
+                Ok(None) | Err(_) => sleep(actor.random_millis(20, 100)).await,
             }
             if actor.injects_fault_one_in(60) {
-                return actor.crash(client);
+                actor.crash(client);
+                return;
             }
-            if !actor.is_work_over() && actor.one_in(80) {
+            let leaves_early = !actor.is_work_over() && actor.one_in(80);
+            if leaves_early {
                 break;
             }
             if actor.injects_fault_one_in(30) {
@@ -232,47 +229,21 @@ impl Plan {
     ) -> Option<RecordPosition> {
         let partition = batch.position.partition();
         let first_offset = batch.records.first()?.offset;
-        let record_count = batch.records.len();
+        let received_count = batch.records.len();
         report_records(actor, partition, &batch.records);
         if actor.injects_fault_one_in(25) {
             // The member takes so long that it can lose the partition meanwhile.
             sleep(REVOCATION_TIMEOUT * 2).await;
         }
         let is_partial = actor.injects_fault_one_in(4) && self.guarantee != Guarantee::ExternalStore;
-        let partial_count = actor.pick(1..record_count);
+        // `None` for a single record, which cannot be split.
+        let partial_count = actor.pick(1..received_count);
         if is_partial && let Some(partial_count) = partial_count {
             batch.records.truncate(partial_count);
         }
         let end_offset = batch.records.last()?.offset.next();
         let position = batch.position.before(end_offset);
-        let result_transaction = Transaction::new()
-            .then(Operation::put(format!("{KEY_PREFIX}result"), format!("{partition} {end_offset}")));
-        let commit_result = match self.guarantee {
-            Guarantee::AtLeastOnce => {
-                if is_partial {
-                    member.finish_before(end_offset);
-                }
-                Ok(Processed::AtLeastOnce)
-            }
-            Guarantee::AtMostOnce if is_partial => actor
-                .call(member.commit_before(end_offset, Transaction::new()))
-                .await
-                .map(|_| Processed::Once),
-            Guarantee::AtMostOnce => actor.call(member.commit()).await.map(|()| Processed::Once),
-            Guarantee::ExactlyOnce if is_partial => actor
-                .call(member.commit_before(end_offset, result_transaction))
-                .await
-                .map(|_| Processed::Once),
-            Guarantee::ExactlyOnce => {
-                actor.call(member.commit_with(result_transaction)).await.map(|_| Processed::Once)
-            }
-            Guarantee::ExternalStore => {
-                let stored_position =
-                    self.database.update(partition.number, batch.token, Some(position.clone()));
-                stored_position.map(|_| Processed::Once).map_err(|_| GroupFailure::Lost)
-            }
-        };
-        let processing_outcome = match commit_result {
+        let processing_outcome = match self.commit(actor, member, &batch, end_offset, is_partial).await {
             Ok(processing_outcome) => processing_outcome,
             Err(GroupFailure::Client(ClientError::Unknown(_) | ClientError::SessionExpired)) => {
                 Processed::CommitUnknown
@@ -282,12 +253,11 @@ impl Plan {
                 return None;
             }
         };
-        if batch.records.len() < record_count {
+        if batch.records.len() < received_count {
             actor.hit(Mark::PartFinished);
         }
-        actor.report(WorkloadEvent::Delivered(Delivery::Values(
-            batch.records.into_iter().map(|consumed| consumed.record.value).collect(),
-        )));
+        let values = batch.records.into_iter().map(|consumed| consumed.record.value).collect();
+        actor.report(WorkloadEvent::Delivered(Delivery::Values(values)));
         actor.report(WorkloadEvent::Delivered(Delivery::Processed {
             partition,
             offsets: first_offset..end_offset,
@@ -296,13 +266,52 @@ impl Plan {
         Some(position)
     }
 
+    /// Stores the position after the records of a batch that lie before `end_offset`, in the way that the guarantee demands.
+    async fn commit(
+        &self,
+        actor: &Actor,
+        member: &mut GroupConsumer,
+        batch: &GroupRecords,
+        end_offset: Offset,
+        is_partial: bool,
+    ) -> Result<Processed, GroupFailure> {
+        let partition = batch.position.partition();
+        let result_transaction = Transaction::new()
+            .then(Operation::put(format!("{KEY_PREFIX}result"), format!("{partition} {end_offset}")));
+        match self.guarantee {
+            Guarantee::AtLeastOnce => {
+                if is_partial {
+                    member.finish_before(end_offset);
+                }
+                return Ok(Processed::AtLeastOnce);
+            }
+            Guarantee::AtMostOnce if is_partial => {
+                actor.call(member.commit_before(end_offset, Transaction::new())).await?;
+            }
+            Guarantee::AtMostOnce => actor.call(member.commit()).await?,
+            Guarantee::ExactlyOnce if is_partial => {
+                actor.call(member.commit_before(end_offset, result_transaction)).await?;
+            }
+            Guarantee::ExactlyOnce => {
+                actor.call(member.commit_with(result_transaction)).await?;
+            }
+            Guarantee::ExternalStore => {
+                let position = batch.position.before(end_offset);
+                if self.database.update(partition.number, batch.token, Some(position)).is_err() {
+                    return Err(GroupFailure::Lost);
+                }
+            }
+        }
+        Ok(Processed::Once)
+    }
+
     /// Acts as an operator: rewinds the group if the guarantee allows duplicates, and otherwise evicts its members.
     async fn rewind_or_evict(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
         let positions = GroupPositions::new(Arc::clone(manager), GROUP_NAME, FIRST_TOPIC);
-        if self.guarantee != Guarantee::AtLeastOnce || self.begins_at_end {
-            actor
-                .call_ignoring_result(client.transact(&GroupKeys::new(GROUP_NAME, FIRST_TOPIC).fence()))
-                .await;
+        let may_rewind = self.guarantee == Guarantee::AtLeastOnce && !self.begins_at_end;
+        if !may_rewind {
+            let eviction = GroupKeys::new(GROUP_NAME, FIRST_TOPIC).fence();
+            actor.call_ignoring_result(client.transact(&eviction)).await;
             return;
         }
         let partition_number = 0;

@@ -1,4 +1,6 @@
-//! Greedy clients of the databases. They send bursts, or fill the disks and then follow the manual: they delete their data.
+//! Hoarders: clients that overload a state machine on disk.
+//!
+//! They send bursts of commands, or fill the disks and then recover as the manual says: by deleting their data.
 
 use core::time::Duration;
 
@@ -23,6 +25,8 @@ const DELETION_ATTEMPTS_MAX: u32 = 8;
 const BURST_DURATION: Duration = Duration::from_millis(2500);
 
 /// Writes for as long as the faults last. Afterwards, fills the disks, and checks that a deletion frees space.
+///
+/// With `hides_growth`, the state machine does not declare that these writes need space.
 pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     let command = if hides_growth { ADD_LARGE_ROW_UNDECLARED } else { ADD_LARGE_ROW };
     let client = actor.open_client(Caller::Client);
@@ -30,6 +34,7 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
         if write_hits_full_disk(&actor, &client, command).await {
             actor.hit(Mark::DatabaseFull);
             actor.sleep_random_millis(300, 1500).await;
+            // All hoarders see the full disk, and on average one of them deletes the data.
             if actor.one_in(HOARDER_COUNT) {
                 delete_data(&actor, &client).await;
             }
@@ -41,22 +46,27 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
             break;
         }
     }
+    check_deletion_frees_space(&actor, &client, command).await;
+}
+
+/// Deletes the data until `command` finds free space. Reports a violation if it never does.
+async fn check_deletion_frees_space(actor: &Actor, client: &Client, command: &[u8]) {
     let mut was_deletion_answered = false;
     for _ in 0..DELETION_ATTEMPTS_MAX {
-        if delete_data(&actor, &client).await {
+        if delete_data(actor, client).await {
             was_deletion_answered = true;
         }
+        // The nodes get at least a second to free the space, although `sleep_random_millis` ends with the work.
         let resumes_at = Instant::now() + Duration::from_secs(1);
         actor.sleep_random_millis(1000, 1200).await;
-        // The sleep above returns early once the work is over, but the deletion still needs its second.
         if actor.is_work_over() {
             sleep_until(resumes_at).await;
         }
-        if !write_hits_full_disk(&actor, &client, command).await {
+        if !write_hits_full_disk(actor, client, command).await {
             return;
         }
     }
-    // No deletion commits while the quorum is fetching a state. The liveness rule checks such an outage.
+    // No deletion commits while a quorum of nodes is fetching a snapshot. The liveness checks cover such an outage.
     if !was_deletion_answered {
         return;
     }
@@ -64,30 +74,40 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     actor.report_violation(Rule::Resources, description.to_owned());
 }
 
-/// Keeps commands in flight for a while, from a time in milliseconds on.
-pub(super) async fn send_burst(actor: Actor, at_ms: u64) {
-    actor.sleep_random_millis(at_ms, at_ms + 1).await;
+/// Waits for `delay_ms`, and then keeps commands in flight for [`BURST_DURATION`].
+pub(super) async fn send_burst(actor: Actor, delay_ms: u64) {
+    // The range has one value, because its end is exclusive.
+    actor.sleep_random_millis(delay_ms, delay_ms + 1).await;
     let client = actor.open_client(Caller::Client);
     let ends_at = Instant::now() + BURST_DURATION;
     while Instant::now() < ends_at {
-        // The call checks its error, and the command has no answer.
-        let _ = actor.call(client.propose(own_command(DELETE_LARGE_ROWS))).await;
+        // `own_command` addresses the application's state machine, instead of the key-value store beside it.
+        actor.call_ignoring_result(client.propose(own_command(DELETE_LARGE_ROWS))).await;
         actor.sleep_random_millis(1, 40).await;
     }
 }
 
 /// Sends a command that adds a row. Returns whether it was refused for lack of space.
 async fn write_hits_full_disk(actor: &Actor, client: &Client, command: &[u8]) -> bool {
+    let mut is_disk_full = false;
     let write = async {
         match client.propose(own_command(command)).await {
-            Err(ClientError::Rejected(Rejection::DiskFull)) => Ok(true),
-            other => other.map(|_| false),
+            Ok(_) => Ok(()),
+            // A full disk is expected, so it must not be reported as an outage.
+            Err(ClientError::Rejected(Rejection::DiskFull)) => {
+                is_disk_full = true;
+                Ok(())
+            }
+            Err(error) => Err(error),
         }
     };
-    actor.call(write).await == Ok(true)
+    actor.call_ignoring_result(write).await;
+    is_disk_full
 }
 
-/// Deletes the data, with retries until the work is over. Returns whether an attempt committed or was refused for lack of space.
+/// Deletes the data, with retries until the work is over.
+///
+/// Returns whether the cluster has answered: an attempt was committed, or refused for lack of space.
 async fn delete_data(actor: &Actor, client: &Client) -> bool {
     let mut is_refused = false;
     loop {

@@ -15,6 +15,7 @@ pub(super) async fn poll_health(actor: Actor) {
     let polling = async {
         loop {
             actor.sleep_random_millis(500, 2500).await;
+            // That sleep returns at once when the work is over, and the loop must not spin.
             if actor.is_work_over() {
                 sleep(actor.random_millis(100, 200)).await;
             }
@@ -27,29 +28,33 @@ pub(super) async fn poll_health(actor: Actor) {
     actor.until_phase(Phase::Settled, polling).await;
 }
 
-/// Keeps a lease for as long as it can, and reports each second whether it still has it.
+/// Keeps a lease for as long as it can, and opens another if it is lost.
+///
+/// Each second it reports a call to the liveness checks, which has failed if the lease is lost.
 pub(super) async fn keep_lease(actor: Actor) {
     let client = actor.open_client(Caller::Client);
     let lifetime = random_lifetime(&actor);
     while !actor.is_work_over() {
         let opened_at_ns = actor.progress().now_ns;
-        let lease = actor.call(client.lease(lifetime)).await;
+        let open_result = actor.call(client.lease(lifetime)).await;
         actor.sleep_random_millis(100, 200).await;
-        let Ok(lease) = lease else { continue };
+        let Ok(lease) = open_result else { continue };
         let mut is_valid = true;
         while is_valid && !actor.is_work_over() {
             actor.until_phase(Phase::WorkOver, sleep(Duration::from_secs(1))).await;
             is_valid = lease.remaining().is_some();
-            // The renewals that were missed lie within one lifetime of the lease before the previous check.
-            let lookback_ns = actor.shape().timeout() * MILLISECOND * 5 / 4;
-            let began_ns = opened_at_ns.max(actor.progress().now_ns.saturating_sub(lookback_ns));
-            let failure = (!is_valid).then(|| format!("a lease of {lifetime:?} is lost"));
+            // The reported call must span all missed renewals. They lie within one lifetime, which here equals the call
+            // timeout, before the previous check. A quarter more covers the second since that check.
+            let lifetime_ns = actor.shape().timeout() * MILLISECOND;
+            let first_miss_min_ns = actor.progress().now_ns.saturating_sub(lifetime_ns * 5 / 4);
+            let began_ns = opened_at_ns.max(first_miss_min_ns);
+            let failure = if is_valid { None } else { Some(format!("a lease of {lifetime:?} is lost")) };
             actor.report_call(began_ns, Needs::Quorum, failure);
         }
     }
 }
 
-/// Opens a session that outlasts the run, so that a deadline is pending while the cluster is idle.
+/// Opens a session that outlasts the run, so that its expiry timer is pending while the cluster is idle.
 pub(super) async fn open_long_session(actor: Actor) {
     let client = actor.open_client(Caller::Client);
     while !actor.is_work_over() {

@@ -1,4 +1,6 @@
 //! An operator who changes the membership, transfers the leadership or moves replicas.
+//!
+//! The fault plan schedules most of these operations, so each is a [`Fault`] with a time [`Window`].
 
 use core::time::Duration;
 
@@ -11,9 +13,10 @@ use tokio::time::sleep;
 
 use super::actor::{Actor, Phase, WorkloadEvent};
 use super::admin::move_replicas;
+use super::procedures::address_of;
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::node_id;
-use crate::cluster::world::names::Names;
+
 use crate::kit::faults::{Fault, Window};
 
 /// Interval between the requests.
@@ -21,28 +24,32 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Requests the change that a planned fault stands for, until it is done or the fault's window ends.
 ///
-/// The removal of several voters is requested until the cluster has settled: a plan may yet move the last copy of a partition.
+/// The removal of several voters is retried until the cluster has settled. It is refused while they have the last copy
+/// of a partition, which a rebalance may yet move.
 pub(super) async fn request_operation(actor: Actor, window: Window) {
     actor.wait_until(window.begins).await;
     if let Fault::JointRemoval { nodes } = &window.fault {
         actor.report(WorkloadEvent::RemovalRequested(nodes.clone()));
-        let no_deadline = u64::MAX;
-        actor.until_phase(Phase::Settled, retry_until(&actor, &window, no_deadline)).await;
+        actor.until_phase(Phase::Settled, retry_operation(&actor, &window, None)).await;
     } else {
-        retry_until(&actor, &window, window.ends).await;
+        retry_operation(&actor, &window, Some(window.ends)).await;
     }
 }
 
-async fn retry_until(actor: &Actor, window: &Window, deadline_ms: u64) {
+/// Repeats the request until it succeeds, or until the deadline if there is one. Reassignments continue after a success.
+async fn retry_operation(actor: &Actor, window: &Window, deadline_ms: Option<u64>) {
     let client = actor.open_client(Caller::Operator);
-    while actor.millis_elapsed() < deadline_ms {
+    while deadline_ms.is_none_or(|deadline_ms| actor.millis_elapsed() < deadline_ms) {
         if window.fault == Fault::Reassignments {
             reassign(actor, &client, window).await;
-        } else if request_change(&client, &window.fault).await == Ok(true) {
-            return actor.report_effect(window);
-        } else {
-            sleep(RETRY_INTERVAL).await;
+            continue;
         }
+        let is_done = request_change(&client, &window.fault).await.unwrap_or(false);
+        if is_done {
+            actor.report_effect(window);
+            return;
+        }
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -50,13 +57,15 @@ async fn retry_until(actor: &Actor, window: &Window, deadline_ms: u64) {
 pub(super) async fn add_joiner(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
     let shape = actor.shape();
+    // Hosts are numbered from 1, and the joining nodes have the highest numbers.
     let host = shape.nodes;
-    let first_start_ms = shape.first_start_at(shape.nodes);
-    let address = Names::default().own(host).name();
+    let first_start_ms = shape.first_start_at(host);
+    let address = address_of(host);
     sleep(actor.random_millis(first_start_ms / 2, first_start_ms + 200)).await;
     while actor.millis_elapsed() < first_start_ms + 1000 {
         if client.add_member(node_id(host), address.clone(), shape.votes(host)).await.is_ok() {
-            return actor.hit(Mark::AddedByHand);
+            actor.hit(Mark::AddedByHand);
+            return;
         }
         sleep(RETRY_INTERVAL).await;
     }
@@ -65,6 +74,7 @@ pub(super) async fn add_joiner(actor: Actor) {
 /// Raises the feature level as soon as the cluster allows it, or just when a node is rolled back.
 pub(super) async fn raise_feature_level(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
+    // `downgrade_at` is 0 in a run without a rollback.
     actor.wait_until(actor.shape().upgrade_at.max(actor.shape().downgrade_at)).await;
     while actor.phase() == Phase::Faults {
         let Ok((_, metadata)) = client.metadata().await else { return };
@@ -76,7 +86,7 @@ pub(super) async fn raise_feature_level(actor: Actor) {
     }
 }
 
-/// Requests the next reassignment, or the end of one.
+/// Starts or cancels a random reassignment, and then pauses.
 async fn reassign(actor: &Actor, client: &Client, window: &Window) {
     if let Ok((_, metadata)) = client.metadata().await
         && let Some(command) = actor.draw(|rng| move_replicas(&metadata, rng))
@@ -88,7 +98,9 @@ async fn reassign(actor: &Actor, client: &Client, window: &Window) {
     sleep(actor.random_millis(20, 400)).await;
 }
 
-/// Requests the change that a planned fault stands for, once. Returns `true` if the change is done.
+/// Requests the change that a planned fault stands for, once.
+///
+/// Returns `true` if the change is done, and `false` if the current membership does not allow it.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "most faults are no operations, and the rest is not possible now"
@@ -98,10 +110,12 @@ async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientEr
     let role_of =
         |node: NodeId| members.members.iter().find(|member| member.node == node).map(|member| member.part);
     if let Fault::JointRemoval { nodes } = fault {
-        let remaining_nodes =
-            nodes.iter().copied().filter_map(NodeId::new).filter(|node| role_of(*node).is_some());
-        let steps: Vec<Step> = remaining_nodes.map(Step::Remove).collect();
-        return if steps.is_empty() { Ok(true) } else { client.change_members(steps).await.map(|_| true) };
+        let node_ids = nodes.iter().copied().filter_map(NodeId::new);
+        let steps: Vec<Step> = node_ids.filter(|node| role_of(*node).is_some()).map(Step::Remove).collect();
+        if !steps.is_empty() {
+            client.change_members(steps).await?;
+        }
+        return Ok(true);
     }
     let Some(node) = fault.target().and_then(NodeId::new) else { return Ok(false) };
     let steps = match fault {
@@ -109,7 +123,8 @@ async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientEr
             if role_of(node) != Some(Part::Voter) || members.leader == Some(node) {
                 return Ok(false);
             }
-            return client.transfer_leadership(Some(node)).await.map(|_| true);
+            client.transfer_leadership(Some(node)).await?;
+            return Ok(true);
         }
         Fault::Removal { .. } if role_of(node).is_some() => removal_steps(&members, node),
         Fault::Demotion { .. } if role_of(node) == Some(Part::Voter) => demotion_steps(&members, node),
@@ -118,7 +133,8 @@ async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientEr
     if steps.is_empty() {
         return Ok(false);
     }
-    client.change_members(steps).await.map(|_| true)
+    client.change_members(steps).await?;
+    Ok(true)
 }
 
 fn nodes_in_role(members: &Members, role: Part) -> impl Iterator<Item = NodeId> {
@@ -127,17 +143,25 @@ fn nodes_in_role(members: &Members, role: Part) -> impl Iterator<Item = NodeId> 
 
 /// Returns the steps that remove a node, and promote a learner in its place if there is one.
 fn removal_steps(members: &Members, node: NodeId) -> Vec<Step> {
-    let learner = nodes_in_role(members, Part::Learner).find(|learner| *learner != node);
-    [Step::Remove(node)].into_iter().chain(learner.map(Step::Promote)).collect()
+    let mut steps = vec![Step::Remove(node)];
+    if let Some(learner) = nodes_in_role(members, Part::Learner).find(|learner| *learner != node) {
+        steps.push(Step::Promote(learner));
+    }
+    steps
 }
 
-/// Returns the steps that demote a voter, and a second one if there are five. There are none below three voters.
+/// Returns the steps that demote a voter. With five or more voters, they also demote one with a higher ID. With fewer
+/// than three, there are no steps.
 fn demotion_steps(members: &Members, node: NodeId) -> Vec<Step> {
     let voter_count = nodes_in_role(members, Part::Voter).count();
     if voter_count < 3 {
         return Vec::new();
     }
-    let second_voter =
-        if voter_count >= 5 { nodes_in_role(members, Part::Voter).find(|voter| *voter > node) } else { None };
-    [Step::Demote(node)].into_iter().chain(second_voter.map(Step::Demote)).collect()
+    let mut steps = vec![Step::Demote(node)];
+    if voter_count >= 5
+        && let Some(second_voter) = nodes_in_role(members, Part::Voter).find(|voter| *voter > node)
+    {
+        steps.push(Step::Demote(second_voter));
+    }
+    steps
 }

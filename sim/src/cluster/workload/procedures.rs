@@ -32,9 +32,9 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 const TOKEN_USES: u32 = 1;
 /// Timeout of a join that is expected to succeed.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout of the joins around a loss of data.
+/// Timeout of the joins in [`enroll_around_data_loss`].
 const SHORT_JOIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Number of the cluster's first CA, as opposed to the one that replaces it in a rotation.
+/// Index of the cluster's first CA, as opposed to the one that replaces it in a rotation.
 const FIRST_AUTHORITY: usize = 0;
 /// Name of a topic with a single replica.
 const SCRATCH_TOPIC: &str = "scratch";
@@ -44,7 +44,7 @@ const BRIEF_TOKEN_LIFETIME: Duration = Duration::from_secs(1);
 struct Operator {
     actor: Actor,
     client: Client,
-    /// Number of hosts that should have a member.
+    /// Changes with a scale-up or a scale-down.
     expected_member_count: usize,
 }
 
@@ -68,14 +68,16 @@ pub(super) async fn run_procedures(actor: Actor, procedures: Vec<Window>) {
     operator.actor.set_operator_goal(None);
 }
 
-/// Begins and cancels joins before and after a loss of data, so that the lost log has assigned IDs.
+/// Begins and cancels joins before and after a loss of data, so that the lost log entries have assigned node IDs.
 pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
     let expected_member_count = to_usize(actor.shape().nodes);
     let operator = Operator { client: actor.open_client(Caller::Operator), actor, expected_member_count };
     let Operator { actor, client, .. } = &operator;
-    actor.wait_until(data_loss.begins.saturating_sub(2000)).await;
+    let lead_time_ms = 2000;
+    actor.wait_until(data_loss.begins.saturating_sub(lead_time_ms)).await;
     // A token must not take the ID of a host that has not joined yet.
-    if !client.members().await.is_ok_and(|members| members.members.len() == expected_member_count) {
+    let Ok(members) = client.members().await else { return };
+    if members.members.len() != expected_member_count {
         return;
     }
     let unused_host = actor.shape().nodes + 1;
@@ -89,17 +91,21 @@ pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
     }
 }
 
-fn address_of(host: u64) -> PeerName {
+/// Returns the address that the node of a host advertises at the start of a run.
+pub(super) fn address_of(host: u64) -> PeerName {
     Names::default().own(host).name()
 }
 
-/// Returns the hosts of the members, each with its node.
+/// Returns the host number and the node ID of each member that has an address.
 fn hosts_and_nodes_of(members: &Members) -> Vec<(u64, NodeId)> {
-    let hosts = members
-        .members
-        .iter()
-        .filter_map(|member| Some((Address::of(member.address.as_ref()?).node, member.node)));
-    hosts.collect()
+    let mut hosts_and_nodes = Vec::new();
+    for member in &members.members {
+        if let Some(address) = &member.address {
+            let host = Address::of(address).node;
+            hosts_and_nodes.push((host, member.node));
+        }
+    }
+    hosts_and_nodes
 }
 
 fn error_text(error: impl Display) -> String {
@@ -107,7 +113,7 @@ fn error_text(error: impl Display) -> String {
 }
 
 impl Operator {
-    /// Repeats a step until it succeeds. `goal` and the last error tell the world what the operator is waiting for.
+    /// Repeats a step until it succeeds. If the run ends first, its failure message shows `goal` and the last error.
     async fn retry<T, F: Future<Output = Result<T, String>>>(
         &self,
         goal: &str,
@@ -133,7 +139,8 @@ impl Operator {
 
     async fn check_ready(&self, host: u64) -> Result<(), String> {
         let health = self.client.health(&address_of(host)).await.map_err(error_text)?;
-        health.ok_or("it has no health check")?.ready.map_err(|reason| format!("host {host}: {reason}"))
+        let health = health.ok_or("it has no health check")?;
+        health.ready.map_err(|reason| format!("host {host}: {reason}"))
     }
 
     async fn wait_ready(&self, host: u64) {
@@ -155,6 +162,13 @@ impl Operator {
         self.retry("all nodes are ready", attempt).await
     }
 
+    /// Waits until all nodes are ready, and returns the ID of the member on a host, if it has one.
+    async fn wait_all_ready_and_find_node(&self, host: u64) -> Option<NodeId> {
+        let hosts_and_nodes = self.wait_all_ready().await;
+        let (_, node) = hosts_and_nodes.into_iter().find(|(member_host, _)| *member_host == host)?;
+        Some(node)
+    }
+
     /// Stops the node of a host, and leaves it down for a while.
     async fn stop_host_for_a_while(&self, host: u64) {
         self.actor.stop(host).await;
@@ -162,18 +176,19 @@ impl Operator {
         sleep(self.actor.random_millis(10, downtime_ms_max)).await;
     }
 
-    /// Manual: Operating, "Restart a node".
+    /// Manual: Operating, "Restart a node". Also checks that a client fails over if it was given only the stopped node.
     async fn rolling_restart(&self) {
         for (host, node) in self.wait_all_ready().await {
             let client = self.actor.open_client_at(address_of(host));
-            // The client learns the other members only after it has sent a query. It sends one unless faults still occur.
+            // A client discovers the other members after its first query, which is skipped while faults occur.
             let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
             let was_ready = self.wait_until_stoppable(node).await;
             self.stop_host_for_a_while(host).await;
             if is_connected && !was_ready {
-                // The client asks for the members after its first answer, and the node may have lost power in between.
+                // The node may have lost power between its answer to the query and the client's request for the members.
                 self.actor.report(WorkloadEvent::Exempt(Exemption::LostBeforeDiscovery));
             } else if is_connected && self.expected_member_count > 2 {
+                // The other members still form a quorum.
                 let attempt = || async { client.metadata().await.map_err(error_text) };
                 self.retry("a client that was given only the stopped node has found another", attempt).await;
             }
@@ -191,6 +206,7 @@ impl Operator {
             let target = health.members.iter().find(|member| member.node == node).ok_or("it is no member")?;
             let are_all_ready = health.members.iter().all(|member| member.not_ready.is_none());
             match &target.stop_obstacle {
+                // A partition has too few replicas to spare this one, so waiting would not help.
                 Some(StopObstacle::Partitions { .. }) if are_all_ready => {
                     self.actor.report(WorkloadEvent::Exempt(Exemption::NoSpareReplica));
                     Ok(true)
@@ -283,14 +299,15 @@ impl Operator {
         {
             token = brief_token;
             reason = "expired";
-            // Cluster time stalls without a leader, but a session ends only after its lifetime in cluster time.
+            // The token expires in cluster time, which stalls without a leader. The expiry of a later session with the same
+            // lifetime proves that the token has expired, too.
             let Ok(session) = self.client.open_session(BRIEF_TOKEN_LIFETIME).await else { return };
             sleep(BRIEF_TOKEN_LIFETIME * 3 / 2).await;
             if session.renew().await != Err(ClientError::SessionExpired) {
                 return;
             }
         }
-        // A scale-up may have used the first host after those of the shape.
+        // A scale-up may have used host `nodes + 1`.
         let unused_host = self.actor.shape().nodes + 2;
         match self.enroll(&token, unused_host, Duration::from_millis(600)).await {
             Ok(welcome) => {
@@ -306,13 +323,9 @@ impl Operator {
         // Waits until the faults have ended.
         self.actor.until_phase(Phase::Quorum, core::future::pending::<()>()).await;
         for host in hosts.iter().copied() {
-            let hosts_and_nodes = self.wait_all_ready().await;
-            let Some((_, former_node)) =
-                hosts_and_nodes.into_iter().find(|(host_of_member, _)| *host_of_member == host)
-            else {
-                continue;
-            };
+            let Some(former_node) = self.wait_all_ready_and_find_node(host).await else { continue };
             self.raise_feature_level().await;
+            // The disk sometimes has the only copy of a partition.
             let has_last_copy = self.actor.one_in(2) && self.create_scratch_topic(former_node).await;
             self.wait_all_ready().await;
             let are_all_ready = true;
@@ -344,7 +357,7 @@ impl Operator {
         }
     }
 
-    /// Creates a topic whose only replica is on a node. Returns whether it may exist.
+    /// Creates a topic whose only replica is on a node. Returns whether the creation was attempted.
     async fn create_scratch_topic(&self, node: NodeId) -> bool {
         if !self.actor.shape().has_partitions() {
             return false;
@@ -354,13 +367,17 @@ impl Operator {
         true
     }
 
-    /// Waits until a replaced node has lost its vote and its other replicas. It must stay a member until its only copy is
-    /// deleted.
+    /// Waits until a replaced node has lost its vote and its other replicas. Then deletes the scratch topic.
+    ///
+    /// The node must stay a member for as long as it has the only copy of that topic.
     async fn delete_scratch_topic(&self, former_node: NodeId) {
         let attempt = || async {
             let members = self.client.members().await.map_err(error_text)?;
-            if members.members.iter().any(|member| member.node == former_node && member.part != Part::Learner)
-            {
+            let is_voter = members
+                .members
+                .iter()
+                .any(|member| member.node == former_node && member.part != Part::Learner);
+            if is_voter {
                 return Err(format!("the members are {members:?}"));
             }
             let (_, metadata) = self.client.metadata().await.map_err(error_text)?;
@@ -383,7 +400,7 @@ impl Operator {
         self.retry("the topic of the former member is deleted", attempt).await;
     }
 
-    /// Starts to move a replica to a lost node, as an operator may who does not know of the loss.
+    /// Starts to move a replica to a lost node, like an operator who does not know of the loss.
     async fn move_replica_to(&self, node: NodeId) {
         let Ok((_, metadata)) = self.client.metadata().await else { return };
         let partitions_elsewhere = metadata
@@ -392,13 +409,8 @@ impl Operator {
         let Some((partition, partition_record)) = self.actor.pick(partitions_elsewhere) else { return };
         // The node replaces the first replica.
         let target = partition_record.replicas.iter().copied().skip(1).chain([node]).collect();
-        self.actor
-            .call_ignoring_result(self.client.propose_metadata(Command::StartReassignment {
-                partition,
-                epoch: partition_record.epoch,
-                target,
-            }))
-            .await;
+        let command = Command::StartReassignment { partition, epoch: partition_record.epoch, target };
+        self.actor.call_ignoring_result(self.client.propose_metadata(command)).await;
     }
 
     /// Manual: Joining, "Cancel a join". The node never starts.
@@ -458,11 +470,7 @@ impl Operator {
 
     /// Manual: Operating, "Remove a node".
     async fn scale_down(&mut self, host: u64) {
-        let hosts_and_nodes = self.wait_all_ready().await;
-        let Some((_, node)) = hosts_and_nodes.into_iter().find(|(member_host, _)| *member_host == host)
-        else {
-            return;
-        };
+        let Some(node) = self.wait_all_ready_and_find_node(host).await else { return };
         if self.actor.shape().has_partitions() {
             self.drain(node).await;
         }
@@ -478,6 +486,7 @@ impl Operator {
         else {
             return;
         };
+        // The certificate of the removed node must no longer give access.
         let entries_max = 1;
         match own_client.entries(&address_of(leader_host), LogIndex::new(1), entries_max).await {
             Ok(_) => self.report_violation(format!("node {node} can read the log after its removal")),
@@ -491,22 +500,20 @@ impl Operator {
         let Some(manager) = open_manager(&self.actor, &self.client, Phase::WorkOver).await else { return };
         let attempt = || async {
             // As many nodes as replicas must remain, so no other node may drain.
+            let should_drain = |candidate: NodeId| candidate == node;
             let mismarked_node = manager.with_metadata(|metadata| {
-                metadata
-                    .nodes()
-                    .find(|(other, record)| {
-                        let should_drain = *other == node;
-                        record.is_draining != should_drain
-                    })
-                    .map(|(other, _)| other)
+                let mut nodes = metadata.nodes();
+                nodes.find(|(id, record)| record.is_draining != should_drain(*id)).map(|(id, _)| id)
             });
             if let Some(mismarked_node) = mismarked_node {
-                let should_drain = mismarked_node == node;
-                manager.set_draining(mismarked_node, should_drain).await.map_err(error_text)?;
+                manager
+                    .set_draining(mismarked_node, should_drain(mismarked_node))
+                    .await
+                    .map_err(error_text)?;
                 return Err(format!("node {mismarked_node} was not marked"));
             }
             match manager.with_metadata(|metadata| metadata.partitions_of(node).next()) {
-                Some(id) => Err(format!("it has partition {id}")),
+                Some(partition) => Err(format!("it has partition {partition}")),
                 None => Ok(()),
             }
         };

@@ -1,4 +1,4 @@
-//! Selects the programs of a run, and runs them.
+//! Selects the programs of a run, and runs them. A program is a simulated client or operator, which runs as a task.
 
 use std::sync::Arc;
 
@@ -19,7 +19,9 @@ use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::kit::faults::{Fault, Window};
 
 /// The programs of a run, which have not started yet.
-pub(crate) struct Programs(Vec<BoxFuture<()>>);
+pub(crate) struct Programs {
+    futures: Vec<BoxFuture<()>>,
+}
 
 impl Programs {
     /// Selects the programs of a scenario. Those that need the key-value store run only if the application has it.
@@ -35,6 +37,7 @@ impl Programs {
         let is_restricted = shape.restricts && tenants::is_supported_by(app);
         let mut programs: Vec<BoxFuture<()>> =
             if is_restricted { access_programs(scenario, new_actor) } else { Vec::new() };
+        // In a run with access control, these actors have a client name that the policy restricts.
         let new_restricted_actor =
             || new_actor().with_identity(is_restricted.then(tenants::program_identity));
         if shape.has_partitions() {
@@ -42,34 +45,16 @@ impl Programs {
         }
         let has_key_value_store = app.coordinates();
         if has_key_value_store {
-            let plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
-            programs.extend(
-                (0..shape.coordinators)
-                    .map(|number| plan.program(new_restricted_actor(), number, app.is_built_in())),
-            );
-            let plan = group::Plan::draw(&mut seed.stream("group", 0));
-            programs.extend((0..shape.group_members).map(|_| plan.clone().program(new_restricted_actor())));
-        }
-        let is_procedure = |window: &&Window| window.fault.kind().is_procedure();
-        let procedure_windows: Vec<Window> = scenario.faults.iter().filter(is_procedure).cloned().collect();
-        if !procedure_windows.is_empty() {
-            programs.push(Box::pin(procedures::run_procedures(new_actor(), procedure_windows)));
-        }
-        // Successors have IDs that an operator has chosen, which does not go together with tokens.
-        let uses_tokens = shape.successors == 0 && !shape.has_upgrade() && scenario.world == WorldKind::Pure;
-        for window in scenario.faults.iter().cloned() {
-            if window.fault.kind().is_request() {
-                programs.push(Box::pin(operator::request_operation(new_actor(), window)));
-            } else if window.fault == Fault::UnreadableState && has_key_value_store {
-                programs.push(Box::pin(coordination::garble_state(new_actor(), window)));
-            } else if matches!(window.fault, Fault::Divergence { .. }) && has_key_value_store {
-                programs.push(Box::pin(coordination::probe_results(new_actor(), window)));
-            } else if matches!(window.fault, Fault::Recovery { .. } | Fault::Restore { .. }) && uses_tokens {
-                programs.push(Box::pin(procedures::enroll_around_data_loss(new_actor(), window)));
-            } else if window.fault == Fault::Poison && has_key_value_store {
-                programs.push(Box::pin(coordination::send_poison(new_actor(), window)));
+            let coordination_plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
+            for number in 0..shape.coordinators {
+                programs.push(coordination_plan.program(new_restricted_actor(), number, app.is_built_in()));
+            }
+            let group_plan = group::Plan::draw(&mut seed.stream("group", 0));
+            for _ in 0..shape.group_members {
+                programs.push(group_plan.clone().program(new_restricted_actor()));
             }
         }
+        programs.extend(fault_programs(scenario, has_key_value_store, new_actor));
         if shape.is_monitored {
             programs.push(Box::pin(monitor::poll_health(new_actor())));
         }
@@ -81,6 +66,7 @@ impl Programs {
         }
         programs.extend(database_programs(app, shape, new_actor));
         let is_built_in = app.is_built_in();
+        // A run in which explorers make mistakes has at least one explorer.
         let explorer_count = if shape.blunders { shape.explorers + 1 } else { shape.explorers };
         for _ in 0..explorer_count {
             programs.push(generator::program(new_actor(), Role::Explorer { is_built_in }));
@@ -91,22 +77,55 @@ impl Programs {
         if backups::is_planned(scenario) {
             programs.push(Box::pin(backups::take_backups(new_actor())));
         } else if shape.backs_up && scenario.world == WorldKind::Pure {
+            // The shape asks for backups, but a planned fault rules them out.
             new_actor().report(WorkloadEvent::Exempt(Exemption::BackupsAvoidLoss));
         }
         if shape.has_embedder && scenario.world == WorldKind::Pure && has_key_value_store {
             programs.push(Box::pin(embedder::redeploy(new_actor())));
         }
-        Programs(programs)
+        Programs { futures: programs }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.futures.is_empty()
     }
 
-    /// Runs the programs until all of them have ended. Passes a panic on.
+    /// Runs the programs until all of them have ended. Propagates a panic.
     pub(crate) async fn run(self) {
-        self.0.into_iter().collect::<JoinSet<()>>().join_all().await;
+        let tasks: JoinSet<()> = self.futures.into_iter().collect();
+        tasks.join_all().await;
     }
+}
+
+/// Returns the programs that carry out planned faults, or that accompany them.
+fn fault_programs(
+    scenario: &Scenario,
+    has_key_value_store: bool,
+    new_actor: impl Fn() -> Actor,
+) -> Vec<BoxFuture<()>> {
+    let shape = &scenario.shape;
+    let mut programs: Vec<BoxFuture<()>> = Vec::new();
+    let procedure_windows: Vec<Window> =
+        scenario.faults.iter().filter(|window| window.fault.kind().is_procedure()).cloned().collect();
+    if !procedure_windows.is_empty() {
+        programs.push(Box::pin(procedures::run_procedures(new_actor(), procedure_windows)));
+    }
+    // The nodes that join after a recovery have IDs that an operator has chosen, which rules out join tokens.
+    let uses_tokens = shape.successors == 0 && !shape.has_upgrade() && scenario.world == WorldKind::Pure;
+    for window in scenario.faults.iter().cloned() {
+        if window.fault.kind().is_request() {
+            programs.push(Box::pin(operator::request_operation(new_actor(), window)));
+        } else if window.fault == Fault::UnreadableState && has_key_value_store {
+            programs.push(Box::pin(coordination::garble_state(new_actor(), window)));
+        } else if matches!(window.fault, Fault::Divergence { .. }) && has_key_value_store {
+            programs.push(Box::pin(coordination::probe_results(new_actor(), window)));
+        } else if matches!(window.fault, Fault::Recovery { .. } | Fault::Restore { .. }) && uses_tokens {
+            programs.push(Box::pin(procedures::enroll_around_data_loss(new_actor(), window)));
+        } else if window.fault == Fault::Poison && has_key_value_store {
+            programs.push(Box::pin(coordination::send_poison(new_actor(), window)));
+        }
+    }
+    programs
 }
 
 /// Returns the programs that change the access policy, and those that probe it.
@@ -127,9 +146,10 @@ fn topic_programs(shape: &Shape, new_actor: impl Fn() -> Actor) -> Vec<BoxFuture
     let mut programs: Vec<_> = (0..generator::ADMINISTRATOR_COUNT)
         .map(|_| generator::program(new_actor(), Role::Administrator))
         .collect();
+    // Opens the partition manager that the producers and consumers share.
     let process_actor = new_actor();
     let producers = records::Workload::new(&new_actor);
-    let consumers = [new_actor(), new_actor()];
+    let consumer_actors = [new_actor(), new_actor()];
     if shape.has_scheduled_upgrade() && process_actor.one_in(2) {
         programs.push(Box::pin(operator::raise_feature_level(new_actor())));
     }
@@ -144,7 +164,7 @@ fn topic_programs(shape: &Shape, new_actor: impl Fn() -> Actor) -> Vec<BoxFuture
             return;
         };
         let mut tasks = producers.spawn(&manager);
-        for actor in consumers {
+        for actor in consumer_actors {
             tasks.spawn(generator::program(actor, Role::Consumer(Arc::clone(&manager))));
         }
         tasks.join_all().await;

@@ -34,45 +34,49 @@ const SHORT_TIMEOUT_PRODUCER: usize = 2;
 const PENDING_RECORDS_MAX: usize = 6;
 
 /// Three producers in one process.
-pub struct Workload([Actor; 3]);
+pub struct Workload {
+    producer_actors: [Actor; 3],
+}
 
 impl Workload {
     pub(super) fn new(new_actor: impl Fn() -> Actor) -> Workload {
-        Workload([(); 3].map(|()| new_actor()))
+        Workload { producer_actors: [new_actor(), new_actor(), new_actor()] }
     }
 
     pub(super) fn spawn(self, manager: &Arc<PartitionManager>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        for (index, actor) in self.0.into_iter().enumerate() {
+        for (index, actor) in self.producer_actors.into_iter().enumerate() {
             let random_acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).expect("there are three");
             let acks = if index == ANY_ACKS_PRODUCER { random_acks } else { Acks::All };
-            let has_short_timeout = index == SHORT_TIMEOUT_PRODUCER
-                && actor.shape().has_hasty_producer
-                && actor.shape().trial.is_none();
-            let timeout = if actor.shape().has_defaults {
+            let shape = actor.shape();
+            let may_calls_fail = shape.trial.is_none();
+            let has_short_timeout =
+                index == SHORT_TIMEOUT_PRODUCER && shape.has_hasty_producer && may_calls_fail;
+            let timeout = if shape.has_defaults {
                 ProducerSettings::default().timeout
             } else if has_short_timeout {
                 actor.random_millis(2, 30)
             } else {
                 actor.timeout()
             };
-            if index == STEADY_PRODUCER && actor.shape().distance > 0 {
+            let has_distant_node = shape.distance > 0;
+            if index == STEADY_PRODUCER && has_distant_node {
                 tasks.spawn(produce_steadily(actor, Arc::clone(manager)));
-                continue;
+            } else {
+                tasks.spawn(produce(actor, Arc::clone(manager), acks, timeout));
             }
-            tasks.spawn(produce(actor, Arc::clone(manager), acks, timeout));
         }
         tasks
     }
 }
 
-/// Prepares a manager for the batches of these producers.
+/// Registers the decoder for the opaque batches of these producers, and makes the manager shareable.
 pub(super) fn into_shared_manager(manager: PartitionManager) -> Arc<PartitionManager> {
     manager.register_format(OPAQUE_FORMAT, |batch| records::decode(&batch.bytes, batch.count));
     Arc::new(manager)
 }
 
-/// Opens a partition manager as soon as the cluster answers. Gives up at the start of a phase.
+/// Opens a partition manager as soon as the cluster answers. Returns `None` if the run reaches `give_up_phase` first.
 pub(super) async fn open_manager(
     actor: &Actor,
     client: &Client,
@@ -94,7 +98,7 @@ pub(super) fn random_partition(actor: &Actor, manager: &PartitionManager) -> Opt
     manager.with_metadata(|metadata| {
         let (_, topic) = actor.pick(metadata.topics())?;
         let partition_count = u64::try_from(topic.partitions.len()).ok()?.max(1);
-        // The last partition may be new, and get records before its readers know it.
+        // The last partition is favored: it may be new, and get records before its readers know it.
         let partition_number =
             if actor.one_in(4) { partition_count - 1 } else { actor.below(partition_count) };
         Some((topic.spec.name.clone(), u32::try_from(partition_number).ok()?))
@@ -106,25 +110,22 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
     let extra_timeout = if actor.one_in(3) { actor.random_millis(1, 1000) } else { Duration::ZERO };
     let batch_bytes = actor.pick([1, 500, 20_000]).expect("there are three");
     let settings = ProducerSettings { acks, timeout, patience: extra_timeout, batch_bytes, batch_records: 3 };
-    let mut producers = SortedMap::new();
+    let mut producers_by_topic = SortedMap::new();
     let mut sequence = 0;
     let mut pending_sends = JoinSet::new();
     let last_committed = LastCommitted::default();
     while !actor.is_work_over() {
         if let Some((topic, partition_number)) = random_partition(&actor, &manager) {
             let new_producer = || Arc::new(Producer::new(Arc::clone(&manager), &topic, settings));
-            let producer = producers.entry(topic.clone()).or_insert_with(new_producer);
+            let producer = producers_by_topic.entry(topic.clone()).or_insert_with(new_producer);
             let lets_producer_route = actor.one_in(4);
-            for _ in 0..=actor.below(4) {
+            let target_partition = if lets_producer_route { None } else { Some(partition_number) };
+            let record_count = 1 + actor.below(4);
+            for _ in 0..record_count {
                 sequence += 1;
-                let mut value = value_with_origin(actor.program_id, sequence);
-                let padding_bytes = actor.below(actor.shape().record_bytes_max + 1);
-                value.resize(value.len() + to_usize(padding_bytes), b'-');
-                let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
-                let record = Record { key, value: value.into() };
-                let partition_number = if lets_producer_route { None } else { Some(partition_number) };
+                let record = random_record(&actor, sequence);
                 let sending =
-                    send(actor.clone(), Arc::clone(producer), topic.clone(), acks, partition_number, record);
+                    send(actor.clone(), Arc::clone(producer), topic.clone(), acks, target_partition, record);
                 pending_sends.spawn(last_committed.clone().send_and_check_order(
                     actor.clone(),
                     sequence,
@@ -142,6 +143,16 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
         actor.wait_while_idle(Traffic::Records).await;
     }
     pending_sends.join_all().await;
+}
+
+/// Draws a record whose unique value names its program and its sequence number.
+fn random_record(actor: &Actor, sequence: u64) -> Record {
+    let mut value = value_with_origin(actor.program_id, sequence);
+    let padding_bytes_max = actor.shape().record_bytes_max;
+    let padding_bytes = actor.below(padding_bytes_max + 1);
+    value.resize(value.len() + to_usize(padding_bytes), b'-');
+    let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
+    Record { key, value: value.into() }
 }
 
 /// Writes to one partition so often that its commits never pause for the round trip to a distant node.
@@ -170,7 +181,9 @@ async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
 
 /// A producer's last committed record in each partition.
 #[derive(Clone, Default)]
-struct LastCommitted(Arc<Mutex<SortedMap<PartitionId, CommittedRecord>>>);
+struct LastCommitted {
+    by_partition: Arc<Mutex<SortedMap<PartitionId, CommittedRecord>>>,
+}
 
 struct CommittedRecord {
     /// Position of the record in the order in which the producer has sent its records.
@@ -179,7 +192,8 @@ struct CommittedRecord {
 }
 
 impl LastCommitted {
-    /// Sends a record, and checks that its offset and that of the last committed record are in the order of their sequence numbers.
+    /// Awaits the send of a record. Checks that it and the partition's last committed record are stored in the order in
+    /// which they were sent.
     async fn send_and_check_order(
         self,
         actor: Actor,
@@ -187,9 +201,8 @@ impl LastCommitted {
         sending: impl Future<Output = Option<(PartitionId, Offset)>>,
     ) {
         let Some((partition, offset)) = sending.await else { return };
-        let Some(previous) = lock(&self.0).insert(partition, CommittedRecord { sequence, offset }) else {
-            return;
-        };
+        let record = CommittedRecord { sequence, offset };
+        let Some(previous) = lock(&self.by_partition).insert(partition, record) else { return };
         let is_sent_later = previous.sequence < sequence;
         let is_stored_later = previous.offset < offset;
         if is_sent_later != is_stored_later {
@@ -198,28 +211,29 @@ impl LastCommitted {
     }
 }
 
-/// Sends a record to `partition`, or lets the producer choose one. Returns its partition and offset if it is committed.
+/// Sends a record to a partition, or lets the producer choose one. Returns its partition and offset if it is committed.
 pub(super) async fn send(
     actor: Actor,
     producer: Arc<Producer>,
     topic: String,
     acks: Acks,
-    partition: Option<u32>,
+    partition_number: Option<u32>,
     record: Record,
 ) -> Option<(PartitionId, Offset)> {
     let value = record.value.clone();
     let sending = async {
-        match partition {
-            Some(partition) if actor.one_in(8) => {
+        match partition_number {
+            // Sometimes the program encodes the batch itself.
+            Some(partition_number) if actor.one_in(8) => {
                 let record_count = 1;
                 let batch = OpaqueBatch::new(OPAQUE_FORMAT, record_count, records::encode(&[record]));
-                let written = producer.send_batch(partition, batch).await;
-                if written.is_ok() {
+                let result = producer.send_batch(partition_number, batch).await;
+                if result.is_ok() {
                     actor.hit(Mark::OpaqueWritten);
                 }
-                written
+                result
             }
-            Some(partition) => producer.send_to(partition, record).await,
+            Some(partition_number) => producer.send_to(partition_number, record).await,
             None => producer.send(record).await,
         }
     };
@@ -249,8 +263,10 @@ pub(super) async fn send(
                 actor.report_response(ClientResponse::Record { partition: written.partition, offset, value });
                 return Some((written.partition, offset));
             }
+            // Without `Acks::All`, an acknowledged record may still be lost.
             Some(_) | None => actor.hit(Mark::WrittenWithoutAll),
         },
+        // The record may or may not have been written.
         Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}
         Err(_) => actor.report_response(ClientResponse::Unwritten(value)),
     }

@@ -10,7 +10,7 @@ use core::time::Duration;
 use bytes::Bytes;
 use rivven_cluster::Client;
 use rivven_cluster::access::{ACCESS_CHANGES, Access, Grant, Permissions, Resource, Revocation};
-use rivven_cluster::id::{LogIndex, Offset, PeerName};
+use rivven_cluster::id::{LogIndex, Offset, PeerName, TopicId};
 use rivven_cluster::kv::{Command, Operation, Query, Range, Scan, Test, Transaction};
 use rivven_cluster::node::{Caller, Rejection, Reply, Request};
 use rivven_cluster::partition::metadata::Command as MetadataCommand;
@@ -28,7 +28,7 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};
 
-/// Number of the cluster's first CA, as opposed to the one that replaces it in a rotation.
+/// Index of the cluster's first CA, as opposed to the one that replaces it in a rotation.
 const FIRST_AUTHORITY: usize = 0;
 /// Number of requests that a tenant sends before it fetches the members again.
 const REQUESTS_PER_ROUND: u32 = 8;
@@ -40,7 +40,7 @@ pub(super) fn certificate_holder(name: &str, certificate_number: u64) -> Holder 
     Holder { principal: name.parse().expect("a valid name"), certificate: certificate_number }
 }
 
-/// Returns the holder of the other programs' client certificate.
+/// Returns the holder of the client certificate that the ordinary workloads share.
 pub(super) fn program_identity() -> Holder {
     certificate_holder(&format!("{PROGRAMS_CLIENT_NAME}.client"), 0)
 }
@@ -54,30 +54,38 @@ fn tenants() -> [Holder; 3] {
     ]
 }
 
-/// Returns whether the application passes the checks of restricted clients on to the key-value store.
+/// Returns whether the application has a key-value store, and lets a client with a read grant query it.
 pub(super) fn is_supported_by(app: &impl Application) -> bool {
     let principal = program_identity().principal;
     let any_prefix = "";
     let grants = Grant::all(Access::Read, any_prefix);
+    let any_key = b"key";
     let has_key_value_store = app.coordinates();
     has_key_value_store
-        && app.machine().authorizer().query(&Permissions::new(&principal, &grants), b"key").is_ok()
+        && app.machine().authorizer().query(&Permissions::new(&principal, &grants), any_key).is_ok()
 }
 
 /// Returns the programs of the operator, of the tenants, and of the removed nodes.
 pub(super) fn all_programs(new_actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
-    let tenant = |index| -> BoxFuture<()> { Box::pin(Tenant::new(new_actor(), index).run()) };
-    let other_programs: [BoxFuture<()>; 2] =
-        [Box::pin(keep_changing_policy(new_actor())), Box::pin(act_as_removed_nodes(new_actor()))];
-    (0..tenants().len()).map(tenant).chain(other_programs).collect()
+    // The order in which actors are created determines their random streams.
+    let operator_actor = new_actor();
+    let removed_nodes_actor = new_actor();
+    let mut programs: Vec<BoxFuture<()>> = Vec::new();
+    for holder in tenants() {
+        programs.push(Box::pin(Tenant::new(new_actor(), holder).run()));
+    }
+    programs.push(Box::pin(keep_changing_policy(operator_actor)));
+    programs.push(Box::pin(act_as_removed_nodes(removed_nodes_actor)));
+    programs
 }
 
 async fn keep_changing_policy(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
     while actor.phase() < Phase::Healed {
         let tenant = actor.pick(tenants()).expect("there are tenants");
-        let revocation = match credentials(tenant, FIRST_AUTHORITY).sender().certificate {
-            Some(certificate) if actor.one_in(2) => Revocation::Certificate(certificate),
+        let certificate_id = credentials(tenant, FIRST_AUTHORITY).sender().certificate;
+        let revocation = match certificate_id {
+            Some(certificate_id) if actor.one_in(2) => Revocation::Certificate(certificate_id),
             Some(_) | None => Revocation::Name(tenant.principal),
         };
         let change = async {
@@ -107,8 +115,12 @@ fn random_grants(actor: &Actor) -> Vec<Grant> {
         for _ in 0..actor.below(3) {
             let access = if actor.one_in(2) { Access::Read } else { Access::Write };
             let is_exact = actor.has_feature_level(ACCESS_CHANGES) && actor.one_in(4);
-            let new_grant = if is_exact { Grant::exact } else { Grant::new };
-            grants.extend(actor.pick(prefixes).map(|&prefix| new_grant(access, resource, prefix)));
+            let prefix = *actor.pick(prefixes).expect("there are prefixes");
+            grants.push(if is_exact {
+                Grant::exact(access, resource, prefix)
+            } else {
+                Grant::new(access, resource, prefix)
+            });
         }
     }
     grants
@@ -123,8 +135,9 @@ async fn act_as_removed_nodes(actor: Actor) {
             continue;
         };
         let address = actor.pick(members.members.iter().filter_map(|member| member.address.clone()));
-        let Some(removed_node) = actor.pick(members.removed.iter().copied()) else { continue };
+        let removed_node = actor.pick(members.removed.iter().copied());
         let Some(address) = address else { continue };
+        let Some(removed_node) = removed_node else { continue };
         // A request for the state machine, and one for the Raft log. Their arguments do not matter.
         let requests = [
             Request::Query { query: TENANT_KEYS[0].key.into() },
@@ -155,8 +168,7 @@ struct Tenant {
 }
 
 impl Tenant {
-    fn new(actor: Actor, index: usize) -> Tenant {
-        let holder = tenants()[index];
+    fn new(actor: Actor, holder: Holder) -> Tenant {
         let unrestricted_client = actor.open_client(Caller::Client);
         let other_tenant = tenants()
             .into_iter()
@@ -203,6 +215,7 @@ impl Tenant {
             1..4 => {
                 let Some(session) = self.session else { return self.open_session(address).await };
                 self.last_sequence += 1;
+                // `oldest` acknowledges the responses to all earlier commands of the session.
                 let ticket = Ticket { session, number: self.last_sequence, oldest: self.last_sequence };
                 Request::Propose(Proposal::Once { ticket, command: self.random_command() })
             }
@@ -220,15 +233,15 @@ impl Tenant {
         self.client.request(address, request).await.ok()
     }
 
-    /// Opens a session. Meanwhile, the rival tries to renew it with a guessed ID: the next index of the log.
+    /// Opens a session. Meanwhile, the other tenant tries to renew it with a guessed ID: the next index of the log.
     async fn open_session(&mut self, address: &PeerName) -> Option<Reply> {
         let open_request = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(3) });
-        let guessed_session =
-            self.actor.has_access_control().then(|| self.actor.progress().last_index.next());
+        let has_access_control = self.actor.has_access_control();
+        let guessed_session = self.actor.progress().last_index.next();
         let foreign_renewal = async {
-            if let Some(session) = guessed_session {
+            if has_access_control {
                 // The checker judges the reply.
-                _ = self.other_tenant_client.request(address, renewal_request(session)).await;
+                _ = self.other_tenant_client.request(address, renewal_request(guessed_session)).await;
             }
         };
         let (reply, ()) = tokio::join!(biased; self.client.request(address, open_request), foreign_renewal);
@@ -244,11 +257,11 @@ impl Tenant {
 
     fn random_range(&self) -> Range {
         match self.actor.below(5) {
-            0 => Range::prefix(
-                self.actor
-                    .pick(["t/", "t/a/", "rivven/barrier/4/t/", "rivven/position/t"])
-                    .expect("there are prefixes"),
-            ),
+            0 => {
+                // The library stores barriers and the positions of groups under `rivven/`.
+                let prefixes = ["t/", "t/a/", "rivven/barrier/4/t/", "rivven/position/t"];
+                Range::prefix(self.actor.pick(prefixes).expect("there are prefixes"))
+            }
             // Spans two of the prefixes that grants name.
             1 => Range::between("t/a/1", "t/b/1"),
             // Spans the keys of two barriers.
@@ -274,6 +287,7 @@ impl Tenant {
 
     fn random_query(&self) -> Bytes {
         match self.actor.below(4) {
+            // A bare key is the query for its value.
             0 => self.random_key(),
             1 => Query::Count(self.random_range()).encode(),
             2 => Query::Scan(Scan::of(self.random_range())).encode(),
@@ -282,30 +296,17 @@ impl Tenant {
         }
     }
 
-    /// Reads or waits for records, or tries to change a topic.
+    /// Sends the leader of a random partition a request that changes nothing: a metadata command, a write, a deletion or a read.
     async fn send_topic_request(&self) -> Option<Reply> {
         let (_, metadata) = self.unrestricted_client.metadata().await.ok()?;
         let (partition, partition_record) = self.actor.pick(metadata.all_partitions())?;
         let address = &metadata.node(partition_record.leader?)?.address;
-        let plain_request =
+        // A `Question` is a request about a partition, and `Ask` carries a single one.
+        let single_request =
             |partition_request| Request::Ask { partition, epoch: None, ask: partition_request };
         let question = match self.actor.below(5) {
             0 => {
-                // No topic has this version, so the command changes nothing.
-                let topic = partition.topic;
-                let version = u32::MAX;
-                let stale_command = MetadataCommand::ConfigureTopic {
-                    topic,
-                    version,
-                    min_in_sync: None,
-                    recovery: None,
-                    retention: None,
-                };
-                return self
-                    .client
-                    .request(address, Request::Propose(Proposal::Metadata(Box::new(stale_command))))
-                    .await
-                    .ok();
+                return self.client.request(address, stale_configuration_request(partition.topic)).await.ok();
             }
             1 => {
                 let timeout = Duration::from_secs(1);
@@ -323,16 +324,14 @@ impl Tenant {
             2 => Question::Delete(Offset::new(0)),
             _ => {
                 // Reads at the end of the log, so that the request waits for new records.
-                let offsets = self
-                    .unrestricted_client
-                    .request(address, plain_request(PartitionRequest::Offsets))
-                    .await
-                    .ok()?;
-                let Reply::Told(Ok(Answer::Offsets { end, .. })) = offsets else { return None };
+                let offsets_request = single_request(PartitionRequest::Offsets);
+                let reply = self.unrestricted_client.request(address, offsets_request).await.ok()?;
+                let Reply::Told(Ok(Answer::Offsets { end, .. })) = reply else { return None };
                 Question::Plain(PartitionRequest::Consume(Consume {
                     from: end,
                     bytes: 1000,
                     wait: Duration::from_secs(1),
+                    // Only the leader may serve the read.
                     from_anybody: false,
                 }))
             }
@@ -340,13 +339,25 @@ impl Tenant {
         // An exchange is the request that can carry several questions. A deletion cannot be sent without one.
         let needs_exchange = matches!(question, Question::Delete(_));
         let request = if self.actor.has_access_control() && (self.actor.one_in(2) || needs_exchange) {
-            let exchange_session = self.actor.below(u64::MAX);
-            Request::exchange_of(exchange_session, partition, partition_record.leader_epoch, question)
+            let nonce = self.actor.below(u64::MAX);
+            Request::exchange_of(nonce, partition, partition_record.leader_epoch, question)
         } else {
-            plain_request(question.plain())
+            single_request(question.plain())
         };
         self.client.request(address, request).await.ok()
     }
+}
+
+/// Returns a request that changes nothing, because no topic has the version that it expects.
+fn stale_configuration_request(topic: TopicId) -> Request {
+    let command = MetadataCommand::ConfigureTopic {
+        topic,
+        version: u32::MAX,
+        min_in_sync: None,
+        recovery: None,
+        retention: None,
+    };
+    Request::Propose(Proposal::Metadata(Box::new(command)))
 }
 
 /// Returns the request that renews a session: an empty command with the number 0.

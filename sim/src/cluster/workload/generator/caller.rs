@@ -1,4 +1,4 @@
-//! A client of the generator, with the objects that it has opened and what it has learned.
+//! The state of one program that makes random calls: its client, partition manager, session and join tokens.
 
 use core::fmt::{Debug, Display};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use rivven_cluster::{Client, PartitionManager, node};
 use crate::cluster::workload::actor::{Actor, random_lifetime};
 use crate::cluster::workload::records::into_shared_manager;
 
-/// `None` if a call has ended early, because it lacks an argument or has failed. The checkers have seen any failure.
+/// Lets a random call end early with `?` if it lacks an argument or has failed. [`Actor::call`] reports any failure.
 pub(super) type CallResult = Option<()>;
 
 /// Size of the range of unique numbers that each program has.
@@ -21,11 +21,15 @@ const NUMBERS_PER_PROGRAM: u32 = 100_000;
 pub(super) struct Caller {
     pub(super) actor: Actor,
     pub(super) client: Client,
+    /// Whether `client` has an operator certificate.
     pub(super) is_operator: bool,
+    /// Opened on first use.
     manager: Option<Arc<PartitionManager>>,
-    /// An index that the manager's copy of the metadata has reached.
+    /// A log index that the manager's copy of the metadata is known to have reached.
     pub(super) manager_index_min: LogIndex,
+    /// Opened on first use, and again after it has expired.
     session: Option<Arc<ClientSession>>,
+    /// The join tokens that this caller has created.
     pub(super) tokens: Vec<JoinToken>,
     /// The last number that [`Caller::next_unique_number`] has returned.
     last_unique_number: u32,
@@ -34,6 +38,7 @@ pub(super) struct Caller {
 impl Caller {
     pub(super) fn new(actor: Actor, is_operator: bool, manager: Option<Arc<PartitionManager>>) -> Caller {
         let client = open_client(&actor, is_operator);
+        // The first range is skipped, so that all numbers are large.
         let last_unique_number =
             u32::try_from(actor.program_id + 1).expect("a run has few programs") * NUMBERS_PER_PROGRAM;
         Caller {
@@ -55,32 +60,32 @@ impl Caller {
         self.session = None;
     }
 
-    /// Returns a large number that no other call of the run uses. The model recognizes the effect of a call by it.
+    /// Returns a large number that no other call of the run uses, by which the checkers recognize the call's effect.
     pub(super) fn next_unique_number(&mut self) -> u32 {
         self.last_unique_number += 1;
         self.last_unique_number
     }
 
+    /// Returns the partition manager, or `None` if it cannot be opened now.
     pub(super) async fn manager(&mut self) -> Option<Arc<PartitionManager>> {
         if self.manager.is_none() {
             self.manager_index_min = self.actor.progress().commit_index;
-            let settings = PartitionSettings {
-                virtual_nodes: self.actor.pick([1, 16, 128])?,
-                ..PartitionSettings::default()
-            };
+            let virtual_nodes = self.actor.pick([1, 16, 128]).expect("there are three");
+            let settings = PartitionSettings { virtual_nodes, ..PartitionSettings::default() };
             let request = PartitionManager::open(self.client.clone(), settings);
             self.manager = self.actor.call(request).await.ok().map(into_shared_manager);
         }
         self.manager.clone()
     }
 
+    /// Returns whether the manager's copy of the metadata has any partition.
     pub(super) fn knows_topics(&self) -> bool {
         self.manager
             .as_ref()
             .is_some_and(|manager| manager.with_metadata(|metadata| metadata.partitions() > 0))
     }
 
-    /// Returns its session, which may have expired.
+    /// Returns the session, which may have expired, or `None` if it cannot be opened now.
     pub(super) async fn session(&mut self) -> Option<Arc<ClientSession>> {
         if self.session.is_none() {
             let request = self.client.open_session(random_lifetime(&self.actor));
@@ -89,24 +94,24 @@ impl Caller {
         self.session.clone()
     }
 
-    /// Returns whether a write that has failed may have taken effect. Forgets a session that has expired.
-    pub(super) fn may_have_written(&mut self, error: &ClientError) -> bool {
+    pub(super) fn forget_session_if_expired(&mut self, error: &ClientError) {
         if *error == ClientError::SessionExpired {
             self.session = None;
         }
-        // The session may have expired between a lost reply and the retry.
-        matches!(error, ClientError::Unknown(_) | ClientError::SessionExpired)
     }
 
-    /// Returns the result of a call that must fail without an operator certificate, and is permitted with one.
+    /// Checks the result of a call that only operators may make, and returns its value if it has succeeded.
+    ///
+    /// Reports a violation if the call was forbidden to an operator, or has succeeded for another client.
     #[track_caller]
     pub(super) fn check_privileged<T: Debug, E: Display>(&self, result: Result<T, E>) -> Option<T> {
         if self.is_operator
             && let Err(error) = &result
         {
-            let error = error.to_string();
-            let is_forbidden = error.contains(&node::Rejection::Forbidden.to_string());
-            self.actor.require(!is_forbidden, &error);
+            // The error types differ, but each includes the text of the rejection.
+            let message = error.to_string();
+            let is_forbidden = message.contains(&node::Rejection::Forbidden.to_string());
+            self.actor.require(!is_forbidden, &message);
         }
         let value = result.ok()?;
         self.actor.require(self.is_operator, &value);
@@ -114,6 +119,13 @@ impl Caller {
     }
 }
 
+/// Returns whether a write that has failed with this error may have taken effect.
+pub(super) fn may_have_written(error: &ClientError) -> bool {
+    // The session may have expired between a lost reply and the retry.
+    matches!(error, ClientError::Unknown(_) | ClientError::SessionExpired)
+}
+
 pub(super) fn open_client(actor: &Actor, is_operator: bool) -> Client {
-    actor.open_client(if is_operator { node::Caller::Operator } else { node::Caller::Client })
+    let certificate_role = if is_operator { node::Caller::Operator } else { node::Caller::Client };
+    actor.open_client(certificate_role)
 }

@@ -1,4 +1,6 @@
-//! Calls of consumers: reads, seeks, searches and deletions. The committed records of each partition check their results.
+//! Calls of consumers: reads, seeks, searches and deletions.
+//!
+//! Their results are reported to the checkers, which compare them with the committed records of each partition.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -20,20 +22,23 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::actor::Actor;
 use crate::cluster::workload::records::{random_partition, report_records};
 
-/// The consumers of one caller, by their topic and partition.
+/// The consumers of one caller.
 #[derive(Default)]
-pub(super) struct Consumers(SortedMap<(String, u32), CheckedConsumer>);
+pub(super) struct Consumers {
+    /// By topic name and partition number.
+    by_partition: SortedMap<(String, u32), CheckedConsumer>,
+}
 
-/// A consumer, with the offset of the record that it must return next.
+/// A consumer, with the earlier results against which its next ones are checked.
 struct CheckedConsumer {
     consumer: Consumer,
     /// What must be available for its calls to succeed: its topic.
     needs: Needs,
-    /// `None` before the first read or seek, and after a discontinuity.
+    /// Offset of the record that it must return next; `None` before the first read or seek, and after a discontinuity.
     expected_offset: Option<Offset>,
-    /// The partition in which it has last sought an offset. The topic may have been replaced since.
+    /// The partition of its last seek. The topic may have been replaced since.
     seek_partition: Option<PartitionId>,
-    /// An offset up to which it may delete records, once their producers have stopped retrying.
+    /// An offset before which it may delete records, once their producers have stopped retrying.
     deletion_candidate: Option<CommittedOffset>,
     /// The first record of a recent read, whose timestamp a search can look for.
     sampled_record: Option<SampledRecord>,
@@ -64,7 +69,7 @@ impl Consumers {
         let (topic, partition_number) = random_partition(actor, &manager)?;
         let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest])?;
         let checked_consumer =
-            self.0.entry((topic.clone(), partition_number)).or_insert_with(|| CheckedConsumer {
+            self.by_partition.entry((topic.clone(), partition_number)).or_insert_with(|| CheckedConsumer {
                 consumer: Consumer::new(Arc::clone(&manager), &topic, partition_number, start),
                 needs: Needs::Topic(topic.clone()),
                 expected_offset: None,
@@ -73,33 +78,51 @@ impl Consumers {
                 sampled_record: None,
                 batch_boundaries: BTreeSet::new(),
             });
-        // A consumer without a position yet reads instead of making a call that needs one.
-        match (actor.below(20), Consumer::position(&checked_consumer.consumer).cloned()) {
+        // Most calls are reads. So is any call that needs a position while the consumer has none.
+        let position = Consumer::position(&checked_consumer.consumer).cloned();
+        match (actor.below(20), position) {
             (0, Some(position)) => checked_consumer.consumer = Consumer::resume(manager, &topic, position),
-            (1, Some(position)) => {
-                let offset = Offset::new(actor.below(position.offset().value() + 1));
-                checked_consumer.consumer.seek(StartAt::Offset(offset));
-                checked_consumer.expected_offset = Some(offset);
-                checked_consumer.seek_partition = Some(position.partition());
+            (1, Some(position)) => checked_consumer.seek_back(actor, &position),
+            (2, _) => checked_consumer.check_offsets(actor).await?,
+            (3, Some(position)) => {
+                if let Some(record) = checked_consumer.sampled_record
+                    && has_tombstones(actor, &manager)
+                    && actor.one_in(2)
+                {
+                    checked_consumer.search_by_time(actor, record).await;
+                } else {
+                    checked_consumer.search_by_offset(actor, position.offset()).await;
+                }
             }
-            (2, _) => checked_consumer.offsets(actor).await?,
-            (3, Some(position)) => checked_consumer.check_search(actor, &manager, position.offset()).await,
             (4, Some(position)) => checked_consumer.delete(actor, &manager, &topic, &position).await,
             (5 | 6, Some(position)) => checked_consumer.read_batches(actor, &position).await?,
-            (_, _) => checked_consumer.read(actor).await,
+            (_, _) => checked_consumer.read_records(actor).await,
         }
         Some(())
     }
 }
 
-/// Checks whether all records of the run are written at the feature level `FENCING`. From that level on, a tombstone
-/// remembers the producers of deleted records, so that a retry is still recognized.
+/// Returns whether all records of the run leave a tombstone when they are deleted. It remembers their producer, so that
+/// a retry is still recognized. Tombstones and the search by time need the feature level `FENCING`.
 fn has_tombstones(actor: &Actor, manager: &PartitionManager) -> bool {
     !actor.shape().has_upgrade() && manager.with_metadata(|metadata| metadata.feature_level()) >= FENCING
 }
 
+/// Draws an offset from 0 to `max`, inclusive.
+fn random_offset_up_to(actor: &Actor, max: Offset) -> Offset {
+    Offset::new(actor.below(max.value() + 1))
+}
+
 impl CheckedConsumer {
-    async fn offsets(&mut self, actor: &Actor) -> CallResult {
+    fn seek_back(&mut self, actor: &Actor, position: &RecordPosition) {
+        let offset = random_offset_up_to(actor, position.offset());
+        self.consumer.seek(StartAt::Offset(offset));
+        self.expected_offset = Some(offset);
+        self.seek_partition = Some(position.partition());
+    }
+
+    /// Fetches the start, the high watermark and the end of the log, which must be in this order.
+    async fn check_offsets(&mut self, actor: &Actor) -> CallResult {
         let offsets = actor.call_with(self.needs.clone(), self.consumer.offsets()).await.ok()?;
         self.check_same_topic(actor);
         actor.require([offsets.start, offsets.high_watermark, offsets.end].is_sorted(), &offsets);
@@ -114,10 +137,11 @@ impl CheckedConsumer {
         let end_offset = batches.last()?.end();
         let expected_start = self.expected_offset.unwrap_or(batches[0].first);
         self.expected_offset = Some(end_offset);
+        // A read validates the consumer's position against the leader's log.
         actor.require(self.consumer.is_checked(), &batches);
         for batch in &batches {
-            self.batch_boundaries
-                .extend([batch.first, batch.end()].map(|offset| (position.partition(), offset)));
+            self.batch_boundaries.insert((position.partition(), batch.first));
+            self.batch_boundaries.insert((position.partition(), batch.end()));
         }
         actor.report_response(ClientResponse::Read {
             partition: position.partition(),
@@ -127,7 +151,7 @@ impl CheckedConsumer {
         Some(())
     }
 
-    /// Deletes records that were read. Without tombstones, it waits until their producers have stopped retrying.
+    /// Deletes records that were read. Without tombstones, it deletes none whose producer may still retry.
     async fn delete(
         &mut self,
         actor: &Actor,
@@ -138,16 +162,17 @@ impl CheckedConsumer {
         let candidate = *self
             .deletion_candidate
             .get_or_insert(CommittedOffset { seen_at: Instant::now(), offset: position.offset() });
+        let retry_period = actor.shape().retries_within();
         let deletable_end = if has_tombstones(actor, manager) {
             position.offset()
-        } else if candidate.seen_at.elapsed() > actor.shape().retries_within() {
+        } else if candidate.seen_at.elapsed() > retry_period {
             candidate.offset.min(position.offset())
         } else {
             return;
         };
         self.deletion_candidate = None;
         let delete_before =
-            if actor.one_in(2) { deletable_end } else { Offset::new(actor.below(deletable_end.value() + 1)) };
+            if actor.one_in(2) { deletable_end } else { random_offset_up_to(actor, deletable_end) };
         actor.report_response(ClientResponse::MayDelete {
             partition: position.partition(),
             before: delete_before,
@@ -160,9 +185,8 @@ impl CheckedConsumer {
             }
             result
         } else {
-            actor
-                .call_with(self.needs.clone(), manager.delete_records(topic, &position.before(delete_before)))
-                .await
+            let end_position = position.before(delete_before);
+            actor.call_with(self.needs.clone(), manager.delete_records(topic, &end_position)).await
         };
         if let Ok(log_start) = delete_result {
             actor.report_response(ClientResponse::Trimmed {
@@ -181,44 +205,40 @@ impl CheckedConsumer {
             self.batch_boundaries.range((partition, Offset::default())..=(partition, delete_before));
         let Some(&(_, boundary)) = earlier_boundaries.next_back() else { return };
         actor.claim(When::ANY_SO_FAR, (partition, log_start, boundary), move |_, state| {
+            // `ordered` is the metadata command that has led to this state of the model.
             let possible_loss = Delta::MayHaveLost(partition);
             let is_unclean_election =
-                state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(&possible_loss));
+                state.ordered.as_ref().is_some_and(|command| command.deltas.contains(&possible_loss));
             Some(boundary <= log_start || is_unclean_election)
         });
     }
 
-    /// Searches for the timestamp of a record that was read, or for an offset before `end`.
-    async fn check_search(&mut self, actor: &Actor, manager: &PartitionManager, end: Offset) {
-        if let Some(SampledRecord { partition, offset, time }) = self.sampled_record
-            && has_tombstones(actor, manager)
-            && actor.one_in(2)
+    /// Searches for the timestamp of a record that was read. The result may lie after the record only if that was deleted.
+    async fn search_by_time(&mut self, actor: &Actor, record: SampledRecord) {
+        let SampledRecord { partition, offset, time } = record;
+        let needs = self.needs.clone();
+        let result = if actor.one_in(2) {
+            let system_time = UNIX_EPOCH + Duration::from_secs(time.unix());
+            actor.call_with(needs, self.consumer.offset_at_time(system_time)).await
+        } else {
+            actor.call_with(needs, self.consumer.offset_at(time)).await
+        };
+        if let Ok(found_offset) = result
+            && offset < found_offset
+            && self.consumer.partition() == Some(partition)
         {
-            let needs = self.needs.clone();
-            let found_offset = if actor.one_in(2) {
-                let system_time = UNIX_EPOCH + Duration::from_secs(time.unix());
-                actor.call_with(needs, self.consumer.offset_at_time(system_time)).await
-            } else {
-                actor.call_with(needs, self.consumer.offset_at(time)).await
-            };
-            if let Ok(found_offset) = found_offset
-                && offset < found_offset
-                && self.consumer.partition() == Some(partition)
-            {
-                actor.report_response(ClientResponse::Skipped {
-                    partition,
-                    offset,
-                    time,
-                    found: found_offset,
-                });
-            }
-            return;
+            actor.report_response(ClientResponse::Skipped { partition, offset, time, found: found_offset });
         }
-        let target = Offset::new(actor.below(end.value() + 1));
+    }
+
+    /// Searches for the batch that contains a random offset up to `target_max`.
+    async fn search_by_offset(&mut self, actor: &Actor, target_max: Offset) {
+        let target = random_offset_up_to(actor, target_max);
+        // Set if the search visits the batch of the target.
         let mut target_batch_start = None;
         let search = self.consumer.find_offset(|batch| {
-            if (batch.first..batch.end()).contains(&target) {
-                target_batch_start.get_or_insert(batch.first);
+            if target_batch_start.is_none() && (batch.first..batch.end()).contains(&target) {
+                target_batch_start = Some(batch.first);
             }
             target < batch.end()
         });
@@ -238,7 +258,7 @@ impl CheckedConsumer {
         }
     }
 
-    /// Checks that the call which has just succeeded was about the topic of the consumer's position.
+    /// Checks that the last successful call has used the topic of the consumer's position, not a later one of that name.
     fn check_same_topic(&self, actor: &Actor) {
         let position_partition = self.consumer.position().map(RecordPosition::partition);
         if let Some(position_partition) = position_partition
@@ -252,7 +272,7 @@ impl CheckedConsumer {
         }
     }
 
-    async fn read(&mut self, actor: &Actor) {
+    async fn read_records(&mut self, actor: &Actor) {
         let result = if actor.one_in(10) {
             actor.call_with(self.needs.clone(), Consumer::next(&mut self.consumer)).await
         } else {
@@ -282,30 +302,35 @@ impl CheckedConsumer {
                 }
                 report_records(actor, partition, &records);
             }
+            // The position stays valid after denied access, a timeout or a damaged batch.
             Err(failure) if failure.denial().is_some() => {}
             Err(ConsumeFailure::TooLate(_) | ConsumeFailure::Damaged { .. }) => {}
-            Err(_) => {
-                self.expected_offset = None;
-                let discontinuity = self.consumer.skip_to_valid();
-                if !matches!(discontinuity, Some(Discontinuity::Deleted { .. })) {
-                    // The offset may belong to a newer record now.
-                    self.deletion_candidate = None;
-                }
-                match discontinuity {
-                    Some(Discontinuity::Deleted { start, .. }) => {
-                        actor.report_response(ClientResponse::Trimmed { partition, start })
-                    }
-                    Some(Discontinuity::Differs { .. }) => {
-                        // If the last seek was in a topic that has been replaced since, the mismatch is no divergence.
-                        let seek_partition = self.seek_partition.take();
-                        if seek_partition.is_none_or(|sought_partition| sought_partition == partition) {
-                            actor.report_response(ClientResponse::Diverged(partition));
-                        }
-                    }
-                    Some(_) => {}
-                    None => self.consumer.seek(StartAt::Earliest),
+            Err(_) => self.recover_position(actor, partition),
+        }
+    }
+
+    /// Moves the consumer to a valid position after a failed read, and reports the discontinuity that has caused it.
+    fn recover_position(&mut self, actor: &Actor, partition: PartitionId) {
+        self.expected_offset = None;
+        let discontinuity = self.consumer.skip_to_valid();
+        if !matches!(discontinuity, Some(Discontinuity::Deleted { .. })) {
+            // The candidate's offset may belong to a newer record now.
+            self.deletion_candidate = None;
+        }
+        match discontinuity {
+            Some(Discontinuity::Deleted { start, .. }) => {
+                actor.report_response(ClientResponse::Trimmed { partition, start })
+            }
+            Some(Discontinuity::Differs { .. }) => {
+                // An offset that was chosen for an earlier topic of this name need not exist in the current one.
+                let was_seek_in_replaced_topic =
+                    self.seek_partition.take().is_some_and(|seek_partition| seek_partition != partition);
+                if !was_seek_in_replaced_topic {
+                    actor.report_response(ClientResponse::Diverged(partition));
                 }
             }
+            Some(_) => {}
+            None => self.consumer.seek(StartAt::Earliest),
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Calls about consumer groups: reads any group, and joins, rewinds and deletes one of the generator's own.
+//!
+//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +9,7 @@ use rivven_cluster::client::{
     GroupEvent, GroupKeys, GroupOptions, GroupPositions, GroupSettings, RecordPosition, StartAt,
 };
 use rivven_cluster::id::Offset;
-use rivven_cluster::{GroupConsumer, PartitionManager};
+use rivven_cluster::{Client, GroupConsumer, PartitionManager};
 use tokio::time::timeout;
 
 use super::caller::{CallResult, Caller};
@@ -26,65 +28,77 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
     let group_name = actor.pick([GROUP_NAME, GENERATOR_GROUP])?;
     let group = GroupPositions::new(Arc::clone(&manager), group_name, FIRST_TOPIC);
-    let window = actor.linearization_window();
     // The group of the other programs gets only the first three choices, which read.
     let choice_count = if group_name == GENERATOR_GROUP { 8 } else { 3 };
     match actor.below(choice_count) {
-        0 => {
-            let committed = actor.call(group.committed()).await.ok()?;
-            actor.claim(window, committed, move |committed, state| {
-                Some(stored_positions(state, group_name)? == *committed)
-            });
-        }
-        1 => {
-            let members = actor.call(GroupPositions::members(&group)).await.ok()?;
-            actor.claim(window, members, move |members, state| {
-                let keys = GroupKeys::new(group_name, FIRST_TOPIC);
-                let entries = state.entries(&keys.members())?;
-                let expected_members = entries.iter().flat_map(|(_, entry)| keys.decode_member(&entry.value));
-                Some(expected_members.eq(members.iter().cloned()))
-            });
-        }
-        2 => {
-            let groups = actor.call(GroupPositions::list(client)).await.ok()?;
-            actor.claim(window, groups, move |groups, state| {
-                let listed_count = groups
-                    .iter()
-                    .filter(|(group, topic)| group == group_name && topic == FIRST_TOPIC)
-                    .count();
-                let expected_count = if stored_positions(state, group_name)?.is_empty() { 0 } else { 1 };
-                Some(listed_count == expected_count)
-            });
-        }
-        3 => delete(actor, &group).await?,
-        4 | 5 => rewind(actor, &group).await?,
-        _ => join_and_commit(actor, manager).await?,
+        0 => read_positions(actor, &group, group_name).await,
+        1 => list_members(actor, &group, group_name).await,
+        2 => list_groups(actor, client, group_name).await,
+        3 => delete(actor, &group).await,
+        4 | 5 => rewind(actor, &group).await,
+        _ => join_and_commit(actor, manager).await,
     }
+}
+
+async fn read_positions(actor: &Actor, group: &GroupPositions, group_name: &'static str) -> CallResult {
+    let window = actor.linearization_window();
+    let committed = actor.call(group.committed()).await.ok()?;
+    actor.claim(window, committed, move |committed, state| {
+        Some(stored_positions(state, group_name)? == *committed)
+    });
+    Some(())
+}
+
+async fn list_members(actor: &Actor, group: &GroupPositions, group_name: &'static str) -> CallResult {
+    let window = actor.linearization_window();
+    let members = actor.call(GroupPositions::members(group)).await.ok()?;
+    actor.claim(window, members, move |members, state| {
+        let keys = GroupKeys::new(group_name, FIRST_TOPIC);
+        let entries = state.entries(&keys.members())?;
+        let expected_members = entries.iter().filter_map(|(_, entry)| keys.decode_member(&entry.value).ok());
+        Some(expected_members.eq(members.iter().cloned()))
+    });
+    Some(())
+}
+
+/// Lists all groups. The one with this name must appear once if it has positions, and otherwise not at all.
+async fn list_groups(actor: &Actor, client: &Client, group_name: &'static str) -> CallResult {
+    let window = actor.linearization_window();
+    let groups = actor.call(GroupPositions::list(client)).await.ok()?;
+    actor.claim(window, groups, move |groups, state| {
+        let listed_count =
+            groups.iter().filter(|(name, topic)| name == group_name && topic == FIRST_TOPIC).count();
+        let expected_count = if stored_positions(state, group_name)?.is_empty() { 0 } else { 1 };
+        Some(listed_count == expected_count)
+    });
     Some(())
 }
 
 async fn delete(actor: &Actor, group: &GroupPositions) -> CallResult {
     let window = actor.linearization_window();
     let had_positions = actor.call(GroupPositions::delete(group)).await.ok()?;
+    // One state of the window is the one before the deletion.
     actor.claim(window, had_positions, |had_positions, state| {
-        Some(stored_positions(state, GENERATOR_GROUP)?.is_empty() != *had_positions)
+        let has_positions = !stored_positions(state, GENERATOR_GROUP)?.is_empty();
+        Some(has_positions == *had_positions)
     });
-    // Only partition 0 is checked: a member may add other partitions between the call's read and its deletions.
+    // Another state is the one after it. Only partition 0 is checked: a member may add other partitions between the
+    // call's read and its deletions.
     actor.claim(window, had_positions, |_, state| {
         Some(!stored_positions(state, GENERATOR_GROUP)?.contains_key(&0))
     });
     Some(())
 }
 
+/// Stores a random position for one of the first two partitions.
 async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
     let partition_number = actor.pick(0..2)?;
     let offset = Offset::new(actor.below(20));
     let start = actor.pick([StartAt::Earliest, StartAt::Latest, StartAt::Offset(offset)])?;
     let position =
         actor.call_with(group_needs(), GroupPositions::find(group, partition_number, start)).await.ok()?;
-    let has_requested_offset = start != StartAt::Offset(offset) || position.offset() == offset;
-    actor
-        .require(position.partition().number == partition_number && has_requested_offset, (start, &position));
+    let is_offset_valid = if start == StartAt::Offset(offset) { position.offset() == offset } else { true };
+    actor.require(position.partition().number == partition_number && is_offset_valid, (start, &position));
     if start == StartAt::Earliest {
         let partition = position.partition();
         actor.report_response(ClientResponse::Trimmed { partition, start: position.offset() });
@@ -95,30 +109,24 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
     Some(())
 }
 
-/// Joins the group, and commits one batch. A member that gets none in time is dropped without being closed.
+/// Joins the group, and commits one batch. If no batch arrives in time, the member is dropped without being closed.
 async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallResult {
     let window = actor.linearization_window();
     let settings = GroupSettings {
         lifetime: random_lifetime(actor),
         begins_at_end: actor.one_in(4),
+        // Whether a read fails if the log has diverged from the position.
         stops_at_difference: actor.one_in(2),
         ..GroupSettings::default()
     };
-    let mut options = GroupOptions::from(settings.clone());
-    options.stops_at_deletion = true;
     let mut member = if actor.one_in(3) {
-        actor
-            .call_with(
-                group_needs(),
-                GroupConsumer::join_with(manager, GENERATOR_GROUP, FIRST_TOPIC, options),
-            )
-            .await
-            .ok()?
+        let mut options = GroupOptions::from(settings);
+        options.stops_at_deletion = true;
+        let request = GroupConsumer::join_with(manager, GENERATOR_GROUP, FIRST_TOPIC, options);
+        actor.call_with(group_needs(), request).await.ok()?
     } else {
-        actor
-            .call_with(group_needs(), GroupConsumer::join(manager, GENERATOR_GROUP, FIRST_TOPIC, settings))
-            .await
-            .ok()?
+        let request = GroupConsumer::join(manager, GENERATOR_GROUP, FIRST_TOPIC, settings);
+        actor.call_with(group_needs(), request).await.ok()?
     };
     let mut subscription = GroupConsumer::subscribe(&member);
     let next_batch = timeout(
@@ -129,14 +137,18 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
     let partition = batch.position.partition();
     report_records(actor, partition, &batch.records);
 
-    let events = Vec::from_iter(core::iter::from_fn(|| subscription.try_recv().ok()));
-    actor.require(events.contains(&GroupEvent::Gained(partition.number)), &events);
-    let owned_partitions = GroupConsumer::partitions(&member);
-    actor.require(!member.owns(&batch) || owned_partitions.contains(&partition.number), &owned_partitions);
-    actor.require(
-        member.lag().keys().all(|partition_number| events.contains(&GroupEvent::Gained(*partition_number))),
-        member.lag(),
-    );
+    let mut events = Vec::new();
+    while let Ok(event) = subscription.try_recv() {
+        events.push(event);
+    }
+    let has_gained = |partition_number: u32| events.contains(&GroupEvent::Gained(partition_number));
+    actor.require(has_gained(partition.number), &events);
+    if member.owns(&batch) {
+        let owned_partitions = GroupConsumer::partitions(&member);
+        actor.require(owned_partitions.contains(&partition.number), &owned_partitions);
+    }
+    let lag_by_partition = member.lag();
+    actor.require(lag_by_partition.keys().copied().all(has_gained), &lag_by_partition);
     if actor.one_in(2) {
         member.finish();
     }
@@ -145,27 +157,24 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
     actor.call(GroupConsumer::close(member)).await.ok()
 }
 
+/// Claims that the generator's group has this position in one of the states of `window`.
 #[track_caller]
-fn claim_stored(actor: &Actor, when: When, position: RecordPosition) {
-    actor.claim(when, position, |position, state| {
-        let stored = stored_positions(state, GENERATOR_GROUP)?.remove(&position.partition().number).flatten();
-        Some(stored.is_some_and(|stored_position| {
-            (stored_position.partition(), stored_position.offset())
-                == (position.partition(), position.offset())
-        }))
+fn claim_stored(actor: &Actor, window: When, position: RecordPosition) {
+    actor.claim(window, position, |position, state| {
+        let positions = stored_positions(state, GENERATOR_GROUP)?;
+        let Some(Some(stored)) = positions.get(&position.partition().number) else { return Some(false) };
+        Some(stored.partition() == position.partition() && stored.offset() == position.offset())
     });
 }
 
 /// Returns the stored positions of a group in a state of the model, by partition number. Returns `None` if the model does
-/// not know them.
-fn stored_positions(state: &State, group: &str) -> Option<BTreeMap<u32, Option<RecordPosition>>> {
-    let keys = GroupKeys::new(group, FIRST_TOPIC);
-    let entries = state.entries(&keys.positions())?;
-    entries
-        .iter()
-        .map(|(key, entry)| {
-            let (_, _, partition_number) = GroupKeys::parse(key)?;
-            Some((partition_number, keys.decode_position(&entry.value).ok()?))
-        })
-        .collect()
+/// not know them. A partition whose key has an empty value has no position.
+fn stored_positions(state: &State, group_name: &str) -> Option<BTreeMap<u32, Option<RecordPosition>>> {
+    let keys = GroupKeys::new(group_name, FIRST_TOPIC);
+    let mut positions = BTreeMap::new();
+    for (key, entry) in state.entries(&keys.positions())? {
+        let (_group, _topic, partition_number) = GroupKeys::parse(&key)?;
+        positions.insert(partition_number, keys.decode_position(&entry.value).ok()?);
+    }
+    Some(positions)
 }

@@ -1,4 +1,6 @@
-//! Calls about single keys, and about the queues of the recipes.
+//! Calls about single keys, and about the queues of keys behind locks, elections and service registrations.
+//!
+//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
 //!
 //! The [coordination workload](crate::cluster::workload::coordination) has the transactions, watches and contended locks.
 
@@ -6,10 +8,11 @@ use bytes::Bytes;
 use rivven_cluster::client::{ClientError, ClientSession, Queue};
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Answer, Command, Entry, Range, TRANSACTIONS};
+use rivven_cluster::raft::Position;
 use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::timeout;
 
-use super::caller::{CallResult, Caller};
+use super::caller::{CallResult, Caller, may_have_written};
 use crate::cluster::app::formats::KEY_PREFIX;
 use crate::cluster::app::names::RECIPE_NAME;
 use crate::cluster::checkers::{State, When};
@@ -18,40 +21,52 @@ use crate::cluster::workload::actor::{Actor, Phase, random_lifetime};
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
     let key = Bytes::from(format!("{KEY_PREFIX}note {}", actor.below(2)));
-    let window = actor.linearization_window();
     match actor.below(12) {
-        0..4 => write(caller, key).await?,
-        4 => {
-            let existed = actor.call(Client::delete(client, key.clone())).await.ok()?;
-            // One state of the window is the one before the deletion, and one is after it.
-            let deleted_key = key.clone();
-            actor.claim(window, existed, move |existed, state| {
-                let is_absent = state.has_value(&deleted_key, None)?;
-                Some(is_absent != *existed)
-            });
-            actor.claim(window, existed, move |_, state| state.has_value(&key, None));
-        }
-        5 | 6 => {
-            let response = if actor.one_in(2) {
-                actor.call(Client::query(client, key.clone())).await.ok()?
-            } else {
-                actor.call(client.watch_query(key.clone())).await.ok()?
-            };
-            actor.claim(window, response, move |response, state| {
-                let Ok(Answer::Value(value)) = Answer::decode(&response.answer) else { return Some(false) };
-                Some(state.entry.at.index == response.applied && state.has_value(&key, value.as_ref())?)
-            });
-        }
-        7 => {
-            // Any earlier state may explain a success: the client remembers the level, even after a restore has lowered it.
-            actor.call(client.raise_feature_level()).await.ok()?;
-            actor.claim(When::ANY_SO_FAR, (), |(), state| {
-                Some(state.metadata.feature_level() >= TRANSACTIONS)
-            });
-        }
-        8 => take_lock(actor, client).await?,
-        _ => read_queue(actor, client).await?,
+        0..4 => write(caller, key).await,
+        4 => delete(actor, client, key).await,
+        5 | 6 => read(actor, client, key).await,
+        7 => raise_feature_level(actor, client).await,
+        8 => take_lock(actor, client).await,
+        _ => match actor.below(3) {
+            0 => read_election_leader(actor, client).await,
+            1 => read_service_instances(actor, client).await,
+            _ => read_lock_queue(actor, client).await,
+        },
     }
+}
+
+async fn delete(actor: &Actor, client: &Client, key: Bytes) -> CallResult {
+    let window = actor.linearization_window();
+    let existed = actor.call(Client::delete(client, key.clone())).await.ok()?;
+    // One state of the window is the one before the deletion, and one is after it.
+    let deleted_key = key.clone();
+    actor.claim(window, existed, move |existed, state| {
+        let is_present = !state.has_value(&deleted_key, None)?;
+        Some(is_present == *existed)
+    });
+    actor.claim(window, existed, move |_, state| state.has_value(&key, None));
+    Some(())
+}
+
+async fn read(actor: &Actor, client: &Client, key: Bytes) -> CallResult {
+    let window = actor.linearization_window();
+    let response = if actor.one_in(2) {
+        actor.call(Client::query(client, key.clone())).await.ok()?
+    } else {
+        actor.call(client.watch_query(key.clone())).await.ok()?
+    };
+    actor.claim(window, response, move |response, state| {
+        let Ok(Answer::Value(value)) = Answer::decode(&response.answer) else { return Some(false) };
+        let state_index = state.entry.at.index;
+        Some(state_index == response.applied && state.has_value(&key, value.as_ref())?)
+    });
+    Some(())
+}
+
+async fn raise_feature_level(actor: &Actor, client: &Client) -> CallResult {
+    actor.call(client.raise_feature_level()).await.ok()?;
+    // Any earlier state may explain a success: the client remembers the level, even after a restore has lowered it.
+    actor.claim(When::ANY_SO_FAR, (), |(), state| Some(state.metadata.feature_level() >= TRANSACTIONS));
     Some(())
 }
 
@@ -64,45 +79,56 @@ async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
     let window = actor.linearization_window();
     let write_result = match actor.below(5) {
         0 => actor.call(client.put(key.clone(), value.clone())).await,
-        1 => actor.call(Client::propose(client, command)).await.map(|applied| applied.at),
-        2 => actor
-            .call(ClientSession::propose(&*caller.session().await?, command))
-            .await
-            .map(|applied| applied.at),
+        1 => actor.call(Client::propose(client, command)).await.map(|committed| committed.at),
+        2 => {
+            let session = caller.session().await?;
+            actor.call(ClientSession::propose(&session, command)).await.map(|committed| committed.at)
+        }
         _ => {
             let session = caller.session().await?;
-            let client = ClientSession::client(&session);
-            let mut expected = actor.call(Client::get(client, key.clone())).await.ok()?;
-            // Sometimes it provokes a conflict.
-            if expected.is_some() && actor.one_in(3) {
-                expected = None;
-            }
-            let write_result =
-                actor.call(client.compare_and_set(key.clone(), expected.clone(), value.clone())).await;
-            if let Err(ClientError::Conflict(actual_value)) = write_result.clone() {
-                let key = key.clone();
-                actor.require(actual_value != expected, &actual_value);
-                actor.claim(window, actual_value, move |actual_value, state| {
-                    state.has_value(&key, actual_value.as_ref())
-                });
-            } else if let Ok(position) = &write_result {
-                let key = key.clone();
-                let previous_state = When::At(LogIndex::new(position.index.value() - 1));
-                actor.claim(previous_state, expected, move |expected, state| {
-                    state.has_value(&key, expected.as_ref())
-                });
-            }
-            write_result
+            compare_and_set(actor, ClientSession::client(&session), window, &key, &value).await?
         }
     };
+    if let Err(error) = &write_result {
+        caller.forget_session_if_expired(error);
+    }
     let when = match &write_result {
         Ok(position) => When::At(position.index),
-        Err(error) if caller.may_have_written(error) => return None,
+        Err(error) if may_have_written(error) => return None,
         Err(_) => When::Never,
     };
     // The value is unique, so no state may have it if the write has failed for certain.
     actor.claim(when, write_result, move |_, state| state.has_value(&key, Some(&value)));
     Some(())
+}
+
+/// Reads a key, and writes it with a compare-and-set. Returns the result of the write, or `None` if the read fails.
+async fn compare_and_set(
+    actor: &Actor,
+    client: &Client,
+    window: When,
+    key: &Bytes,
+    value: &Bytes,
+) -> Option<Result<Position, ClientError>> {
+    let mut expected_value = actor.call(Client::get(client, key.clone())).await.ok()?;
+    if expected_value.is_some() && actor.one_in(3) {
+        // Provokes a conflict.
+        expected_value = None;
+    }
+    let result = actor.call(client.compare_and_set(key.clone(), expected_value.clone(), value.clone())).await;
+    let key = key.clone();
+    if let Err(ClientError::Conflict(actual_value)) = result.clone() {
+        actor.require(actual_value != expected_value, &actual_value);
+        actor.claim(window, actual_value, move |actual_value, state| {
+            state.has_value(&key, actual_value.as_ref())
+        });
+    } else if let Ok(position) = &result {
+        let before_write = When::At(LogIndex::new(position.index.value() - 1));
+        actor.claim(before_write, expected_value, move |expected_value, state| {
+            state.has_value(&key, expected_value.as_ref())
+        });
+    }
+    Some(result)
 }
 
 /// Takes a lock that only the generator uses. Then releases it, or ends its lease.
@@ -113,75 +139,68 @@ async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
     let guard = actor.until_phase(Phase::WorkOver, lock_request).await?.ok()?;
     let fencing_token = guard.token();
     let lease = LockGuard::lease(&guard).clone();
+    // The holder's key is the first of the queue, and the index of its creation is the fencing token.
     actor.claim(window, fencing_token, |fencing_token, state| {
-        Some(
-            queue_entries(state, Queue::Lock, LOCK_NAME)?
-                .first()
-                .is_some_and(|first| first.created.value() == *fencing_token),
-        )
+        let queue = queue_entries(state, Queue::Lock, LOCK_NAME)?;
+        Some(queue.first().is_some_and(|holder| holder.created.value() == *fencing_token))
     });
-    let window = actor.linearization_window();
     if actor.one_in(2) {
+        let release_window = actor.linearization_window();
         actor.call(guard.release()).await.ok()?;
-        actor.claim(window, fencing_token, |fencing_token, state| {
-            Some(
-                queue_entries(state, Queue::Lock, LOCK_NAME)?
-                    .iter()
-                    .all(|entry| entry.created.value() != *fencing_token),
-            )
+        actor.claim(release_window, fencing_token, |fencing_token, state| {
+            let queue = queue_entries(state, Queue::Lock, LOCK_NAME)?;
+            Some(queue.iter().all(|entry| entry.created.value() != *fencing_token))
         });
     } else {
         actor.call(Lease::end(lease.clone())).await.ok()?;
-        let loss_signal = timeout(actor.timeout(), async {
-            tokio::join!(biased; Lease::lost(&lease), LockGuard::lost(&guard))
-        })
-        .await;
+        // Both the lease and the guard must signal the loss.
+        let both_lost = async { tokio::join!(biased; Lease::lost(&lease), LockGuard::lost(&guard)) };
+        let loss_signal = timeout(actor.timeout(), both_lost).await;
         actor.require(loss_signal.is_ok() && lease.remaining().is_none(), loss_signal);
     }
     Some(())
 }
 
-async fn read_queue(actor: &Actor, client: &Client) -> CallResult {
+async fn read_election_leader(actor: &Actor, client: &Client) -> CallResult {
     let window = actor.linearization_window();
-    match actor.below(3) {
-        0 => {
-            let leader = actor.call(client.leader(RECIPE_NAME)).await.ok()?;
-            actor.claim(window, leader, |leader, state| {
-                let candidates = queue_entries(state, Queue::Election, RECIPE_NAME)?;
-                let expected_leader =
-                    candidates.first().map(|first| (first.value.clone(), first.created.value()));
-                Some(expected_leader == *leader)
-            });
-        }
-        1 => {
-            let instances = actor.call(client.instances(RECIPE_NAME)).await.ok()?;
-            actor.claim(window, instances, |instances, state| {
-                Some(
-                    queue_entries(state, Queue::Service, RECIPE_NAME)?
-                        .iter()
-                        .map(|entry| &entry.value)
-                        .eq(instances),
-                )
-            });
-        }
-        _ => {
-            let places = actor.call(client.lock_places(RECIPE_NAME)).await.ok()?;
-            actor.claim(window, places, |places, state| {
-                // The shared places at the head of the queue hold the lock, or else the first place does.
-                let holder_count = places.iter().take_while(|place| place.is_shared).count().max(1);
-                let are_holders_first =
-                    places.iter().enumerate().all(|(rank, place)| place.holds == (rank < holder_count));
-                let expected_tokens = queue_entries(state, Queue::Lock, RECIPE_NAME)?
-                    .into_iter()
-                    .map(|entry| entry.created.value());
-                Some(expected_tokens.eq(places.iter().map(|place| place.token)) && are_holders_first)
-            });
-        }
-    }
+    let leader = actor.call(client.leader(RECIPE_NAME)).await.ok()?;
+    actor.claim(window, leader, |leader, state| {
+        let candidates = queue_entries(state, Queue::Election, RECIPE_NAME)?;
+        // A leader is reported as its value and its fencing token.
+        let expected_leader = candidates.first().map(|first| (first.value.clone(), first.created.value()));
+        Some(expected_leader == *leader)
+    });
     Some(())
 }
 
-/// Returns the entries of a queue in their order. A key without a session has no place in it.
+async fn read_service_instances(actor: &Actor, client: &Client) -> CallResult {
+    let window = actor.linearization_window();
+    let instances = actor.call(client.instances(RECIPE_NAME)).await.ok()?;
+    actor.claim(window, instances, |instances, state| {
+        let registrations = queue_entries(state, Queue::Service, RECIPE_NAME)?;
+        Some(registrations.iter().map(|entry| &entry.value).eq(instances))
+    });
+    Some(())
+}
+
+/// Reads the places in the queue of a lock: its holders, and then its waiters.
+async fn read_lock_queue(actor: &Actor, client: &Client) -> CallResult {
+    let window = actor.linearization_window();
+    let places = actor.call(client.lock_places(RECIPE_NAME)).await.ok()?;
+    actor.claim(window, places, |places, state| {
+        // The shared places at the head of the queue hold the lock, or else the first place does.
+        let shared_count = places.iter().take_while(|place| place.is_shared).count();
+        let holder_count = if shared_count == 0 { 1 } else { shared_count };
+        let are_holders_first =
+            places.iter().enumerate().all(|(rank, place)| place.holds == (rank < holder_count));
+        let queue = queue_entries(state, Queue::Lock, RECIPE_NAME)?;
+        let expected_tokens = queue.iter().map(|entry| entry.created.value());
+        Some(expected_tokens.eq(places.iter().map(|place| place.token)) && are_holders_first)
+    });
+    Some(())
+}
+
+/// Returns the entries of a queue in their order. A key without a session is not part of the queue.
 fn queue_entries(state: &State, queue: Queue, name: &str) -> Option<Vec<Entry>> {
     let entries = state.entries(&Range::prefix(queue.prefix(name)))?.into_iter().map(|(_, entry)| entry);
     let mut entries: Vec<Entry> = entries.filter(|entry| entry.session.is_some()).collect();

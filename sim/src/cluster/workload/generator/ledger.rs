@@ -1,4 +1,6 @@
 //! Calls of the typed clients: the commands, queries and timers of the built-in application.
+//!
+//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
 
 use core::time::Duration;
 
@@ -9,7 +11,7 @@ use rivven_cluster::state_machine::{DatabaseApi, Rules};
 use rivven_cluster::{Client, Replicated as _};
 use tokio::time::timeout;
 
-use super::caller::{CallResult, Caller};
+use super::caller::{CallResult, Caller, may_have_written};
 use crate::cluster::app::ledger::{Command, Ledger, Query};
 use crate::cluster::checkers::{Needs, State, When};
 use crate::cluster::observe::coverage::Mark;
@@ -20,7 +22,10 @@ const ALARM_DELAY_MS_MAX: u64 = 1000;
 /// The reply to `Query::NextAlarm` while no alarm is set.
 const NO_ALARM: u64 = 0;
 
-/// The messages of the ledger, as the client of a state on disk declares them.
+/// The second release of the ledger, which has all commands.
+type LatestLedger = Ledger<2>;
+
+/// Declares the ledger's commands and queries for [`Client::database`], the typed client of a state machine on disk.
 struct LedgerApi;
 
 impl DatabaseApi for LedgerApi {
@@ -30,76 +35,81 @@ impl DatabaseApi for LedgerApi {
     type Reply = u64;
 
     fn api_rules() -> Rules {
-        Ledger::<2>::rules()
+        LatestLedger::rules()
     }
 
     fn needs_version(command: &Command) -> u16 {
-        Ledger::<2>::needs(command)
+        LatestLedger::needs(command)
     }
 }
 
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
-    let ledger = &Client::typed::<Ledger<2>>(client);
+    let ledger = &Client::typed::<LatestLedger>(client);
     match actor.below(12) {
         0..6 => apply(caller).await?,
-        6 | 7 => _ = checked_query(actor, ledger, actor.draw(Query::draw)).await?,
-        8 | 9 => {
-            // Only a watch uses the argument of the query.
-            let seen_total = checked_query(actor, ledger, Query::Deposited(0)).await?;
-            let window = actor.linearization_window();
-            let query = Query::Deposited(seen_total);
-            let watch =
-                timeout(actor.random_millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
-            let Some(Ok(Ok(new_total))) = actor.until_phase(Phase::WorkOver, watch).await else {
-                return None;
-            };
-            actor.require(new_total != seen_total, new_total);
-            actor.claim(window, new_total, move |reply, state| is_expected_reply(*reply, &query, state));
+        6 | 7 => {
+            checked_query(actor, ledger, actor.draw(Query::draw)).await?;
         }
+        8 | 9 => watch_deposits(actor, ledger).await?,
         10 if actor.has_feature_level(TIMERS) => wait_for_alarm(actor, ledger).await?,
-        _ => {
-            let result = actor.call(ledger.query(&Query::Poison)).await;
-            actor.require(result.is_err(), &result);
-            if matches!(result, Err(ClientError::Rejected(Rejection::QueryPanicked(_)))) {
-                actor.hit(Mark::QueryPanicked);
-            }
-        }
+        _ => send_panicking_query(actor, ledger).await,
     }
     Some(())
 }
 
+/// Reads the total of all deposits, and waits for it to change.
+async fn watch_deposits(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>) -> CallResult {
+    // Only a watch uses the argument of the query.
+    let seen_total = checked_query(actor, ledger, Query::Deposited(0)).await?;
+    let window = actor.linearization_window();
+    let query = Query::Deposited(seen_total);
+    let watch = timeout(actor.random_millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
+    let Ok(Ok(new_total)) = actor.until_phase(Phase::WorkOver, watch).await? else { return None };
+    actor.require(new_total != seen_total, new_total);
+    actor.claim(window, new_total, move |reply, state| is_expected_reply(*reply, &query, state));
+    Some(())
+}
+
+async fn send_panicking_query(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>) {
+    let result = actor.call(ledger.query(&Query::Poison)).await;
+    actor.require(result.is_err(), &result);
+    if matches!(result, Err(ClientError::Rejected(Rejection::QueryPanicked(_)))) {
+        actor.hit(Mark::QueryPanicked);
+    }
+}
+
+/// Applies a random command with either kind of typed client, with or without a session.
 async fn apply(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     let client = &caller.client.clone();
-    let command = match actor.draw(Command::draw) {
-        _ if actor.shape().sets_alarms && actor.one_in(4) => Command::Alarm(actor.below(ALARM_DELAY_MS_MAX)),
-        Command::Deposit(account, _) => Command::Deposit(account, caller.next_unique_number().into()),
-        other @ (Command::Transfer(..)
-        | Command::Close(_)
-        | Command::Encode(_)
-        | Command::Alarm(_)
-        | Command::Scribble(_)) => other,
-    };
+    let mut command = actor.draw(Command::draw);
+    if actor.shape().sets_alarms && actor.one_in(4) {
+        command = Command::Alarm(actor.below(ALARM_DELAY_MS_MAX));
+    } else if let Command::Deposit(_, amount) = &mut command {
+        *amount = caller.next_unique_number().into();
+    }
     let session = if actor.one_in(3) { None } else { Some(caller.session().await?) };
     let request = async {
-        let is_typed = actor.one_in(2);
+        let uses_in_memory_api = actor.one_in(2);
         match &session {
-            None if is_typed => client.typed::<Ledger<2>>().apply_indexed(&command).await,
+            None if uses_in_memory_api => client.typed::<LatestLedger>().apply_indexed(&command).await,
             None => Client::database::<LedgerApi>(client).apply_indexed(&command).await,
-            Some(session) if is_typed => {
-                ClientSession::typed::<Ledger<2>>(session).apply_indexed(&command).await
+            Some(session) if uses_in_memory_api => {
+                ClientSession::typed::<LatestLedger>(session).apply_indexed(&command).await
             }
             Some(session) => ClientSession::database::<LedgerApi>(session).apply_indexed(&command).await,
         }
     };
     let result = actor.call(request).await;
-    if let Err(error) = &result
-        && caller.may_have_written(error)
-    {
-        return None;
+    if let Err(error) = &result {
+        caller.forget_session_if_expired(error);
+        if may_have_written(error) {
+            return None;
+        }
     }
     if let Ok((index, answer)) = result {
+        // The model keeps the last command of each state, with its index and its answer.
         let expected = Some((index, command.clone(), answer));
         actor.claim(When::At(index), expected, |expected, state| {
             Some(state.accounts.as_ref()?.last == *expected)
@@ -117,7 +127,8 @@ async fn apply(caller: &mut Caller) -> CallResult {
     Some(())
 }
 
-async fn checked_query(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>, query: Query) -> Option<u64> {
+/// Sends a query, and claims that the model explains the reply. Returns the reply, or `None` if the call fails.
+async fn checked_query(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>, query: Query) -> Option<u64> {
     let window = actor.linearization_window();
     let reply = actor.call(TypedClient::query(ledger, &query)).await.ok()?;
     actor.claim(window, (query, reply), |(query, reply), state| is_expected_reply(*reply, query, state));
@@ -130,16 +141,15 @@ fn is_expected_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
     if !matches!(query, Query::NextAlarm(_)) {
         return Some(accounts.ledger.query(query.clone()) == reply);
     }
-    // An alarm may ring late, but never early, and none is lost.
-    let next_deadline = accounts.deadlines.iter().find(|deadline| **deadline > state.time);
-    Some(
-        next_deadline
-            .is_none_or(|next_deadline| reply != NO_ALARM && Duration::from_millis(reply) <= *next_deadline),
-    )
+    // An alarm may ring late, so the reply may name an overdue one. But it must not skip an alarm that is not due yet.
+    let Some(next_deadline) = accounts.deadlines.iter().find(|deadline| **deadline > state.time) else {
+        return Some(true);
+    };
+    Some(reply != NO_ALARM && Duration::from_millis(reply) <= *next_deadline)
 }
 
-/// Waits until the next alarm has rung, which needs no other command.
-async fn wait_for_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> CallResult {
+/// Waits until the next alarm has rung. It must ring even if no client sends a command meanwhile.
+async fn wait_for_alarm(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>) -> CallResult {
     let next_deadline_ms = checked_query(actor, ledger, Query::NextAlarm(NO_ALARM)).await?;
     if next_deadline_ms == NO_ALARM {
         return None;
@@ -152,14 +162,14 @@ async fn wait_for_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> C
         actor.call(ledger.watch(&query)),
     );
     match actor.until_phase(Phase::WorkOver, watch).await? {
-        Ok(reply) => {
-            actor.claim(window, reply.ok()?, move |reply, state| is_expected_reply(*reply, &query, state))
+        Ok(result) => {
+            let reply = result.ok()?;
+            actor.claim(window, reply, move |reply, state| is_expected_reply(*reply, &query, state));
         }
-        Err(_) => actor.report_call(
-            began_ns,
-            Needs::Quorum,
-            Some(format!("the alarm for {next_deadline_ms} ms has not rung")),
-        ),
+        Err(_timed_out) => {
+            let failure = Some(format!("the alarm for {next_deadline_ms} ms has not rung"));
+            actor.report_call(began_ns, Needs::Quorum, failure);
+        }
     }
     Some(())
 }

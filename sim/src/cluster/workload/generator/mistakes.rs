@@ -1,4 +1,4 @@
-//! Calls that must fail in every state: those beyond its permissions, invalid ones, and oversized ones.
+//! Calls that must fail in every state: unauthorized ones, invalid ones, and oversized ones.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rivven_cluster::access::{Access, Grant, PolicyError, Principal, Resource, Revocation};
 use rivven_cluster::client::{ClientSession, NewTopic, ProducerSettings, StartAt};
 use rivven_cluster::id::{LogIndex, NodeId, Offset, PeerName};
-use rivven_cluster::node::{Limits, Reply, Request};
+use rivven_cluster::node::{Limits, Members, Reply, Request};
 use rivven_cluster::partition::metadata::{Command, FenceReason, Metadata};
 use rivven_cluster::partition::records::{OpaqueBatch, Record};
 use rivven_cluster::quic::AccessError;
@@ -26,7 +26,8 @@ const ANY_FORMAT: u8 = 1;
 /// An ID that no node of a run has.
 const UNKNOWN_NODE: u64 = 9999;
 
-/// The outcome of a call that must fail. The functions below return `None` if they could not make or judge their call.
+/// The outcome of a call that must fail. The functions below return `None` if they could not make their call, or if its
+/// outcome is unknown or permitted.
 struct Attempt {
     /// What was sent.
     description: String,
@@ -60,11 +61,11 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
     Some(())
 }
 
-/// Returns one of the members, and the address of the leader.
 async fn random_member_and_leader_address(actor: &Actor, client: &Client) -> Option<(NodeId, PeerName)> {
-    let members = client.members().await.ok()?;
-    let leader = members.members.iter().find(|member| Some(member.node) == members.leader)?;
-    Some((actor.pick(&members.members)?.node, leader.address.clone()?))
+    let Members { members, leader, .. } = client.members().await.ok()?;
+    let leader_status = members.iter().find(|member| Some(member.node) == leader)?;
+    let random_member = actor.pick(&members)?.node;
+    Some((random_member, leader_status.address.clone()?))
 }
 
 async fn send(client: &Client, address: &PeerName, request: Request) -> Option<Attempt> {
@@ -73,10 +74,11 @@ async fn send(client: &Client, address: &PeerName, request: Request) -> Option<A
     if reply == Reply::Unknown {
         return None;
     }
-    Some(Attempt::new(description, !matches!(reply, Reply::Rejected(_))))
+    let has_succeeded = !matches!(reply, Reply::Rejected(_));
+    Some(Attempt { description, has_succeeded })
 }
 
-/// Sends one of the requests of an operator without being one.
+/// Sends a request that needs an operator certificate, from a client that has none.
 async fn send_operator_request(actor: &Actor, client: &Client) -> Option<Attempt> {
     let (node, leader_address) = random_member_and_leader_address(actor, client).await?;
     let request = match actor.below(6) {
@@ -87,7 +89,8 @@ async fn send_operator_request(actor: &Actor, client: &Client) -> Option<Attempt
         2 => Request::HandOver { to: Some(node) },
         3 => Request::Entries { from: LogIndex::new(1), limit: 5 },
         4 => {
-            return Some(Attempt::new("a client's snapshot", client.snapshot(&leader_address).await.is_ok()));
+            let snapshot = client.snapshot(&leader_address).await;
+            return Some(Attempt::new("a client's snapshot", snapshot.is_ok()));
         }
         _ => {
             let uses = 1;
@@ -106,8 +109,10 @@ async fn request_invalid_membership(actor: &Actor, operator: &Client) -> Option<
         0 => Vec::new(),
         // Two steps for one node.
         1 => vec![Step::Demote(node), Step::Remove(node)],
+        // Steps for a node that is no member.
         2 => vec![Step::Demote(node), Step::Promote(unknown_node)],
         3 => vec![Step::Remove(unknown_node)],
+        // Steps that only the leader itself may take.
         4 => vec![Step::Suspend(node)],
         _ => vec![Step::AddLearner(unknown_node)],
     };
@@ -129,32 +134,36 @@ async fn propose_random_command(
 /// Draws a valid command that only an operator may send.
 fn operator_only_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let (node, record) = actor.pick(metadata.nodes())?;
-    let epoch = record.epoch;
-    let last_change = record.changed;
-    Some(match actor.below(2) {
-        0 => Command::FenceNode { node, epoch, seen: last_change, reason: FenceReason::Operator },
-        _ => Command::SetShare { node, seen: last_change, weight: 2, rack: None },
+    // `seen` is the index of the node's last change, without which the command would be stale.
+    let seen = record.changed;
+    Some(if actor.one_in(2) {
+        Command::FenceNode { node, epoch: record.epoch, seen, reason: FenceReason::Operator }
+    } else {
+        Command::SetShare { node, seen, weight: 2, rack: None }
     })
 }
 
 /// Draws a command that not even an operator may send, or that the metadata rejects.
 fn invalid_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
-    let (node, record) = actor.pick(metadata.nodes())?;
+    let (node, node_record) = actor.pick(metadata.nodes())?;
     Some(match actor.below(7) {
-        // Invalid names.
         0 => {
-            create_unreplicated(actor.pick(["", ".", "..", "a b", "ä", &"a".repeat(250)])?, vec![vec![node]])
+            let overlong_name = "a".repeat(250);
+            let invalid_name = actor.pick(["", ".", "..", "a b", "ä", &overlong_name])?;
+            create_unreplicated(invalid_name, vec![vec![node]])
         }
-        // No partitions, a duplicate replica, and a replica on an unknown node.
+        // The replicas of each partition: no partitions, a duplicate replica, and a replica on an unknown node.
         1 => create_unreplicated("blunder", Vec::new()),
         2 => create_unreplicated("blunder", vec![vec![node, node]]),
         3 => create_unreplicated("blunder", vec![vec![node_id(UNKNOWN_NODE)]]),
-        4 => Command::SetShare { node, seen: record.changed, weight: 0, rack: None },
+        // A weight must be positive.
+        4 => Command::SetShare { node, seen: node_record.changed, weight: 0, rack: None },
         // Only the controller finishes a plan.
         5 => Command::FinishPlan { plan: metadata.plan()?.id },
         _ => {
-            let (partition, record) = actor.pick(metadata.all_partitions())?;
-            Command::StartReassignment { partition, epoch: record.epoch, target: vec![node_id(UNKNOWN_NODE)] }
+            let (partition, partition_record) = actor.pick(metadata.all_partitions())?;
+            let target = vec![node_id(UNKNOWN_NODE)];
+            Command::StartReassignment { partition, epoch: partition_record.epoch, target }
         }
     })
 }
@@ -179,19 +188,21 @@ async fn use_ended_session(actor: &Actor, client: &Client) -> Option<Attempt> {
 
 async fn request_invalid_policy(actor: &Actor, client: &Client) -> Option<Attempt> {
     let operator = Principal::from(node::Caller::Operator);
-    let oversized_grant = Grant::new(Access::Read, Resource::Key, "a".repeat(5000));
     let (description, expected_error, result) = match actor.below(4) {
         0 => {
-            ("restricting the operator", PolicyError::NotAClient, client.restrict(operator, Vec::new()).await)
+            let no_grants = Vec::new();
+            let result = client.restrict(operator, no_grants).await;
+            ("restricting the operator", PolicyError::NotAClient, result)
         }
         1 => {
-            ("revoking the operator", PolicyError::OwnAccess, client.revoke(Revocation::Name(operator)).await)
+            let result = client.revoke(Revocation::Name(operator)).await;
+            ("revoking the operator", PolicyError::OwnAccess, result)
         }
         2 => {
             let node = node_id(1);
             let result = client.revoke(Revocation::Name(node::Caller::Node(node).into())).await;
             if result.is_ok() {
-                // That is allowed for a node that is no member.
+                // The revocation is valid if the node was not a member at some time.
                 actor.claim(When::ANY_SO_FAR, node, |node, state| {
                     Some(!state.members.contains(*node) && !state.members.suspended().contains_key(node))
                 });
@@ -199,13 +210,14 @@ async fn request_invalid_policy(actor: &Actor, client: &Client) -> Option<Attemp
             }
             ("revoking a node", PolicyError::Member(node), result)
         }
-        _ => (
-            "a grant for a long prefix",
-            PolicyError::TooLarge,
-            client.restrict("absent.client".parse().ok()?, vec![oversized_grant]).await,
-        ),
+        _ => {
+            let oversized_grant = Grant::new(Access::Read, Resource::Key, "a".repeat(5000));
+            let result = client.restrict("absent.client".parse().ok()?, vec![oversized_grant]).await;
+            ("a grant for a long prefix", PolicyError::TooLarge, result)
+        }
     };
     if let Err(AccessError::Refused(error)) = &result {
+        // The cluster may not have the feature level of access control yet.
         actor.require([expected_error, PolicyError::FeatureLevel].contains(error), (description, error));
     }
     Some(Attempt::new(description, result.is_ok()))
@@ -219,25 +231,35 @@ async fn misuse_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Option<A
     let offset_beyond_end = Offset::new(actor.pick([1 << 40, u64::MAX])?);
     let mut consumer =
         Consumer::new(Arc::clone(&manager), &topic, partition_number, StartAt::Offset(offset_beyond_end));
-    let empty_batch = OpaqueBatch::new(ANY_FORMAT, 0, "");
-    let invalid_count = actor.pick([0, u32::MAX])?;
-    let (description, has_succeeded) = match actor.below(7) {
-        0 => (
-            "a record for an unknown partition",
-            producer.send_to(u32::MAX, record_of_length(1)).await.is_ok(),
-        ),
-        1 => ("a record of 16 MiB", Producer::send(&producer, record_of_length(16 << 20)).await.is_ok()),
-        2 => ("a batch without records", producer.send_batch(partition_number, empty_batch).await.is_ok()),
-        3 => ("a read beyond the end", consumer.next().await.is_ok()),
-        4 => ("a deletion beyond the end", consumer.delete_before(offset_beyond_end).await.is_ok()),
-        5 => (
-            "adding an invalid number of partitions",
-            manager.add_partitions(&topic, invalid_count).await.is_ok(),
-        ),
-        _ => (
-            "a topic with an invalid number of partitions",
-            manager.create_topic(NewTopic::new("blunder", invalid_count)).await.is_ok(),
-        ),
-    };
-    Some(Attempt::new(description, has_succeeded))
+    let invalid_partition_count = actor.pick([0, u32::MAX])?;
+    Some(match actor.below(7) {
+        0 => {
+            let unknown_partition = u32::MAX;
+            let result = producer.send_to(unknown_partition, record_of_length(1)).await;
+            Attempt::new("a record for an unknown partition", result.is_ok())
+        }
+        1 => {
+            let result = Producer::send(&producer, record_of_length(16 << 20)).await;
+            Attempt::new("a record of 16 MiB", result.is_ok())
+        }
+        2 => {
+            let record_count = 0;
+            let empty_batch = OpaqueBatch::new(ANY_FORMAT, record_count, Bytes::new());
+            let result = producer.send_batch(partition_number, empty_batch).await;
+            Attempt::new("a batch without records", result.is_ok())
+        }
+        3 => Attempt::new("a read beyond the end", consumer.next().await.is_ok()),
+        4 => {
+            let result = consumer.delete_before(offset_beyond_end).await;
+            Attempt::new("a deletion beyond the end", result.is_ok())
+        }
+        5 => {
+            let result = manager.add_partitions(&topic, invalid_partition_count).await;
+            Attempt::new("adding an invalid number of partitions", result.is_ok())
+        }
+        _ => {
+            let result = manager.create_topic(NewTopic::new("blunder", invalid_partition_count)).await;
+            Attempt::new("a topic with an invalid number of partitions", result.is_ok())
+        }
+    })
 }

@@ -1,11 +1,16 @@
 //! The generator of calls: draws from the API of clients and operators, with their options and in any order.
 //!
-//! A result becomes a claim, which the model of the committed log checks. A [`Role`] is only a set of weights for the
-//! subjects. While faults occur, callers also abandon calls, and replace their clients.
+//! Each call is about a [`Subject`], and the [`Role`] of a program is only a set of weights for the subjects. While faults
+//! occur, programs also abandon calls, and replace their clients.
 //!
-//! Some state between a call and its return must explain its result, and a write of a key, a deposit or the settings of
-//! a topic that has failed for certain must take effect in none. Records are compared with the committed log of their
-//! partition. A test fails if a public method of a client type has no caller in a workload.
+//! A result becomes a [claim](Actor::claim), which the checkers compare with a model of the committed log:
+//!
+//! - Some state between a call and its return must explain its result.
+//! - A write of a key, a deposit or a change of a topic that has failed for certain must take effect in no state.
+//! - Records must match the committed log of their partition.
+//!
+//! A test fails if a public method of a client type has no caller in a workload. It searches the sources, so a call of a
+//! method with an ambiguous name spells out the type, as in `Consumer::next(&mut consumer)`.
 
 mod access;
 mod caller;
@@ -30,10 +35,11 @@ use self::consumers::Consumers;
 use super::actor::{Actor, Phase};
 use crate::cluster::scenario::conditions::{Program, Traffic};
 
-/// Number of administrators. A call that hangs stops only one of them, and they overtake each other.
+/// Number of administrators. With several, their changes race, and a call that hangs does not stop all changes.
 pub(super) const ADMINISTRATOR_COUNT: u64 = 3;
 
-/// Time in milliseconds before which some runs must have no transaction, so that the store has no history yet.
+/// Time before which the generator sends no transaction. The first one starts the change history of the key-value
+/// store, and some runs must begin without that history.
 const FIRST_TRANSACTION_AT_MS: u64 = 3000;
 
 /// The mix of calls that a program makes.
@@ -44,10 +50,14 @@ pub(super) enum Role {
     Consumer(Arc<PartitionManager>),
     /// A client of the ledger.
     LedgerClient,
-    /// A client or an operator with a random subset of all subjects. Those of the state machine need the built-in one.
-    Explorer { is_built_in: bool },
+    /// A client or an operator with a random subset of all subjects.
+    Explorer {
+        /// Whether the cluster runs the built-in application, which the calls about keys, groups and the ledger need.
+        is_built_in: bool,
+    },
 }
 
+/// A part of the API.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Subject {
     TopicChanges,
@@ -63,11 +73,13 @@ enum Subject {
 }
 
 impl Role {
-    /// Returns its subjects, each as often as it is to be drawn.
+    /// Returns the role's subjects, each repeated according to its weight.
     fn subjects(&self, actor: &Actor) -> Vec<Subject> {
         match self {
             Role::Administrator => {
-                [&[Subject::TopicChanges; 10][..], &[Subject::TopicReads, Subject::Nodes]].concat()
+                let mut subjects = vec![Subject::TopicChanges; 10];
+                subjects.extend([Subject::TopicReads, Subject::Nodes]);
+                subjects
             }
             Role::Consumer(_) => vec![Subject::Records],
             Role::LedgerClient => vec![Subject::Ledger],
@@ -80,14 +92,16 @@ impl Role {
         let shape = actor.shape();
         let has_topics = shape.has_partitions();
         let has_keys = is_built_in && shape.uses_transactions();
+        let has_ledger = is_built_in && shape.program != Program::Map;
+        // The nodes that join after a recovery have IDs that an operator has chosen, which rules out join tokens.
+        let allows_tokens = shape.successors == 0;
         let candidates = [
             (Subject::TopicReads, has_topics),
             (Subject::Records, has_topics),
             (Subject::Groups, has_topics && has_keys),
             (Subject::Keys, has_keys),
-            (Subject::Ledger, is_built_in && shape.program != Program::Map),
-            // Successors have IDs that an operator has chosen, which does not go together with tokens.
-            (Subject::Tokens, shape.successors == 0),
+            (Subject::Ledger, has_ledger),
+            (Subject::Tokens, allows_tokens),
             (Subject::Access, true),
         ];
         let mut subjects = vec![Subject::Nodes];
@@ -107,6 +121,7 @@ impl Role {
     /// Returns the longest delay between two calls, in milliseconds.
     fn delay_ms_max(&self, caller: &Caller) -> u64 {
         match self {
+            // Administrators slow down once a topic exists. Their total rate does not depend on their number.
             Role::Administrator if caller.knows_topics() => 800 * ADMINISTRATOR_COUNT,
             Role::Administrator | Role::Explorer { .. } => 400,
             Role::Consumer(_) => 120,
@@ -123,6 +138,7 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
         let is_operator = match role {
             Role::Administrator => true,
             Role::Consumer(_) | Role::LedgerClient => false,
+            // Three of four explorers are operators.
             Role::Explorer { .. } => !actor.one_in(4),
         };
         let shared_manager =
@@ -145,14 +161,15 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
     })
 }
 
-/// Makes one call about a subject, unless the run leaves that alone for now.
+/// Makes one call about a subject, unless the run has no such calls at this time.
 async fn call(subject: Subject, caller: &mut Caller, consumers: &mut Consumers) {
     let actor = &caller.actor;
     let traffic = if subject == Subject::Records { Traffic::Records } else { Traffic::Log };
     if !actor.is_active(traffic) {
         return;
     }
-    match subject {
+    // A call that ends early needs no handling.
+    _ = match subject {
         Subject::Groups | Subject::Keys if actor.millis_elapsed() < FIRST_TRANSACTION_AT_MS => None,
         Subject::Mistakes if actor.phase() > Phase::Faults => None,
         Subject::TopicChanges => topics::change(caller).await,

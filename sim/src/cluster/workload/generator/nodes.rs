@@ -1,4 +1,6 @@
-//! Calls about the members, and those that go to one node.
+//! Calls about the Raft membership, and calls that address one node.
+//!
+//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -13,41 +15,56 @@ use tokio::time::timeout;
 
 use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::{Exemption, Needs, State, When};
-use crate::cluster::workload::actor::WorkloadEvent;
+use crate::cluster::workload::actor::{Actor, WorkloadEvent};
 
+/// Lists the members. Then transfers the leadership, or calls one of them.
 pub(super) async fn call(caller: &Caller) -> CallResult {
     let Caller { actor, client, .. } = caller;
-    let members = if actor.one_in(3) {
+    let listing = if actor.one_in(3) {
         actor.call(Client::members(client)).await.ok()?
     } else {
         actor.call(client.members_of_any_node()).await.ok()?
     };
-    // A learner may not have started yet, and in a `Trial` each call must succeed.
-    let is_eligible = |member: &&MemberStatus| member.part != Part::Learner || actor.shape().trial.is_none();
-    let MemberStatus { node, address, .. } = actor.pick(members.members.iter().filter(is_eligible))?.clone();
-    let when = match members.members.iter().filter_map(|member| member.matched).max() {
+    // A learner may not have started yet, so it is avoided if the run demands that each call succeeds.
+    let may_calls_fail = actor.shape().trial.is_none();
+    let candidates = listing.members.iter().filter(|member| may_calls_fail || member.part != Part::Learner);
+    let MemberStatus { node, address, .. } = actor.pick(candidates)?.clone();
+    // The listing may be stale. A leader's has match indexes, which show the branch of the log that it belongs to.
+    let when = match listing.members.iter().filter_map(|member| member.matched).max() {
         Some(match_index) => When::InBranchOf(match_index),
         None => When::ANY_SO_FAR,
     };
-    actor.claim(when, members, |members, state| Some(agrees_with_model(members, state)));
+    actor.claim(when, listing, |listing, state| Some(agrees_with_model(listing, state)));
     if actor.injects_fault_one_in(12) {
-        let target = actor.one_in(2).then_some(node);
-        let leader = actor.call(client.transfer_leadership(target)).await.ok()?;
-        let may_be_any_node = target.is_none() && caller.is_operator;
-        actor.require(leader.is_some() && (leader == target || may_be_any_node), leader);
-        return Some(());
+        return transfer_leadership(caller, node).await;
     }
-    call_node(caller, node, &address?).await
+    let address = address?;
+    call_node(caller, node, &address).await
 }
 
-fn agrees_with_model(members: &Members, state: &State) -> bool {
-    let has_expected_role =
-        |member: &MemberStatus| (member.part == Part::Learner) != state.members.is_voter(member.node);
-    let nodes: BTreeSet<NodeId> = members.members.iter().map(|member| member.node).collect();
-    nodes == state.members.members().collect()
-        && members.is_joint == state.members.is_joint()
-        && members.members.iter().all(has_expected_role)
-        && members.removed.iter().eq(state.members.removed())
+fn agrees_with_model(listing: &Members, state: &State) -> bool {
+    let has_expected_role = |member: &MemberStatus| {
+        let is_listed_as_voter = member.part != Part::Learner;
+        is_listed_as_voter == state.members.is_voter(member.node)
+    };
+    let listed_nodes: BTreeSet<NodeId> = listing.members.iter().map(|member| member.node).collect();
+    listed_nodes == state.members.members().collect()
+        && listing.is_joint == state.members.is_joint()
+        && listing.members.iter().all(has_expected_role)
+        && listing.removed.iter().eq(state.members.removed())
+}
+
+/// Transfers the leadership to `node`, or to a voter that the leader chooses.
+async fn transfer_leadership(caller: &Caller, node: NodeId) -> CallResult {
+    let Caller { actor, client, .. } = caller;
+    let target = actor.one_in(2).then_some(node);
+    let new_leader = actor.call(client.transfer_leadership(target)).await.ok()?;
+    let is_expected = match target {
+        Some(_) => new_leader == target,
+        None => new_leader.is_some() && caller.is_operator,
+    };
+    actor.require(is_expected, new_leader);
+    Some(())
 }
 
 async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallResult {
@@ -60,48 +77,68 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
             actor.require(status.node >= node, status);
         }
         1 => {
-            let response = actor.call_with(needs, client.state_machine_status(address)).await.ok()?;
-            let status = response?;
+            let Ok(Some(status)) = actor.call_with(needs, client.state_machine_status(address)).await else {
+                return None;
+            };
+            // The model must have a state at the applied index.
             actor
                 .claim(When::At(status.applied), status, |status, _| Some(status.snapshot <= status.applied));
         }
-        2 | 3 => {
-            let log_end = actor.progress().last_index.next().value();
-            // Reads near the end of the log, or anywhere in it.
-            let distance_max = actor.pick([50, log_end + 1])?;
-            let from = LogIndex::new(log_end.saturating_sub(actor.below(distance_max)));
-            let limit = actor.pick([0, 1, 5])?;
-            let entries = caller
-                .check_privileged(actor.call_with(needs, client.entries(address, from, limit)).await)?;
-            let are_consecutive =
-                entries.is_sorted_by(|previous, next| previous.at.index.next() == next.at.index);
-            actor.require(entries.len() <= to_usize(limit) && are_consecutive, &entries);
-            for entry in entries {
-                actor.claim(When::At(entry.at.index), entry, move |entry, state| {
-                    Some(from <= entry.at.index && state.entry == *entry)
-                });
-            }
-        }
-        4 => {
-            // A node without free space, or without a readable state, never completes it.
-            let request = timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address)));
-            let Ok(result) = request.await else {
-                actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot));
-                return None;
-            };
-            let index = caller.check_privileged(result)?;
-            actor.claim(When::Since(index), index, |index, state| Some(*index <= state.entry.at.index));
-        }
+        2 | 3 => read_entries(caller, needs, address).await?,
+        4 => take_snapshot(caller, needs, address).await?,
         5 => {
-            // No simulated node writes files of flight recordings.
+            // A simulated node cannot write its flight recording to a file.
             let flight_result = actor.call_with(needs, client.write_flight(address)).await;
             actor.require(flight_result.is_err(), flight_result);
         }
         _ => {
             // This client has no node in its process.
-            let local_result = Client::query_local(client, LogIndex::default(), Bytes::new()).await;
+            let any_index = LogIndex::default();
+            let any_query = Bytes::new();
+            let local_result = Client::query_local(client, any_index, any_query).await;
             actor.require(matches!(local_result, Err(ClientError::Unavailable(_))), local_result);
         }
     }
+    Some(())
+}
+
+/// Reads a few entries of a node's Raft log.
+async fn read_entries(caller: &Caller, needs: Needs, address: &PeerName) -> CallResult {
+    let Caller { actor, client, .. } = caller;
+    let from = random_log_index(actor);
+    let entries_max = actor.pick([0, 1, 5])?;
+    let result = actor.call_with(needs, client.entries(address, from, entries_max)).await;
+    let entries = caller.check_privileged(result)?;
+    let are_consecutive =
+        entries.array_windows().all(|[previous, next]| previous.at.index.next() == next.at.index);
+    actor.require(entries.len() <= to_usize(entries_max) && are_consecutive, &entries);
+    for entry in entries {
+        actor.claim(When::At(entry.at.index), entry, move |entry, state| {
+            Some(from <= entry.at.index && state.entry == *entry)
+        });
+    }
+    Some(())
+}
+
+/// Draws an index near the end of the log, or anywhere in it.
+fn random_log_index(actor: &Actor) -> LogIndex {
+    let next_index = actor.progress().last_index.next().value();
+    let distance_bound = actor.pick([50, next_index + 1]).expect("there are two");
+    LogIndex::new(next_index.saturating_sub(actor.below(distance_bound)))
+}
+
+async fn take_snapshot(caller: &Caller, needs: Needs, address: &PeerName) -> CallResult {
+    let Caller { actor, client, .. } = caller;
+    // A node without free space, or without a readable state, never completes the snapshot.
+    let request = timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address)));
+    let Ok(result) = request.await else {
+        actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot));
+        return None;
+    };
+    let snapshot_index = caller.check_privileged(result)?;
+    // The snapshot includes only committed entries.
+    actor.claim(When::Since(snapshot_index), snapshot_index, |snapshot_index, state| {
+        Some(*snapshot_index <= state.entry.at.index)
+    });
     Some(())
 }

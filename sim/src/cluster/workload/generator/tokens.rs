@@ -1,4 +1,6 @@
 //! Creates, lists and revokes join tokens. The [procedures](crate::cluster::workload::procedures) use them for new hosts.
+//!
+//! The closure of a claim says whether a state of the model explains a result; `None` if it cannot tell.
 
 use core::time::Duration;
 
@@ -7,67 +9,91 @@ use rivven_cluster::quic::{JoinRefusal, TokenError, TokenStatus};
 use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::{State, When};
 
-/// Number of tokens that one caller creates. A cluster with 64 valid ones would refuse those of the procedures.
+/// Number of tokens that one caller creates. A cluster keeps at most 64 valid tokens, and the procedures need some.
 const TOKENS_PER_CALLER_MAX: usize = 10;
 
-/// Time by which the clock of a leader can be ahead of the time in its log. No run is longer.
+/// Upper bound on how far a leader's clock is ahead of the cluster time in its log: the length of the longest run.
 const CLOCK_LEAD_SECONDS_MAX: u64 = 600;
 
 /// An ID that no token has, in all likelihood.
 const UNKNOWN_TOKEN_ID: &str = "00000000";
 
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
+    let may_create = caller.tokens.len() < TOKENS_PER_CALLER_MAX;
+    match caller.actor.below(8) {
+        0..3 if may_create => create(caller).await,
+        0..5 => revoke(caller).await,
+        5 => list_stale(caller).await,
+        6 => list_pending_joins(caller).await,
+        _ => list(caller).await,
+    }
+}
+
+async fn create(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
     let window = actor.linearization_window();
-    match actor.below(8) {
-        0..3 if caller.tokens.len() < TOKENS_PER_CALLER_MAX => {
-            let uses = actor.pick([0, 1, 2, u32::MAX])?;
-            let lifetime = actor.pick([
-                Duration::ZERO,
-                actor.random_millis(1, 4000),
-                Duration::from_secs(3600),
-                Duration::MAX,
-            ])?;
-            let token = caller.check_privileged(actor.call(client.create_token(uses, lifetime)).await)?;
-            actor.claim(window, token.id(), move |id, state| {
-                let expires = state.time.saturating_add(lifetime);
-                let token = state.tokens.as_ref()?.token(id);
-                Some(token.is_some_and(|token| token.uses_left == uses && token.expires == expires))
-            });
-            caller.tokens.push(token);
+    let uses = actor.pick([0, 1, 2, u32::MAX])?;
+    let lifetimes = [Duration::ZERO, actor.random_millis(1, 4000), Duration::from_secs(3600), Duration::MAX];
+    let lifetime = actor.pick(lifetimes)?;
+    let token = caller.check_privileged(actor.call(client.create_token(uses, lifetime)).await)?;
+    actor.claim(window, token.id(), move |id, state| {
+        let expires = state.time.saturating_add(lifetime);
+        let stored_token = state.tokens.as_ref()?.token(id);
+        Some(stored_token.is_some_and(|stored| stored.uses_left == uses && stored.expires == expires))
+    });
+    caller.tokens.push(token);
+    Some(())
+}
+
+/// Revokes one of the caller's tokens, or an unknown token if it has none.
+async fn revoke(caller: &Caller) -> CallResult {
+    let Caller { actor, client, .. } = caller;
+    let window = actor.linearization_window();
+    let id = match actor.pick(&caller.tokens) {
+        Some(token) => token.id(),
+        None => UNKNOWN_TOKEN_ID.to_owned(),
+    };
+    // The token's flag `is_revoked` after the call; `None` if the cluster does not know the token.
+    let expected_flag = match actor.call(client.revoke_token(&id)).await {
+        Err(TokenError::Refused(JoinRefusal::Unknown(_))) => None,
+        result => {
+            caller.check_privileged(result)?;
+            Some(true)
         }
-        0..5 => {
-            let id = actor.pick(&caller.tokens).map_or(UNKNOWN_TOKEN_ID.to_owned(), |token| token.id());
-            // Whether the token is revoked now, or `None` if the cluster does not know it.
-            let expected_is_revoked = match actor.call(client.revoke_token(&id)).await {
-                Err(TokenError::Refused(JoinRefusal::Unknown(_))) => None,
-                result => {
-                    caller.check_privileged(result)?;
-                    Some(true)
-                }
-            };
-            actor.claim(window, expected_is_revoked, move |expected_is_revoked, state| {
-                Some(state.tokens.as_ref()?.token(&id).map(|token| token.is_revoked) == *expected_is_revoked)
-            });
-        }
-        5 => {
-            let stale_tokens = caller.check_privileged(actor.call(client.stale_tokens()).await)?;
-            actor.require(stale_tokens.is_empty() || actor.shape().renews_certificates, stale_tokens);
-        }
-        6 => {
-            for join in actor.call(client.pending_joins()).await.ok()? {
-                actor.claim(When::ANY_SO_FAR, join, |join, state| {
-                    let mut tokens = state.tokens.as_ref()?.tokens.values();
-                    Some(tokens.any(|token| token.admitted.contains(&join.node.value())))
-                });
-            }
-        }
-        _ => {
-            let listed_tokens = caller.check_privileged(actor.call(client.tokens()).await)?;
-            actor
-                .claim(window, listed_tokens, |listed_tokens, state| agrees_with_model(listed_tokens, state));
-        }
+    };
+    actor.claim(window, expected_flag, move |expected_flag, state| {
+        let stored_token = state.tokens.as_ref()?.token(&id);
+        Some(stored_token.map(|stored| stored.is_revoked) == *expected_flag)
+    });
+    Some(())
+}
+
+/// Lists the tokens of an earlier CA, which exist only if the run rotates the CA.
+async fn list_stale(caller: &Caller) -> CallResult {
+    let Caller { actor, client, .. } = caller;
+    let stale_tokens = caller.check_privileged(actor.call(client.stale_tokens()).await)?;
+    actor.require(stale_tokens.is_empty() || actor.shape().renews_certificates, stale_tokens);
+    Some(())
+}
+
+/// Lists the pending joins. A token must have admitted the node of each.
+async fn list_pending_joins(caller: &Caller) -> CallResult {
+    let Caller { actor, client, .. } = caller;
+    let pending_joins = actor.call(client.pending_joins()).await.ok()?;
+    for join in pending_joins {
+        actor.claim(When::ANY_SO_FAR, join, |join, state| {
+            let model = state.tokens.as_ref()?;
+            Some(model.tokens.values().any(|token| token.admitted.contains(&join.node.value())))
+        });
     }
+    Some(())
+}
+
+async fn list(caller: &Caller) -> CallResult {
+    let Caller { actor, client, .. } = caller;
+    let window = actor.linearization_window();
+    let listed_tokens = caller.check_privileged(actor.call(client.tokens()).await)?;
+    actor.claim(window, listed_tokens, |listed_tokens, state| agrees_with_model(listed_tokens, state));
     Some(())
 }
 

@@ -1,7 +1,7 @@
 //! Changes the metadata, with a command or through the partition manager.
 //!
-//! Each result becomes a [claim](Actor::claim): a closure that says whether a state of the model explains the result. In
-//! such a state, `ordered` is the metadata command of its log entry, with the outcome.
+//! Each result becomes a [claim](Actor::claim): a closure that says whether a state of the model explains the result, or
+//! returns `None` if it cannot tell. `state.ordered` is the metadata command that has led to the state, with its outcome.
 #![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use std::collections::BTreeSet;
@@ -20,15 +20,15 @@ use crate::cluster::checkers::model::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES};
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::actor::{Actor, Phase};
 use crate::cluster::workload::admin::{REPLICAS_MAX, create, create_large, draw_command};
-use crate::cluster::workload::generator::caller::{CallResult, Caller};
+use crate::cluster::workload::generator::caller::{CallResult, Caller, may_have_written};
 
 /// Makes a random change. Does nothing once all nodes are healed, so that the cluster can settle.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the manager has no method for the others")]
 pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     // Thousands of partitions take longer to settle.
-    let needs_time_to_settle =
-        actor.shape().has_many_partitions() && actor.millis_elapsed() >= actor.shape().faults_until / 2;
+    let is_second_half_of_faults = actor.millis_elapsed() >= actor.shape().faults_until / 2;
+    let needs_time_to_settle = actor.shape().has_many_partitions() && is_second_half_of_faults;
     if needs_time_to_settle || actor.phase() >= Phase::Healed {
         return None;
     }
@@ -68,27 +68,18 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         Command::SubmitPlan { .. } => {
             let Ok(Some(plan_id)) = actor.call(manager.start_plan()).await else { return None };
             actor.claim(window, plan_id, |plan_id, state| {
-                Some(
-                    state
-                        .metadata
-                        .plan()
-                        .is_some_and(|current_plan| current_plan.id == *plan_id && current_plan.is_complete),
-                )
+                // A plan is complete once all of its parts are submitted.
+                Some(state.metadata.plan().is_some_and(|plan| plan.id == *plan_id && plan.is_complete))
             });
         }
         Command::CancelPlan { .. } => {
             let plan_id = actor.call(manager.cancel_plan()).await.ok()?;
             actor.claim(window, plan_id, |plan_id, state| {
-                Some(
-                    state
-                        .metadata
-                        .plan()
-                        .is_some_and(|current_plan| current_plan.id == *plan_id && current_plan.is_cancelled),
-                )
+                Some(state.metadata.plan().is_some_and(|plan| plan.id == *plan_id && plan.is_cancelled))
             });
         }
-        Command::SetFeatureLevel { from, to } => {
-            let level = if actor.one_in(3) { from + 1 } else { to };
+        Command::SetFeatureLevel { from: current_level, to: target_level } => {
+            let level = if actor.one_in(3) { current_level + 1 } else { target_level };
             actor.call(caller.client.raise_feature_level_to(level)).await.ok()?;
             actor.claim(window, level, |level, state| Some(state.metadata.feature_level() >= *level));
         }
@@ -102,7 +93,9 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
 fn first_new_partition(manager: &PartitionManager, command: &Command) -> Option<(String, u32)> {
     match command {
         Command::CreateTopic { spec, .. } => Some((spec.name.clone(), 0)),
-        Command::AddPartitions { topic, from, .. } => Some((topic_name(manager, *topic)?, *from)),
+        Command::AddPartitions { topic, from: first_number, .. } => {
+            Some((topic_name(manager, *topic)?, *first_number))
+        }
         _ => None,
     }
 }
@@ -144,6 +137,7 @@ fn is_refused_without_entry(command: &Command, refusal: &Refusal, state: &State)
             Some(record) if record.epoch != *epoch => {
                 *refusal == Refusal::PartitionEpochStale { current: record.epoch }
             }
+            // Replacing or cancelling a running reassignment must not drop the replicas that are in sync.
             Some(record) => *refusal == Refusal::NoneInSync && record.reassignment.is_some(),
         },
         _ => false,
@@ -158,12 +152,12 @@ async fn create_topic(
 ) -> CallResult {
     let actor = &caller.actor.clone();
     // A unique retention identifies the topic that this call creates.
-    let unique_retention = Some(caller.next_unique_number());
+    let unique_retention_seconds = caller.next_unique_number();
     if spec.retention.seconds.is_none() && actor.one_in(2) {
-        spec.retention.seconds = unique_retention;
+        spec.retention.seconds = Some(unique_retention_seconds);
     }
     let has_default_replicas = usize::from(spec.replicas) == REPLICAS_MAX;
-    let topic = NewTopic {
+    let new_topic = NewTopic {
         replicas: if has_default_replicas { None } else { Some(spec.replicas) },
         min_in_sync: actor.one_in(2).then_some(spec.min_in_sync),
         recovery: spec.recovery,
@@ -171,9 +165,10 @@ async fn create_topic(
         ..NewTopic::new(&spec.name, u32::try_from(partition_count).ok()?)
     };
     let window = actor.linearization_window();
-    let result = actor.call(manager.create_topic(topic)).await;
+    let result = actor.call(manager.create_topic(new_topic)).await;
     if let Err(PartitionError::Client(error)) = result {
-        return claim_no_effect(caller, error, spec.name, unique_retention);
+        handle_failed_write(caller, error, spec.name, unique_retention_seconds);
+        return None;
     }
     actor.claim(window, result, move |result, state| {
         let existing_topic = state.topics.named(&spec.name);
@@ -207,15 +202,18 @@ async fn configure_topic(
     let (name, seen_version) = manager
         .with_metadata(|metadata| metadata.topic(id).map(|topic| (topic.spec.name.clone(), topic.version)))?;
     // A unique retention identifies the effect of this call.
-    let unique_retention = Some(caller.next_unique_number());
-    if let Some(retention) = &mut changes.retention {
-        retention.seconds = retention.seconds.or(unique_retention);
+    let unique_retention_seconds = caller.next_unique_number();
+    if let Some(retention) = &mut changes.retention
+        && retention.seconds.is_none()
+    {
+        retention.seconds = Some(unique_retention_seconds);
     }
     let commit_index_before = actor.progress().commit_index;
     let started_at = Instant::now();
     let result = actor.call(manager.configure_topic(&name, changes)).await;
     if let Err(PartitionError::Client(error)) = result {
-        return claim_no_effect(caller, error, name, unique_retention);
+        handle_failed_write(caller, error, name, unique_retention_seconds);
+        return None;
     }
     // The manager waits until its copy of the metadata shows its own write, but at most for its timeout.
     if result.is_ok() && started_at.elapsed() < actor.timeout() {
@@ -232,7 +230,8 @@ async fn configure_topic(
                     && changes.retention.is_none_or(|requested| requested == topic.spec.retention)
             }
             Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
-                topic.version == *current && (id, seen_version) != (current_id, *current)
+                let has_topic_changed = current_id != id || *current != seen_version;
+                topic.version == *current && has_topic_changed
             }
             Err(PartitionError::Refused(Refusal::MinInSync { .. })) => {
                 changes.min_in_sync.is_some_and(|requested| requested > topic.spec.replicas)
@@ -245,7 +244,8 @@ async fn configure_topic(
 
 async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
     let name = topic_name(manager, id)?;
-    let replicas = actor.pick(1..=u16::try_from(REPLICAS_MAX).ok()?)?;
+    let replicas_max = u16::try_from(REPLICAS_MAX).expect("it is small");
+    let replicas = actor.pick(1..=replicas_max)?;
     let seen_version = manager.with_metadata(|metadata| metadata.topic(id).map(|topic| topic.version))?;
     let window = actor.linearization_window();
     let result = unless_client_error(actor, manager.set_replication_factor(&name, replicas)).await?;
@@ -256,7 +256,8 @@ async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id
         Some(match result {
             Ok(()) => topic.spec.replicas == replicas,
             Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
-                topic.version == *current && (id, seen_version) != (current_id, *current)
+                let has_topic_changed = current_id != id || *current != seen_version;
+                topic.version == *current && has_topic_changed
             }
             Err(PartitionError::Refused(Refusal::FactorBelowMinInSync { .. })) => {
                 replicas < topic.spec.min_in_sync
@@ -264,9 +265,10 @@ async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id
             Err(PartitionError::Refused(Refusal::FeatureLevelTooLow { .. })) => {
                 state.metadata.feature_level() < FACTOR_CHANGES
             }
+            // The manager has found too few nodes for the replicas.
             Err(PartitionError::Assign(_)) => {
-                state.metadata.nodes().filter(|(_, record)| !record.is_draining).count()
-                    < usize::from(replicas)
+                let usable_nodes = state.metadata.nodes().filter(|(_, record)| !record.is_draining);
+                usable_nodes.count() < usize::from(replicas)
             }
             Err(_) => false,
         })
@@ -290,7 +292,8 @@ async fn add_partitions(actor: &Actor, manager: &PartitionManager, id: TopicId) 
     let added_count = actor.pick([1, 1, 1, 2])?;
     let window = actor.linearization_window();
     let result = unless_client_error(actor, manager.add_partitions(&name, added_count)).await?;
-    // A success means that the topic has grown by this count from a size that it had during the call.
+    // A success means that the topic has grown by `added_count` from a size that it had during the call. So the closure,
+    // which sees one state at a time, collects the sizes.
     let seen_partition_counts = Mutex::new(BTreeSet::new());
     actor.claim(window, result, move |result, state| {
         let Some((_, topic)) = state.topics.named(&name) else {
@@ -303,7 +306,8 @@ async fn add_partitions(actor: &Actor, manager: &PartitionManager, id: TopicId) 
                 seen_partition_counts.contains(&(partition_count + to_usize(added_count)))
             }),
             Err(PartitionError::Refused(Refusal::PartitionCountStale { current })) => {
-                seen_partition_counts.len() > 1 && seen_partition_counts.contains(&to_usize(*current))
+                let has_count_changed = seen_partition_counts.len() > 1;
+                has_count_changed && seen_partition_counts.contains(&to_usize(*current))
             }
             Err(error) => is_justified_placement_error(error, topic.spec.replicas, state),
         })
@@ -315,7 +319,7 @@ fn is_topic_unknown(error: &PartitionError) -> bool {
     matches!(error, PartitionError::TopicUnknown(_) | PartitionError::Refused(Refusal::TopicUnknown(_)))
 }
 
-/// Returns the result of a call, unless its request has failed.
+/// Makes a call, and returns its result. Returns `None` if the client has got no answer about the metadata.
 async fn unless_client_error(
     actor: &Actor,
     call: impl Future<Output = Result<(), PartitionError>>,
@@ -326,24 +330,16 @@ async fn unless_client_error(
     }
 }
 
-/// If a call has failed for certain, claims that the topic never gets the call's unique retention. Always returns `None`.
-fn claim_no_effect(
-    caller: &mut Caller,
-    error: ClientError,
-    name: String,
-    unique_retention: Option<u32>,
-) -> CallResult {
-    if !caller.may_have_written(&error) {
-        caller.actor.claim(When::Never, error, move |_, state| {
-            Some(
-                state
-                    .topics
-                    .named(&name)
-                    .is_some_and(|(_, topic)| topic.spec.retention.seconds == unique_retention),
-            )
-        });
+/// If a write has failed for certain, claims that the topic never gets the retention that identifies the write.
+fn handle_failed_write(caller: &mut Caller, error: ClientError, name: String, unique_retention_seconds: u32) {
+    caller.forget_session_if_expired(&error);
+    if may_have_written(&error) {
+        return;
     }
-    None
+    caller.actor.claim(When::Never, error, move |_, state| {
+        let Some((_, topic)) = state.topics.named(&name) else { return Some(false) };
+        Some(topic.spec.retention.seconds == Some(unique_retention_seconds))
+    });
 }
 
 /// Checks that an error is about the nodes for new replicas, and that a state justifies it.
@@ -371,21 +367,24 @@ fn random_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let active_count = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
     let has_enough_nodes = active_count >= REPLICAS_MAX.min(to_usize(shape.initial_members()));
 
-    actor.draw(|rng| match metadata.topic_named(FIRST_TOPIC) {
-        None if has_enough_nodes => create(metadata, FIRST_TOPIC.to_owned(), rng),
-        None if rng.chance(4, 5) => None,
-        None | Some(_) => {
-            if shape.has_many_partitions()
-                && let Some(command) = create_large(metadata, shape.partitions)
-            {
-                return Some(command);
-            }
-            draw_command(metadata, rng)
+    if metadata.topic_named(FIRST_TOPIC).is_none() {
+        if has_enough_nodes {
+            return actor.draw(|rng| create(metadata, FIRST_TOPIC.to_owned(), rng));
         }
-    })
+        // Mostly waits for more nodes.
+        if actor.draw(|rng| rng.chance(4, 5)) {
+            return None;
+        }
+    }
+    if shape.has_many_partitions()
+        && let Some(command) = create_large(metadata, shape.partitions)
+    {
+        return Some(command);
+    }
+    actor.draw(|rng| draw_command(metadata, rng))
 }
 
-/// Checks that a command leaves the operator a cluster on which the procedures can succeed.
+/// Checks that the operator's procedures, such as a rolling restart, can still succeed after a command.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others change the placement")]
 fn is_compatible_with_procedures(actor: &Actor, command: &Command) -> bool {
     match command {

@@ -1,10 +1,12 @@
-//! Reads the metadata, from the cluster or from the partition manager's copy.
+//! Reads the metadata, from the cluster or from the partition manager's cached copy.
+//!
+//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
 
 use std::sync::Arc;
 
 use rivven_cluster::client::{ConsumeFailure, MetadataEvent, PartitionError, RouteBy, StartAt};
-use rivven_cluster::id::{LogIndex, PartitionId};
-use rivven_cluster::partition::controller::{Move, MoveProgress};
+use rivven_cluster::id::{LogIndex, NodeId, PartitionId};
+use rivven_cluster::partition::controller::{Explanation, Move, MoveProgress};
 use rivven_cluster::partition::metadata::{Metadata, NodeState};
 use rivven_cluster::partition::planner::PlanNode;
 use rivven_cluster::primitives::to_usize;
@@ -22,44 +24,65 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
     // The manager's copy may show any state since the last one that it is known to have reached.
     let cache_window = When::Since(caller.manager_index_min);
     match actor.below(8) {
-        0 if actor.one_in(2) => list_moves(actor, manager).await?,
-        0 | 1 => follow_metadata(actor, client).await?,
-        2 => check_routes(actor, manager, cache_window)?,
-        3 => check_cached_metadata(actor, manager, cache_window)?,
-        4 => {
-            let node_count = to_usize(actor.below(actor.shape().nodes + 2));
-            timeout(actor.random_millis(1, 300), manager.wait_for_nodes(node_count)).await.ok()?;
-            actor.claim(cache_window, node_count, |node_count, state| {
-                Some(active_node_names(state).len() >= *node_count)
-            });
+        0 if actor.one_in(2) => list_moves(actor, manager).await,
+        0 | 1 => follow_metadata(actor, client).await,
+        2 => check_routes(actor, manager, cache_window),
+        3 => check_cached_metadata(actor, manager, cache_window),
+        4 => wait_for_nodes(actor, manager, cache_window).await,
+        5 => receive_event(actor, manager).await,
+        6 => {
+            let node = random_node(actor);
+            let explanation = actor.call(PartitionManager::explain(manager, node)).await.ok()?;
+            claim_explanation(actor, node, explanation);
+            Some(())
         }
-        5 => {
-            let event = timeout(actor.random_millis(1, 500), PartitionManager::subscribe(manager).recv())
-                .await
-                .ok()?;
-            let Ok(MetadataEvent::Changed(index, delta)) = event else { return None };
-            actor.claim(When::At(index), delta, |delta, state| {
-                Some(state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(delta)))
-            });
-        }
-        roll => {
-            let node = node_id(1 + actor.below(actor.shape().nodes + 1));
-            let explanation = match roll {
-                6 => actor.call(PartitionManager::explain(manager, node)).await.ok()?,
-                _ => actor.call(Client::explain(client, node)).await.ok()?,
-            };
-            let when =
-                explanation.record.as_ref().map_or(When::ANY_SO_FAR, |record| When::Since(record.changed));
-            actor.claim(when, explanation, move |explanation, state| {
-                let replica_count = state.metadata.partitions_of(node).count();
-                Some(
-                    explanation.record.as_ref() == state.metadata.node(node)
-                        && explanation.replicas == replica_count,
-                )
-            });
+        _ => {
+            let node = random_node(actor);
+            let explanation = actor.call(Client::explain(client, node)).await.ok()?;
+            claim_explanation(actor, node, explanation);
+            Some(())
         }
     }
+}
+
+/// Waits briefly for a random number of active nodes, which may be one more than the cluster has.
+async fn wait_for_nodes(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
+    let node_count = to_usize(actor.below(actor.shape().nodes + 2));
+    timeout(actor.random_millis(1, 300), manager.wait_for_nodes(node_count)).await.ok()?;
+    actor.claim(cache_window, node_count, |node_count, state| {
+        Some(active_node_names(state).len() >= *node_count)
+    });
     Some(())
+}
+
+/// Waits briefly for a change of the metadata. The command at its index (`state.ordered`) must have made that change.
+async fn receive_event(actor: &Actor, manager: &PartitionManager) -> CallResult {
+    let mut subscription = PartitionManager::subscribe(manager);
+    let event = timeout(actor.random_millis(1, 500), subscription.recv()).await.ok()?;
+    let Ok(MetadataEvent::Changed(index, delta)) = event else { return None };
+    actor.claim(When::At(index), delta, |delta, state| {
+        Some(state.ordered.as_ref().is_some_and(|command| command.deltas.contains(delta)))
+    });
+    Some(())
+}
+
+/// Draws the ID of one of the run's nodes, or the next higher one.
+fn random_node(actor: &Actor) -> NodeId {
+    node_id(1 + actor.below(actor.shape().nodes + 1))
+}
+
+/// Claims that the record and the replica count in a report about a node come from one state.
+fn claim_explanation(actor: &Actor, node: NodeId, explanation: Explanation) {
+    let when = match &explanation.record {
+        Some(record) => When::Since(record.changed),
+        None => When::ANY_SO_FAR,
+    };
+    actor.claim(when, explanation, move |explanation, state| {
+        let replica_count = state.metadata.partitions_of(node).count();
+        Some(
+            explanation.record.as_ref() == state.metadata.node(node) && explanation.replicas == replica_count,
+        )
+    });
 }
 
 /// Lists the replica moves, and claims that in some state they match the running reassignments.
@@ -86,7 +109,9 @@ async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
     Some(())
 }
 
-/// Uses a partition that the manager's copy may lack. It is unknown only if it did not exist at some time during the call.
+/// Fetches the offsets of a partition that the manager's copy may lack.
+///
+/// The call may report the partition as unknown only if it did not exist at some time during the call.
 pub(super) async fn check_partition_lookup(
     actor: &Actor,
     manager: &Arc<PartitionManager>,
@@ -105,12 +130,9 @@ pub(super) async fn check_partition_lookup(
     ) = failure
     {
         actor.claim(window, failure, move |_, state| {
-            Some(
-                state
-                    .topics
-                    .named(&topic_name)
-                    .is_none_or(|(_, topic)| topic.partitions <= to_usize(partition_number)),
-            )
+            let topic = state.topics.named(&topic_name);
+            let exists = topic.is_some_and(|(_, topic)| to_usize(partition_number) < topic.partitions);
+            Some(!exists)
         });
     }
     Some(())
@@ -118,67 +140,72 @@ pub(super) async fn check_partition_lookup(
 
 /// Fetches the metadata, and later the commands that bring it up to date.
 async fn follow_metadata(actor: &Actor, client: &Client) -> CallResult {
-    let commit_index = actor.progress().commit_index;
-    let (index, mut metadata) = actor.call(client.metadata()).await.ok()?;
-    actor.require(commit_index <= index, index);
-    claim_metadata(actor, When::At(index), index, metadata.clone());
+    let commit_index_before = actor.progress().commit_index;
+    let (fetched_index, mut metadata) = actor.call(client.metadata()).await.ok()?;
+    actor.require(commit_index_before <= fetched_index, fetched_index);
+    claim_metadata(actor, When::At(fetched_index), fetched_index, metadata.clone());
     actor.sleep_random_millis(0, 500).await;
-    let watch = timeout(actor.random_millis(50, 500), actor.call(client.watch_metadata(index)));
+    let watch = timeout(actor.random_millis(50, 500), actor.call(client.watch_metadata(fetched_index)));
+    // The watch may time out, fail, or find that the node no longer has the commands.
     let Ok(Ok(Some(update))) = watch.await else { return None };
     for (command_index, command) in &update.commands {
+        // Each command must be new, and the metadata must accept it.
         let is_replayed =
-            index < *command_index && matches!(metadata.replay(*command_index, command), (Ok(_), _));
+            fetched_index < *command_index && matches!(metadata.replay(*command_index, command), (Ok(_), _));
         actor.require(is_replayed, &update);
     }
-    claim_metadata(actor, When::At(update.applied.max(index)), update.applied, metadata);
+    // The node that has answered the watch may lag behind the fetched metadata.
+    let updated_index = update.applied.max(fetched_index);
+    claim_metadata(actor, When::At(updated_index), update.applied, metadata);
     Some(())
 }
 
+/// Claims that the model has this metadata. `reported_index` only serves to describe a violation.
 #[track_caller]
-fn claim_metadata(actor: &Actor, when: When, index: LogIndex, metadata: Metadata) {
-    actor.claim(when, index, move |_, state| Some(*state.metadata == metadata));
+fn claim_metadata(actor: &Actor, when: When, reported_index: LogIndex, metadata: Metadata) {
+    actor.claim(when, reported_index, move |_, state| Some(*state.metadata == metadata));
 }
 
+/// Routes a key and a partition number of one of the first three topics, which need not exist.
 fn check_routes(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let topic_name = format!("topic-{}", actor.below(3));
-    let partition_of_key =
-        manager.partition_for(&topic_name, RouteBy::Key(&actor.below(100).to_le_bytes())).ok();
+    let key = actor.below(100).to_le_bytes();
+    let partition_of_key = manager.partition_for(&topic_name, RouteBy::Key(&key)).ok();
     let partition_count = PartitionManager::partitions(manager, &topic_name).ok();
-    let is_consistent = match partition_of_key {
-        Some(partition_number) => {
-            partition_count.is_some_and(|partition_count| partition_number < partition_count)
-        }
-        None => partition_count.is_none(),
+    let is_consistent = match (partition_of_key, partition_count) {
+        (Some(number), Some(count)) => number < count,
+        (None, None) => true,
+        (Some(_), None) | (None, Some(_)) => false,
     };
     actor.require(is_consistent, (partition_of_key, partition_count));
     let partition_number = actor.pick(0..8)?;
-    actor.claim(
-        cache_window,
-        manager.route(&topic_name, RouteBy::Partition(partition_number)),
-        move |route, state| {
-            let Some((topic, _)) = state.topics.named(&topic_name) else {
-                return Some(matches!(route, Err(PartitionError::TopicUnknown(_))));
-            };
-            let id = PartitionId { topic, number: partition_number };
-            Some(match (route, state.metadata.partition(id)) {
-                (Ok(route), Some(record)) => {
-                    (route.partition, Some(route.leader), route.epoch)
-                        == (id, record.leader, record.leader_epoch)
-                }
-                (Err(PartitionError::Leaderless(_)), Some(record)) => record.leader.is_none(),
-                (Err(PartitionError::PartitionUnknown { .. }), None) => true,
-                (_, _) => false,
-            })
-        },
-    );
+    let route = manager.route(&topic_name, RouteBy::Partition(partition_number));
+    actor.claim(cache_window, route, move |route, state| {
+        let Some((topic, _)) = state.topics.named(&topic_name) else {
+            return Some(matches!(route, Err(PartitionError::TopicUnknown(_))));
+        };
+        let partition = PartitionId { topic, number: partition_number };
+        Some(match (route, state.metadata.partition(partition)) {
+            (Ok(route), Some(record)) => {
+                route.partition == partition
+                    && Some(route.leader) == record.leader
+                    && route.epoch == record.leader_epoch
+            }
+            (Err(PartitionError::Leaderless(_)), Some(record)) => record.leader.is_none(),
+            (Err(PartitionError::PartitionUnknown { .. }), None) => true,
+            (_, _) => false,
+        })
+    });
     Some(())
 }
 
 /// Checks that the manager's copy of the metadata, its hash ring and its plans all show one state.
 fn check_cached_metadata(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let metadata = manager.with_metadata(Metadata::clone);
-    let ring_owner =
-        manager.ring().ok()?.get_partition_owner("key", actor.pick(0..9)?).ok().map(ToOwned::to_owned);
+    let ring = manager.ring().ok()?;
+    let any_topic = "key";
+    let any_partition = actor.pick(0..9)?;
+    let ring_owner = ring.get_partition_owner(any_topic, any_partition).ok().map(ToOwned::to_owned);
     let running_plan = manager.progress().map(|(plan, _)| plan);
     let unknown_node = node_id(9999);
     let extra_nodes = if actor.one_in(2) { vec![PlanNode::new(unknown_node)] } else { Vec::new() };
