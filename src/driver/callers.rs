@@ -1,4 +1,7 @@
-//! The callers that wait for a reply of the node. Their requests are measured, and the health gains its [`Vitals`].
+//! Tracks the requests that wait for a reply of the node, and routes each reply to its caller.
+//!
+//! It also collects the node's [`Vitals`]: the latencies, the recent alarms and the uptime, which only the driver knows.
+//! They are added to each reply to a health request.
 
 use core::time::Duration;
 
@@ -12,18 +15,19 @@ use crate::node::protocol::request::Purpose;
 use crate::node::{Caller, Event, Reply, Request, RequestTiming, Vitals};
 use crate::swim;
 
-/// Time for which the vitals report an alarm. The alerts have the same window.
+/// Time for which the vitals report an alarm. The alerting rules for the metrics use the same duration.
 const ALARM_WINDOW: Duration = Duration::from_mins(15);
 
 /// Fills in the vitals that depend on the node's directory and transport. It must not block.
 pub(crate) type DescribeHost = Box<dyn Fn(&mut Vitals) + Send>;
 
+/// The pending requests of a node, and the measurements for its vitals.
 pub(super) struct Callers {
     pending_requests: SortedMap<RequestId, PendingRequest>,
     last_request_id: RequestId,
     started_at: Instant,
     latencies: Latencies,
-    /// Start of the write that is in progress, if there is one.
+    /// Start of the disk write that is in progress, if there is one.
     write_started_at: Option<Instant>,
     /// The last time that two processes used the same node ID.
     last_duplicate_id: Option<Alarm>,
@@ -32,16 +36,19 @@ pub(super) struct Callers {
     pub(super) host_describer: Option<DescribeHost>,
 }
 
-/// The last occurrence of an alarm.
+/// An incident that needs an operator's attention.
 #[derive(Clone, Copy)]
 struct Alarm {
     at: Instant,
+    /// The duplicated ID, or the peer that violated the protocol.
     node: NodeId,
 }
 
 struct PendingRequest {
     reply_to: ReplyTo,
+    /// The kind of request, which decides how it is measured.
     purpose: Purpose,
+    /// Whether the caller is a client, and not an operator or a node.
     is_from_client: bool,
     received_at: Instant,
 }
@@ -79,7 +86,7 @@ impl Callers {
         self.last_request_id
     }
 
-    /// Passes a reply to its caller.
+    /// Records the latency of a request, or adds the vitals to a health reply, and passes the reply to its caller.
     pub(super) fn reply(
         &mut self,
         now: Instant,
@@ -93,9 +100,12 @@ impl Callers {
         else {
             return;
         };
+        // A rejection is not measured, and has no vitals.
+        if matches!(reply, Reply::Rejected(_)) {
+            reply_to(reply);
+            return;
+        }
         match purpose {
-            // A rejection is not measured, and has no vitals.
-            _ if matches!(reply, Reply::Rejected(_)) => {}
             Purpose::Command => self.latencies.record(Operation::Commit, now.saturating_since(received_at)),
             Purpose::Read => self.latencies.record(Operation::Read, now.saturating_since(received_at)),
             Purpose::Health => {
@@ -117,16 +127,17 @@ impl Callers {
         self.pending_requests.clear();
     }
 
-    /// Collects what only the node knows about its requests.
+    /// Collects the timings that the node has recorded. Called whenever the node has handled all of its inputs.
     pub(super) fn on_settled(&mut self, now: Instant, node: &mut (impl ObservedNode + ?Sized)) {
         self.latencies.rotate_if_due(now);
         node.drain_timings(&mut |timing| match timing {
-            // The time that a query waits on purpose is no read latency.
+            // A watch waits for a change, which is not read latency. `OtherData` excludes it from the measurement.
             RequestTiming::QueryWaits(id) => {
                 if let Some(pending_request) = self.pending_requests.get_mut(&id) {
                     pending_request.purpose = Purpose::OtherData;
                 }
             }
+            // A batch of produced records was acknowledged.
             RequestTiming::BatchAnswered(arrived_at) => {
                 self.latencies.record(Operation::Produce, now.saturating_since(arrived_at));
             }
@@ -143,12 +154,14 @@ impl Callers {
         }
     }
 
+    /// Remembers an event if the vitals report it as an alarm.
     pub(super) fn on_event(&mut self, now: Instant, local_id: NodeId, event: &Event) {
         if let Event::Alarm { from, .. } = event {
             self.last_raft_violation = Some(Alarm { at: now, node: *from });
         } else if let Event::Gossip(swim::Event::IdConflict(node)) = event {
             self.last_duplicate_id = Some(Alarm { at: now, node: *node });
         } else if let Event::Gossip(swim::Event::Fenced) = event {
+            // This process has lost an ID conflict with another one.
             self.last_duplicate_id = Some(Alarm { at: now, node: local_id });
         }
     }

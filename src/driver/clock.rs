@@ -1,7 +1,7 @@
 //! The interface between tokio's clock and a node's time.
 //!
-//! A node's instants count from an origin that the driver chooses. A recorder that outlives a process uses one origin
-//! for all its processes. A simulation can make the clock jump and drift.
+//! A node measures time as [`Instant`]s since an origin that its driver chooses. The clock is a trait, so that a simulation
+//! can make it jump and drift, and can keep one origin across the restarts of a node.
 
 use crate::base::time::{Instant, WallSeconds};
 use crate::storage::system_time;
@@ -19,7 +19,7 @@ pub trait Clock {
     /// Returns the current monotonic time.
     fn now(&self) -> Instant;
 
-    /// Returns the tokio instant at which this clock will reach `instant`.
+    /// Converts `instant` to tokio's clock: returns the tokio instant at which this clock will reach it.
     ///
     /// The driver sleeps until then. An early result is harmless, because the driver checks the time again. A late
     /// result delays the node's timers.
@@ -32,6 +32,7 @@ pub trait Clock {
 /// The production clock: tokio's monotonic clock, and the system's wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct TokioClock {
+    /// The tokio instant that corresponds to [`Instant::ORIGIN`].
     started_at: tokio::time::Instant,
 }
 
@@ -57,7 +58,9 @@ impl Clock for TokioClock {
     }
 }
 
-/// Returns whether the clock of the current runtime is paused. tokio has no stable way to ask.
+/// Returns whether the clock of the current runtime is paused, as in a test.
+///
+/// tokio has no stable way to ask. So this spins until the system's clock has advanced, and checks whether tokio's has not.
 #[cfg(feature = "quic-base")]
 #[expect(clippy::disallowed_types, reason = "it compares tokio's clock with the system's")]
 pub(crate) fn is_clock_paused() -> bool {

@@ -1,6 +1,9 @@
 //! The event loop behind [`Driver`](super::Driver).
 //!
-//! All nodes over QUIC run the same instance of it, in which the node and its observers are a trait object.
+//! It passes a batch of inputs to the node, fires the node's timers, and then *drains* the node: it performs all of its
+//! outputs.
+//!
+//! The node's type `N` may be a trait object. Nodes over QUIC use one, so that the loop is compiled only once for them.
 
 use core::ops::ControlFlow;
 use core::time::Duration;
@@ -24,7 +27,8 @@ use crate::node::{Input, Lane, Message, NodeInput, NodeOutput, Peer};
 
 /// Maximum number of inputs that are passed to the node before it is drained.
 const INPUTS_PER_DRAIN: usize = 1024;
-/// Time for which a node that stops waits for its disk. With the graceful shutdown, it is below the usual grace period of 30 s.
+/// Time for which a stopping node waits for its disk. Together with the graceful shutdown, it stays below the 30 s after
+/// which a supervisor usually kills the process.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
@@ -33,33 +37,35 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     workers: W,
     /// The node with its observer. It is dropped after the workers, because the observer may own the data directory.
     node: Box<N>,
-    /// Queue of the callers' requests, and of the transport's inputs unless they have their own.
+    /// Queue of the callers' requests. It also has the transport's inputs, unless they have a separate queue.
     inbox: mpsc::Receiver<Inbound>,
-    /// Queue of the transport's inputs, which is read before the inbox. It is closed if they share the inbox.
+    /// The separate queue of the transport's inputs, which has priority over the inbox. If there is none, this one is closed.
     pub(crate) inputs: mpsc::Receiver<Inbound>,
     clock: C,
-    /// Time that the observer gets with an output: that of the drain, or of an input during it.
+    /// The time at which the latest drain began, or the latest input was handled. It saves a clock reading for each output.
     cached_now: Instant,
     /// The callers that wait for a reply.
     callers: Callers,
-    /// Configured peers for which the node has not yet returned a `Dial`. The first is skipped, because a transport dials them itself.
+    /// Configured peers, which the transport dials on its own at startup. The node's first `Dial` of each is therefore
+    /// skipped, and removes the peer from this set.
     predialed_peers: BTreeSet<PeerName>,
     audit: AuditLog,
-    /// The node's recent load, which decides whether this thread may perform a write itself.
+    /// Decides whether this thread may perform a write itself.
     idle_detector: IdleDetector,
-    /// Whether [`Handle::shutdown`](super::Handle::shutdown) was called. After only an [`Input::Leave`], the driver keeps running.
+    /// Whether [`Handle::shutdown`](super::Handle::shutdown) was called. The node also stops after an [`Input::Leave`]
+    /// from elsewhere, but the loop then keeps running.
     is_shutting_down: bool,
     /// Points to [`EventLoop::finish_node_and_notify_observer`], and is `None` once that has run.
     ///
     /// `Drop` cannot call that method directly, because it cannot have the method's trait bounds.
-    finish: Option<fn(&mut Self)>,
+    finish_callback: Option<fn(&mut Self)>,
 }
 
 impl<N: ?Sized, C, T, W> EventLoop<N, C, T, W> {
-    /// Does what remains to be done even if the driver's task is cancelled.
+    /// Ends the node and notifies its observer, at most once. `Drop` calls it, so it runs even if the task is cancelled.
     pub(super) fn finish(&mut self) {
-        if let Some(finish) = self.finish.take() {
-            finish(self);
+        if let Some(finish_callback) = self.finish_callback.take() {
+            finish_callback(self);
         }
     }
 }
@@ -79,6 +85,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         inbox: mpsc::Receiver<Inbound>,
     ) -> EventLoop<N, C, T, W> {
         transport.set_policy(node.policy());
+        // Dropping the sender closes this placeholder. The owner may replace it with a separate queue.
         let (_, closed_queue) = mpsc::channel(1);
         EventLoop {
             predialed_peers: node.config().peers.clone(),
@@ -93,7 +100,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             audit: AuditLog::default(),
             idle_detector: IdleDetector::default(),
             is_shutting_down: false,
-            finish: Some(Self::finish_node_and_notify_observer),
+            finish_callback: Some(Self::finish_node_and_notify_observer),
         }
     }
 
@@ -113,9 +120,9 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             () = stop => Ok(()),
             result = self.drive() => result,
         };
-        if let Err(DriverError::Panicked(text)) = &result {
+        if let Err(DriverError::Panicked(panic_message)) = &result {
             let now = self.clock.now();
-            if let Err(error) = catch_panic(|| self.node.observe_panic(now, text)) {
+            if let Err(error) = catch_panic(|| self.node.observe_panic(now, panic_message)) {
                 tracing::error!("an observer of the node also panicked: {error}");
             }
         }
@@ -128,15 +135,17 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         self.transport.close().await;
         let close_result = timeout(CLOSE_TIMEOUT, self.workers.close()).await;
         tracing::info!("the node has stopped");
-        result.and(close_result.map_err(|_| DriverError::DiskHung(CLOSE_TIMEOUT)))
+        // An error of the node takes precedence over a timeout of the disk.
+        result?;
+        close_result.map_err(|_| DriverError::DiskHung(CLOSE_TIMEOUT))
     }
 
-    /// Starts the last task of the store, and the job that drops the state machine, which may block.
+    /// Ends the node, unless it has ended. The workers close its store and drop its state machine, because both may block.
     fn finish_node(&mut self) {
-        let Some((task, job)) = self.node.finish() else { return };
-        self.workers.start_task(task, OperationKind::Last);
-        if let Some(job) = job {
-            self.workers.start_job(job);
+        let Some((close_task, drop_job)) = self.node.finish() else { return };
+        self.workers.start_task(close_task, OperationKind::Last);
+        if let Some(drop_job) = drop_job {
+            self.workers.start_job(drop_job);
         }
     }
 
@@ -150,12 +159,12 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     async fn drive(&mut self) -> Result<(), DriverError> {
         let mut timer = Timer::new();
         loop {
-            let control_flow = catch_panic(|| self.drain()).flatten()?;
-            if control_flow.is_break() {
+            let drain_result = catch_panic(|| self.drain())?;
+            if drain_result?.is_break() {
                 break;
             }
+            // Only a node that has halted has no deadline.
             let Some(deadline) = self.node.deadline() else { break };
-            // `cached_now` is the latest reading of the clock.
             let due =
                 if deadline > self.cached_now { Due::At(self.clock.wake_at(deadline)) } else { Due::Now };
             tokio::select! {
@@ -175,35 +184,42 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Passes `first` and the inputs queued after it to the node, up to [`INPUTS_PER_DRAIN`] in all.
     fn handle_inbound_batch(&mut self, first: Inbound) -> Result<(), DriverError> {
-        let mut next = Some(first);
         // Peers get at most half of a batch, so that they cannot starve callers.
         let mut peer_input_budget = self.inputs.len().min(INPUTS_PER_DRAIN / 2);
-        for _ in 0..INPUTS_PER_DRAIN {
-            if next.is_none() && peer_input_budget > 0 {
-                next = self.inputs.try_recv().ok();
+        self.handle_inbound(first)?;
+        for _ in 1..INPUTS_PER_DRAIN {
+            let queued = if peer_input_budget > 0 {
                 peer_input_budget -= 1;
-            }
-            let Some(inbound) = next.take().or_else(|| self.inbox.try_recv().ok()) else { break };
-            match inbound {
-                Inbound::Input(input) => self.handle(input)?,
-                Inbound::Request { from, request, reply_to } => {
-                    let now = self.clock.now();
-                    let id = self.callers.register(now, from, &request, reply_to);
-                    self.handle_at(now, Input::Request { id, from, request }.into())?;
-                }
-                Inbound::Shutdown => {
-                    tracing::info!("the node is shutting down");
-                    self.is_shutting_down = true;
-                    self.handle(Input::Leave)?;
-                }
-            }
+                self.inputs.try_recv().or_else(|_| self.inbox.try_recv())
+            } else {
+                self.inbox.try_recv()
+            };
+            let Ok(inbound) = queued else { break };
+            self.handle_inbound(inbound)?;
         }
         Ok(())
+    }
+
+    fn handle_inbound(&mut self, inbound: Inbound) -> Result<(), DriverError> {
+        match inbound {
+            Inbound::Input(input) => self.handle(input),
+            Inbound::Request { from, request, reply_to } => {
+                let now = self.clock.now();
+                let id = self.callers.register(now, from, &request, reply_to);
+                self.handle_at(now, Input::Request { id, from, request }.into())
+            }
+            Inbound::Shutdown => {
+                tracing::info!("the node is shutting down");
+                self.is_shutting_down = true;
+                self.handle(Input::Leave)
+            }
+        }
     }
 
     /// Passes the result of a worker to the node.
     fn handle_worker_result(&mut self, result: NodeInput) -> Result<(), DriverError> {
         let now = self.clock.now();
+        // A result is opaque. `observed` shows it as the `Input` that an observer sees.
         if let Some(Input::Written(_)) = result.observed() {
             self.callers.on_written(now);
         }
@@ -219,10 +235,13 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         catch_panic(|| self.node.handle(now, input, &mut self.idle_detector))
     }
 
-    /// Fires the timers that are due. A clock that has gone back also reaches the node, which panics instead of hanging.
+    /// Fires the timers that are due.
+    ///
+    /// It also calls the node if the clock has gone back, so that the node panics instead of waiting for a distant deadline.
     fn fire_due_timers(&mut self, now: Instant) -> Result<(), DriverError> {
+        let Some(deadline) = self.node.deadline() else { return Ok(()) };
         let has_clock_gone_back = now < self.cached_now;
-        if self.node.deadline().is_some_and(|deadline| deadline <= now || has_clock_gone_back) {
+        if deadline <= now || has_clock_gone_back {
             catch_panic(|| self.node.handle_timeout(now))?;
         }
         Ok(())
@@ -266,11 +285,12 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                     self.callers.on_event(self.cached_now, self.node.config().id, &event);
                     self.node.log(&event, &self.audit);
                 }
+                // The node has handled all inputs so far.
                 Some(NodeOutput::Settled) => {
                     let now = self.clock.now();
                     self.callers.on_settled(now, &mut *self.node);
                     self.node.observe_settled(now);
-                    // The node learns of one unreachable peer each time that it has settled.
+                    // Report one unreachable peer at a time. The node settles again after this input.
                     if let Some(peer) = unreachable_peers.pop_first() {
                         self.handle(Input::Unreachable(peer))?;
                     }
@@ -285,7 +305,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         }
     }
 
-    /// Sends a message. Returns its recipient if the node is to learn that it was dropped.
+    /// Sends a message. Returns its recipient if the message was dropped, and the recipient should count as unreachable.
     fn send(&mut self, to: Peer, message: Message) -> Option<NodeId> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
         let should_report_drop = message.lane() != Lane::Records;

@@ -5,14 +5,15 @@ use std::sync::mpsc;
 
 use tokio::sync::oneshot;
 
-/// Time after which a job ends its batch, so that the first callers get their answers.
+/// Time after which a job should return, even in the middle of a batch of commands, so that their callers get answers.
 const TIME_SLICE: Duration = Duration::from_millis(10);
-/// Size of the thread's stack in bytes. It is that of a main thread, where a state machine may have run before.
+/// Stack size, in bytes, of the threads that call a state machine. It equals that of a main thread, so that a state machine
+/// which works there does not overflow here.
 pub(super) const STACK_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum time for which a node that stops waits for its state machine.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A job, which does not panic. It may end early if its argument returns `false`.
+/// A job, which must not panic. It polls the callback that it is given, which returns `false` once its time slice is over.
 type Job = Box<dyn FnOnce(&mut dyn FnMut() -> bool) + Send>;
 
 /// A thread that runs one job after the other.
@@ -23,7 +24,7 @@ pub(super) struct ExecutorThread {
 }
 
 impl ExecutorThread {
-    /// Starts the thread. The state machine finds the runtime and the span of its node there.
+    /// Starts the thread. Its jobs run in the caller's tokio runtime and `tracing` span.
     #[expect(clippy::disallowed_types, reason = "a slice ends in real time")]
     pub(super) fn start() -> std::io::Result<ExecutorThread> {
         let (job_sender, job_receiver) = mpsc::channel::<Job>();
@@ -31,7 +32,8 @@ impl ExecutorThread {
         let work = with_current_context(move || {
             for job in job_receiver {
                 let started_at = std::time::Instant::now();
-                job(&mut || started_at.elapsed() < TIME_SLICE);
+                let mut should_continue = || started_at.elapsed() < TIME_SLICE;
+                job(&mut should_continue);
             }
             drop(exit_sender);
         });
@@ -39,6 +41,7 @@ impl ExecutorThread {
         Ok(ExecutorThread { job_sender, exit_receiver })
     }
 
+    /// Queues a job, and returns without waiting for it.
     pub(super) fn run(&self, job: Job) {
         let _ = self.job_sender.send(job);
     }
@@ -50,7 +53,7 @@ impl ExecutorThread {
     }
 }
 
-/// Makes `work` run in the current tokio runtime and `tracing` span, on whichever thread.
+/// Wraps `work`, so that another thread can run it in the caller's tokio runtime, if any, and `tracing` span.
 pub(super) fn with_current_context<T>(work: impl FnOnce() -> T + Send) -> impl FnOnce() -> T + Send {
     let runtime = tokio::runtime::Handle::try_current().ok();
     let span = tracing::Span::current();
@@ -60,12 +63,12 @@ pub(super) fn with_current_context<T>(work: impl FnOnce() -> T + Send) -> impl F
     }
 }
 
-/// Runs `work` on a thread on which it may block, and waits for it.
+/// Runs `work` on a new thread, where it may block, and waits for its result. A panic of `work` is propagated.
 #[cfg(feature = "quic-base")]
 pub(crate) fn run_blocking<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
     std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("rivven start".to_owned()).stack_size(STACK_BYTES);
-        let join_result = thread.spawn_scoped(scope, with_current_context(work))?.join();
+        let builder = std::thread::Builder::new().name("rivven start".to_owned()).stack_size(STACK_BYTES);
+        let join_result = builder.spawn_scoped(scope, with_current_context(work))?.join();
         Ok(join_result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }

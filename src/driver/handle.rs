@@ -1,4 +1,8 @@
 //! The queues through which other tasks reach a node.
+//!
+//! A queued request names only the role of its caller. The caller's full identity, its [`Sender`], is *announced* by a
+//! separate input before the request, and holds for all requests until the next announcement. The lineage of a peer's
+//! message, which identifies the cluster of that peer, is announced in the same way.
 
 use core::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -10,10 +14,10 @@ use crate::application::access::Sender;
 use crate::base::primitives::lock;
 use crate::node::{Caller, Input, Rejection, Reply, Request};
 
-/// Capacity of a queue to the node's task. Senders wait while it is full.
+/// Capacity of a queue to the node's task. Sending waits while it is full.
 const INBOX_CAPACITY: usize = 1024;
 /// Maximum number of callers that wait for a slot in the queue. The rest wait for a permit first, which bounds the
-/// number of requests ahead of an input that shares the queue.
+/// number of waiting requests that a peer's message has to queue behind, if both use the inbox.
 const WAITING_CALLERS_MAX: usize = 256;
 
 /// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
@@ -46,7 +50,7 @@ pub struct Handle {
     caller_permits: Arc<Semaphore>,
     /// The last sender that was announced in the inbox. The node attributes each request to the last announced sender.
     announced_sender: Arc<Mutex<Option<Sender>>>,
-    /// The last lineage that was announced among the inputs.
+    /// The last lineage that was announced in the queue for the transport's inputs.
     #[cfg(feature = "quic-base")]
     announced_lineage: Arc<Mutex<Option<crate::node::Lineage>>>,
     audit: Arc<AuditLog>,
@@ -91,7 +95,9 @@ impl Handle {
         let _ = self.inputs.send(Inbound::Input(input)).await;
     }
 
-    /// Like [`input`](Handle::input), for a message to node `local_id` whose sender has named this lineage, or none.
+    /// Like [`input`](Handle::input), for a peer's message to node `local_id`. Announces its `lineage` if that has changed.
+    ///
+    /// `lineage` is `None` if the peer has not named one.
     #[cfg(feature = "quic-base")]
     pub(crate) async fn message(
         &self,
@@ -126,9 +132,13 @@ impl Handle {
         request: Request,
         reply_to: ReplyTo,
     ) {
-        drop(self.enqueue_audited(&self.source(sender, address), request, reply_to).await);
+        let source = self.source(sender, address);
+        let unsent_request = self.enqueue_audited(&source, request, reply_to).await;
+        // If the node has stopped, this drops `reply_to` without calling it.
+        drop(unsent_request);
     }
 
+    /// Returns the origin under which the audit log records the requests of this sender.
     pub(crate) fn source(&self, sender: Sender, address: Option<SocketAddr>) -> Arc<Source> {
         Arc::new(Source { audit: Arc::clone(&self.audit), sender, address })
     }
@@ -146,7 +156,7 @@ impl Handle {
         }
     }
 
-    /// Queues a request, and has its result audited. Returns it if the node has stopped.
+    /// Queues a request, and passes its reply through the audit log. Returns the unsent request if the node has stopped.
     async fn enqueue_audited(
         &self,
         source: &Arc<Source>,
@@ -155,48 +165,52 @@ impl Handle {
     ) -> Option<Inbound> {
         let mut audited_request = source.begin(&request);
         if let Some((lookup_request, topic_names)) = audited_request.prepare_topic_lookup(&request) {
-            let reply_to: ReplyTo = Box::new(move |reply| topic_names.on_reply(&reply));
-            self.enqueue(&Caller::Operator.into(), lookup_request, reply_to).await;
+            let store_names: ReplyTo = Box::new(move |reply| topic_names.on_reply(&reply));
+            // The lookup is the driver's own request, so it is neither audited nor sent under the caller's name.
+            self.enqueue(&Sender::from(Caller::Operator), lookup_request, store_names).await;
         }
-        let reply_to: ReplyTo = Box::new(move |reply| {
+        let audit_and_reply: ReplyTo = Box::new(move |reply| {
             audited_request.end(&reply);
             reply_to(reply);
         });
-        self.enqueue(&source.sender, request, reply_to).await
+        self.enqueue(&source.sender, request, audit_and_reply).await
     }
 
-    /// Queues a request, and announces its sender unless that was announced last. Returns the request if the node has stopped.
+    /// Queues a request, after an announcement of its sender if needed. Returns the unsent request if the node has stopped.
     async fn enqueue(&self, sender: &Sender, request: Request, reply_to: ReplyTo) -> Option<Inbound> {
-        let from = sender.principal.role();
-        let request = Inbound::Request { from, request, reply_to };
+        let role = sender.principal.role();
+        let inbound = Inbound::Request { from: role, request, reply_to };
         // Usually the queue has a free slot, and the sender is announced already.
         if let Ok(slot) = self.inbox.try_reserve() {
             let announced_sender = lock(&self.announced_sender);
             if announced_sender.as_ref() == Some(sender) {
-                slot.send(request);
+                slot.send(inbound);
                 return None;
             }
         }
         let _permit = self.caller_permits.acquire().await;
-        // The first attempt reserves one slot. If the sender must be announced, the second attempt reserves two.
-        for slot_count in 1..=2 {
-            let Ok(mut slots) = self.inbox.reserve_many(slot_count).await else { break };
+        // Whether an announcement is needed is known only under the lock, which cannot be held while waiting for slots. So
+        // try with one slot first, and retry with two if that is not enough.
+        let mut has_slot_for_announcement = false;
+        loop {
+            let slot_count = if has_slot_for_announcement { 2 } else { 1 };
+            let Ok(mut slots) = self.inbox.reserve_many(slot_count).await else { return Some(inbound) };
             // The lock keeps other requests from coming between an announcement and its request.
             let mut announced_sender = lock(&self.announced_sender);
             // Before the first announcement, the node knows a sender by its role alone.
-            let assumed_sender = announced_sender.unwrap_or_else(|| from.into());
+            let assumed_sender = announced_sender.unwrap_or_else(|| Sender::from(role));
             if assumed_sender != *sender {
-                let has_slot_for_announcement = slot_count == 2;
                 if !has_slot_for_announcement {
+                    has_slot_for_announcement = true;
                     continue;
                 }
                 *announced_sender = Some(*sender);
-                slots.next()?.send(Inbound::Input(Input::sender(*sender)));
+                let announcement = Inbound::Input(Input::sender(*sender));
+                slots.next().expect("a slot is reserved for the announcement").send(announcement);
             }
-            slots.next()?.send(request);
+            slots.next().expect("a slot is reserved for the request").send(inbound);
             return None;
         }
-        Some(request)
     }
 
     /// Sends a request and waits for the reply. Returns `None` if the node has stopped.
@@ -211,14 +225,16 @@ impl Handle {
 
     /// Asks the node to shut down gracefully, and returns without waiting for it.
     ///
-    /// The node transfers its leaderships and leaves gossip, which takes at most two seconds, or ten while a slow state
-    /// machine applies commands whose callers wait. Then [`Driver::run`](super::Driver::run) returns, and requests that are still pending are dropped.
+    /// The node transfers its leaderships and leaves gossip, which takes at most two seconds. It takes up to ten if callers
+    /// still wait for a slow state machine to apply their commands. Then [`Driver::run`](super::Driver::run) returns, and
+    /// requests that are still pending are dropped.
     pub async fn shutdown(&self) {
         let _ = self.inbox.send(Inbound::Shutdown).await;
     }
 }
 
-/// Rejects a write that the node will never see. Dropping it would leave its outcome unknown.
+/// Rejects a proposal or a request to partitions that the node will never handle, so that its caller knows that it had no
+/// effect. Anything else is dropped.
 pub(super) fn reject_unhandled(inbound: Inbound) {
     if let Inbound::Request { request, reply_to, .. } = inbound
         && (matches!(request, Request::Propose(_)) || request.is_of_records())

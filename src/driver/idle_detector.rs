@@ -1,7 +1,8 @@
-//! Detects that a node serves one write after the other, and nothing else.
+//! Predicts whether a node will be idle while its disk performs a write.
 //!
-//! Such a node can wait for its disk instead of handing the write to another thread. Any other node must not: reads would
-//! wait behind the sync, and concurrent writes would no longer be pipelined.
+//! That is likely if the node serves one proposal after the other, and nothing else. Its own thread can then perform the
+//! write, as an [`OperationKind::LoneWrite`], instead of handing it to the storage thread. A busy node must not do so: reads
+//! would wait behind the sync, and concurrent writes would no longer be pipelined.
 
 use core::time::Duration;
 
@@ -10,40 +11,48 @@ use crate::base::time::Instant;
 use crate::node::{Input, Lane, Message, Output, Request, StoreTask, WriteBatch};
 use crate::raft::{Body, Indexes};
 
-/// Number of write batches for which a node counts as busy after a read, records or concurrent writes.
+/// Number of write batches for which a node counts as busy after a read, partition traffic or concurrent proposals.
 const BUSY_BATCH_COUNT: u8 = 4;
 /// Time after which the node no longer counts as busy, however few batches there were.
 const BUSY_DURATION_MAX: Duration = Duration::from_millis(10);
-/// Maximum number of entries in the batch of an idle node. The slower of two followers often receives two at once.
+/// Maximum number of Raft entries in a short batch. Even with one proposal at a time, the slower of two followers often
+/// receives two entries at once.
 const SHORT_BATCH_ENTRIES_MAX: usize = 2;
-/// Maximum size of such an entry in bytes.
+/// Maximum size of each entry in a short batch, in bytes.
 const SHORT_BATCH_ENTRY_BYTES_MAX: usize = 16 * 1024;
 
-/// The recent work of a node.
+/// Watches the inputs and outputs of a node, and classifies its storage tasks.
 #[derive(Default)]
 pub(crate) struct IdleDetector {
     /// Number of further batches for which the node counts as busy.
     busy_batches_left: u8,
     /// Time at which the node stops counting as busy, even if batches are left.
     busy_until: Instant,
-    /// Kind of the write that the node has just returned.
+    /// Kind of the write that `on_output` has just seen, until `take_kind_of` gets that write as a task.
     pending_write_kind: Option<OperationKind>,
 }
 
 impl IdleDetector {
-    /// Records an input that a node with these indexes is about to handle.
+    /// Records an input that the node is about to handle.
+    ///
+    /// `raft_indexes` returns the indexes of the node's log, or `None` if it has none. It is called only for a proposal.
     pub(super) fn on_input(
         &mut self,
         now: Instant,
         input: &Input,
-        indexes: impl FnOnce() -> Option<Indexes>,
+        raft_indexes: impl FnOnce() -> Option<Indexes>,
     ) {
-        let has_uncommitted_entries = || indexes().is_none_or(|indexes| indexes.commit < indexes.last);
+        // A proposal is concurrent if an earlier one is not committed yet. Without indexes, assume so.
+        let has_uncommitted_entries = || match raft_indexes() {
+            Some(indexes) => indexes.commit < indexes.last,
+            None => true,
+        };
         let is_busy = if let Input::Request { request, .. } = input {
-            !matches!(request, Request::Propose(_)) || has_uncommitted_entries()
+            let is_proposal = matches!(request, Request::Propose(_));
+            !is_proposal || has_uncommitted_entries()
         } else if let Input::Message { message, .. } = input {
-            let is_proposal = matches!(message, Message::Forward { .. } | Message::Forwards { .. });
-            is_read_or_bulk_transfer(message) || (is_proposal && has_uncommitted_entries())
+            let is_forwarded_proposal = matches!(message, Message::Forward { .. } | Message::Forwards { .. });
+            is_read_or_bulk_transfer(message) || (is_forwarded_proposal && has_uncommitted_entries())
         } else {
             false
         };
@@ -62,7 +71,7 @@ impl IdleDetector {
         }
     }
 
-    /// Returns the kind of the task that the node has just returned.
+    /// Returns the kind of the task that the node has just returned. The task is opaque, so `on_output` classifies writes.
     pub(super) fn take_kind_of(&mut self, task: &StoreTask) -> OperationKind {
         match self.pending_write_kind.take() {
             Some(kind) => kind,
@@ -75,16 +84,18 @@ impl IdleDetector {
     fn count_batch_and_predict_idle(&mut self, now: Instant, batch: &WriteBatch) -> bool {
         let is_short = (1..=SHORT_BATCH_ENTRIES_MAX).contains(&batch.entries.len())
             && batch.entries.iter().all(|entry| entry.length() <= SHORT_BATCH_ENTRY_BYTES_MAX);
-        let has_other_changes = batch.snapshot.is_some() || batch.compact.is_some() || !batch.logs.is_empty();
+        let has_partition_writes = !batch.logs.is_empty();
+        let has_other_changes = batch.snapshot.is_some() || batch.compact.is_some() || has_partition_writes;
         let was_busy = self.busy_batches_left > 0 && now < self.busy_until;
         self.busy_batches_left = self.busy_batches_left.saturating_sub(1);
         is_short && !has_other_changes && !was_busy
     }
 }
 
-/// Returns whether a message belongs to a read, or carries records or a snapshot. A heartbeat with a context confirms reads.
+/// Returns whether a message belongs to a read, or carries records or a snapshot.
 fn is_read_or_bulk_transfer(message: &Message) -> bool {
     if let Message::Raft(message) = message {
+        // A heartbeat has a context only if it confirms the leadership for a linearizable read (ReadIndex).
         return matches!(&message.body, Body::Heartbeat { context, .. } if !context.is_empty());
     }
     matches!(message, Message::ReadIndex(_)) || matches!(message.lane(), Lane::Records | Lane::Snapshot)

@@ -1,4 +1,4 @@
-//! Measures the requests and the writes of a node, for the histograms and for its [`Vitals`].
+//! Measures the latencies of a node's requests and disk writes, for its metrics and for the [`Vitals`] in its health reply.
 //!
 //! The event loop passes the times that it has read anyway, so a measurement reads no clock.
 
@@ -12,17 +12,21 @@ use crate::node::Vitals;
 
 /// Length of a period. The vitals cover the current one and the one before it.
 const PERIOD_DURATION: Duration = Duration::from_secs(5);
-/// Each power of two of microseconds is divided into this many buckets.
+/// Number of buckets into which the range from each power of two microseconds to the next is divided.
 const BUCKETS_PER_DOUBLING: u64 = 4;
 /// Number of buckets. The last one begins at two hours.
 const BUCKET_COUNT: usize = 128;
 
-/// What has taken the time.
+/// An operation whose latency is measured.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Operation {
+    /// A command, from its arrival to its reply.
     Commit,
+    /// A linearizable query, from its arrival to its reply.
     Read,
+    /// A batch of records, from its arrival to its acknowledgement.
     Produce,
+    /// A write to the disk, until it is durable.
     Sync,
 }
 
@@ -30,12 +34,15 @@ pub(super) enum Operation {
 pub(super) struct Latencies {
     current: Box<Period>,
     previous: Box<Period>,
+    /// The histograms of the `metrics` crate. They cannot be read back, so the periods count their own buckets.
     histograms: PerOperation<Histogram>,
 }
 
+/// The measurements of one [`PERIOD_DURATION`].
 struct Period {
     started_at: Instant,
     request_count: u64,
+    /// The number of measurements in each bucket. See [`bucket_of`].
     bucket_counts: PerOperation<[u32; BUCKET_COUNT]>,
 }
 
@@ -60,7 +67,7 @@ impl Latencies {
         let ended_period = core::mem::replace(&mut self.current, Period::new(now));
         // After two periods or more, the measurements are too old to keep.
         self.previous = if elapsed < 2 * PERIOD_DURATION { ended_period } else { Period::new(now) };
-        // The application may have installed its recorder after it started the node.
+        // Register them again, because the application may have installed its metrics recorder after it started the node.
         self.histograms = register_histograms();
     }
 
@@ -73,11 +80,11 @@ impl Latencies {
         self.histograms.get(operation).record(duration.as_secs_f64());
     }
 
-    /// Sets the rate and the percentiles.
+    /// Sets the request rate and the 99th percentiles in `vitals`.
     pub(super) fn fill_vitals(&self, now: Instant, vitals: &mut Vitals) {
         // At least a second, so that the first requests do not yield a huge rate.
-        let elapsed_millis =
-            saturating_u64(now.saturating_since(self.previous.started_at).as_millis()).max(1000);
+        let elapsed = now.saturating_since(self.previous.started_at).max(Duration::from_secs(1));
+        let elapsed_millis = saturating_u64(elapsed.as_millis());
         let request_count = self.previous.request_count + self.current.request_count;
         vitals.requests_per_second = (request_count * 1000).div_ceil(elapsed_millis);
         vitals.commit_p99 = self.p99(Operation::Commit);
@@ -86,17 +93,19 @@ impl Latencies {
         vitals.sync_p99 = self.p99(Operation::Sync);
     }
 
+    /// Returns the 99th percentile, rounded up to the end of its bucket, or `None` if there are no measurements.
     fn p99(&self, operation: Operation) -> Option<Duration> {
         let periods = [&self.previous, &self.current];
         let count_in_bucket = |bucket: usize| -> u64 {
             periods.iter().map(|period| u64::from(period.bucket_counts.get(operation)[bucket])).sum()
         };
         let total_count: u64 = (0..BUCKET_COUNT).map(count_in_bucket).sum();
+        let one_percent_count = total_count / 100;
+        // Sum the buckets from the slowest down, until they hold more than 1% of the measurements.
         let mut tail_count = 0;
         for bucket in (0..BUCKET_COUNT).rev() {
             tail_count += count_in_bucket(bucket);
-            // The slowest 1% of the measurements end in this bucket.
-            if tail_count > total_count / 100 {
+            if tail_count > one_percent_count {
                 return Some(upper_bound_of(bucket));
             }
         }
@@ -146,18 +155,30 @@ fn register_histograms() -> PerOperation<Histogram> {
     }
 }
 
-/// Returns the bucket for a duration. The buckets are log-linear, as in an HDR histogram.
+/// Returns the index of the bucket for a duration. The buckets are log-linear, as in an HDR histogram:
+///
+/// ```text
+///   microseconds   0..8   8..16   16..32   32..64   and so on
+///   buckets        0..8   8..12   12..16   16..20
+///   width in µs    1      2       4        8
+/// ```
 fn bucket_of(duration: Duration) -> usize {
     let micros = saturating_u64(duration.as_micros());
-    // A bucket is `1 << shift` microseconds wide. The shift leaves the highest three bits, which select it within its doubling.
-    let width_log2 = micros.max(BUCKETS_PER_DOUBLING).ilog2() - BUCKETS_PER_DOUBLING.ilog2();
-    to_usize(u64::from(width_log2) * BUCKETS_PER_DOUBLING + (micros >> width_log2)).min(BUCKET_COUNT - 1)
+    // No bucket is narrower than one microsecond.
+    let width_log2 = if micros < BUCKETS_PER_DOUBLING { 0 } else { (micros / BUCKETS_PER_DOUBLING).ilog2() };
+    let micros_in_widths = micros >> width_log2;
+    // Each doubling of the width halves `micros_in_widths`, and adding the buckets of one doubling makes up for that.
+    let bucket = u64::from(width_log2) * BUCKETS_PER_DOUBLING + micros_in_widths;
+    to_usize(bucket).min(BUCKET_COUNT - 1)
 }
 
-/// Returns the shortest time that is too long for a bucket.
+/// Returns the exclusive upper bound of a bucket. This inverts [`bucket_of`].
 fn upper_bound_of(bucket: usize) -> Duration {
-    let width_log2 = (to_u64(bucket) / BUCKETS_PER_DOUBLING).saturating_sub(1);
-    Duration::from_micros((to_u64(bucket) - width_log2 * BUCKETS_PER_DOUBLING + 1) << width_log2)
+    let bucket = to_u64(bucket);
+    // The first `2 * BUCKETS_PER_DOUBLING` buckets are all one microsecond wide.
+    let width_log2 = (bucket / BUCKETS_PER_DOUBLING).saturating_sub(1);
+    let lower_bound_in_widths = bucket - width_log2 * BUCKETS_PER_DOUBLING;
+    Duration::from_micros((lower_bound_in_widths + 1) << width_log2)
 }
 
 #[cfg(test)]

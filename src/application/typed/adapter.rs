@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::encoding::{self, CommandResult, Mode, QueryResult, TYPED_PREFIX};
+use super::encoding::{self, CommandResult, DecodedQuery, Mode, QueryResult, TYPED_PREFIX};
 use super::format::{SnapshotFormat, is_cbor};
 use super::replicated::Replicated;
 use super::{depth, round_trip};
@@ -21,12 +21,15 @@ use crate::base::codec;
 use crate::base::features::DEPTH_LIMIT;
 use crate::base::id::LogIndex;
 
-/// Limit on the nesting below feature level [`DEPTH_LIMIT`]. Releases without a limit overflowed a stack of 8 MiB at a lower depth.
+/// Limit on the nesting of a command while the cluster's feature level is below [`DEPTH_LIMIT`].
+///
+/// Earlier releases had no limit, but overflowed their stack of 8 MiB before this depth. So it admits every command that
+/// they have applied.
 const LEGACY_DEPTH_MAX: usize = 1 << 18;
-/// Bytes of stack for each byte of a command that is decoded with `LEGACY_DEPTH_MAX`.
+// A command that needs `LEGACY_DEPTH_MAX` is decoded on a temporary stack, whose size grows with the command's length.
 const LEGACY_STACK_BYTES_PER_COMMAND_BYTE: usize = 4096;
-const LEGACY_STACK_BYTES_MIN: usize = 16 << 20;
-const LEGACY_STACK_BYTES_MAX: usize = 1 << 30;
+const LEGACY_STACK_BYTES_MIN: usize = 16 * 1024 * 1024;
+const LEGACY_STACK_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Adapts a [`Replicated`] state to [`StateMachine`], the byte-level trait that a node calls.
 ///
@@ -39,12 +42,12 @@ const LEGACY_STACK_BYTES_MAX: usize = 1 << 30;
 #[derive(Clone, Debug)]
 pub struct Typed<T> {
     state: T,
-    /// The active version.
+    /// The version of the state machine that is active in the cluster.
     version: u16,
-    /// Whether the state comes from a snapshot in bincode, of a version for which this binary has chosen CBOR.
+    /// Whether the state was restored from a snapshot in bincode, but this binary saves it as CBOR.
     is_converted: bool,
     /// Whether the last verified snapshot of this version was in a [`SnapshotFormat`], and not in a custom encoding. Verifying
-    /// the next snapshot then needs no clone of the state.
+    /// the next snapshot then needs no clone of the state. The verifier sets it from another thread.
     has_builtin_format: Arc<AtomicBool>,
 }
 
@@ -87,7 +90,8 @@ impl<T: Replicated> Typed<T> {
     /// Panics if bincode cannot encode the query.
     #[must_use]
     pub fn query_of(query: &T::Query) -> Bytes {
-        encoding::query::<T>(query, None)
+        let no_mode = None;
+        encoding::query::<T>(query, no_mode)
             .expect("bincode can encode the query, which needs no `serde(flatten)`")
     }
 
@@ -96,28 +100,31 @@ impl<T: Replicated> Typed<T> {
         Ok(Typed { version, is_converted, ..Typed::new(T::load(version, snapshot)?) })
     }
 
-    /// Takes over a state that was loaded, and leaves the previous one in its place.
+    /// Replaces the state by one that was loaded from a snapshot. `loaded` has the previous state afterwards.
     fn swap_in(&mut self, loaded: &mut Typed<T>) {
         loaded.state.restored(&mut self.state);
         core::mem::swap(self, loaded);
     }
 
-    /// Applies a command that begins with the version that it needs, after its prefixes have been removed.
-    fn apply_typed(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        let Ok((needed_version, version_length)) = codec::decode_prefix::<u16>(command) else {
-            return Ok(encode(&CommandResult::<()>::Malformed));
+    /// Applies the bytes after [`TYPED_PREFIX`]: the version that the command needs, and then the command.
+    fn apply_typed(&mut self, context: &Context, bytes: &[u8]) -> Result<Bytes, ApplyError> {
+        let Ok((needed_version, version_length)) = codec::decode_prefix::<u16>(bytes) else {
+            return Ok(CommandResult::<()>::Malformed.encode());
         };
         // Check the version first, because an older binary may be unable to decode the command.
         if needed_version > context.version {
-            return Ok(encode(&CommandResult::<()>::TooEarly(context.version)));
+            return Ok(CommandResult::<()>::TooEarly(context.version).encode());
         }
-        let command = &command[version_length..];
-        match encoding::decode_exactly(command, T::max_depth(context.version)) {
+        let payload = &bytes[version_length..];
+        match encoding::decode_exactly(payload, T::max_depth(context.version)) {
             Err(error) if context.feature_level < DEPTH_LIMIT && depth::is_too_deep(&error) => {
-                // An earlier release may have applied this command, so it must have the same result.
-                let stack_bytes = command.len().saturating_mul(LEGACY_STACK_BYTES_PER_COMMAND_BYTE);
-                stacker::grow(stack_bytes.clamp(LEGACY_STACK_BYTES_MIN, LEGACY_STACK_BYTES_MAX), || {
-                    self.apply_decoded(context, encoding::decode_exactly(command, LEGACY_DEPTH_MAX).ok())
+                // A node of an earlier release may have applied this command, so this node must apply it, too.
+                let stack_bytes = payload
+                    .len()
+                    .saturating_mul(LEGACY_STACK_BYTES_PER_COMMAND_BYTE)
+                    .clamp(LEGACY_STACK_BYTES_MIN, LEGACY_STACK_BYTES_MAX);
+                stacker::grow(stack_bytes, || {
+                    self.apply_decoded(context, encoding::decode_exactly(payload, LEGACY_DEPTH_MAX).ok())
                 })
             }
             decoded => self.apply_decoded(context, decoded.ok()),
@@ -126,21 +133,18 @@ impl<T: Replicated> Typed<T> {
 
     /// Applies a command, which is `None` if it could not be decoded.
     fn apply_decoded(&mut self, context: &Context, command: Option<T::Command>) -> Result<Bytes, ApplyError> {
-        let Some(command) = command else { return Ok(encode(&CommandResult::<()>::Malformed)) };
-        Ok(CommandResult::Answer(self.state.try_apply(context, command)?).encode())
+        let Some(command) = command else { return Ok(CommandResult::<()>::Malformed.encode()) };
+        let answer = self.state.try_apply(context, command)?;
+        Ok(CommandResult::Answer(answer).encode())
     }
 
-    fn decode_query(&self, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
-        Self::decode_query_for_version(self.version, query)
-    }
-
-    fn decode_query_for_version(version: u16, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
+    fn decode_query(version: u16, query: &[u8]) -> Option<DecodedQuery<T::Query>> {
         encoding::decode_query(query, T::max_depth(version))
     }
 
     fn decode_command(version: u16, command: &[u8]) -> Option<T::Command> {
-        let (_, encoded) = encoding::split_command(command)?;
-        encoding::decode_exactly(encoded, T::max_depth(version)).ok()
+        let payload = encoding::split_command(command)?.payload;
+        encoding::decode_exactly(payload, T::max_depth(version)).ok()
     }
 
     fn authorize_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
@@ -149,9 +153,8 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn authorize_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
-        let (query, _) =
-            Self::decode_query_for_version(permissions.version, query).ok_or_else(undecodable_denial)?;
-        T::authorize_query(permissions, &query)
+        let decoded = Self::decode_query(permissions.version, query).ok_or_else(undecodable_denial)?;
+        T::authorize_query(permissions, &decoded.query)
     }
 }
 
@@ -163,10 +166,6 @@ fn undecodable_denial() -> Denial {
     )
 }
 
-fn encode(result: &impl serde::Serialize) -> Bytes {
-    codec::encode(result).into()
-}
-
 impl<T: Replicated> StateMachine for Typed<T> {
     fn rules(&self) -> Rules {
         T::rules()
@@ -174,7 +173,8 @@ impl<T: Replicated> StateMachine for Typed<T> {
 
     fn raised(&mut self, context: &Context) {
         self.version = context.version;
-        self.has_builtin_format = Arc::default();
+        // The new version may have another format. A new flag is out of reach of any verifier that is still running.
+        self.has_builtin_format = Arc::new(AtomicBool::new(false));
         self.state.raised(context);
     }
 
@@ -190,9 +190,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        // The routing prefix is still there unless a `WithMap` around this adapter has removed it.
         let command = strip_own_command(command).unwrap_or(command);
         match command.strip_prefix(&[TYPED_PREFIX]) {
-            Some(command) => self.apply_typed(context, command),
+            Some(after_prefix) => self.apply_typed(context, after_prefix),
             None => Ok(self.state.apply_untyped(context, command)),
         }
     }
@@ -200,6 +201,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
     fn grows(&self, command: &[u8]) -> bool {
         match Self::decode_command(self.version, command) {
             Some(command) => self.state.grows(&command),
+            // Fall back to the default of `StateMachine::grows`.
             None => command.len() > SHORT_COMMAND_BYTES,
         }
     }
@@ -230,18 +232,21 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
-        let result = match self.decode_query(query) {
-            None => return Bytes::new(),
-            Some((query, None)) => QueryResult::Plain(self.state.query_in(context, query)),
-            Some((query, Some(Mode::Watch))) if self.state.waits(&query) => QueryResult::Waits,
-            Some((query, Some(_))) => QueryResult::Reply(self.state.query_in(context, query)),
+        // An empty reply tells the client that the query cannot be decoded.
+        let Some(DecodedQuery { query, mode }) = Self::decode_query(self.version, query) else {
+            return Bytes::new();
+        };
+        let result = match mode {
+            None => QueryResult::Plain(self.state.query_in(context, query)),
+            Some(Mode::Watch) if self.state.waits(&query) => QueryResult::Waits,
+            Some(Mode::Now | Mode::Watch) => QueryResult::Reply(self.state.query_in(context, query)),
         };
         result.encode()
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
-        let (decoded, _) = self.decode_query(query)?;
-        if !T::is_long_query(&decoded) {
+        let decoded = Self::decode_query(self.version, query)?;
+        if !T::is_long_query(&decoded.query) {
             return None;
         }
         let adapter_copy = self.clone();
@@ -251,11 +256,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        let (query, mode) = self.decode_query(query)?;
-        if mode == Some(Mode::Now) {
-            return None;
-        }
-        self.state.waits(&query).then(|| T::watched_prefix(&query))
+        let DecodedQuery { query, mode } = Self::decode_query(self.version, query)?;
+        // A query without a mode may wait, too.
+        let may_wait = mode != Some(Mode::Now);
+        if may_wait && self.state.waits(&query) { Some(T::watched_prefix(&query)) } else { None }
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
@@ -273,13 +277,15 @@ impl<T: Replicated> StateMachine for Typed<T> {
     fn verifier(&self) -> Option<Decoder> {
         let is_converted = self.is_converted;
         let has_builtin_format = Arc::clone(&self.has_builtin_format);
-        let original =
+        // Only the check of a custom encoding compares the decoded state with the original.
+        let original_state =
             if has_builtin_format.load(Ordering::Relaxed) { None } else { Some(self.state.clone()) };
         Some(Decoder::new(move |version, snapshot| {
-            let verified = round_trip::check(version, snapshot, original);
-            let is_builtin = verified.as_ref().is_ok_and(|verified| verified.encoding != Encoding::Custom);
+            let check_result = round_trip::check(version, snapshot, original_state);
+            let is_builtin = check_result.as_ref().is_ok_and(|report| report.encoding != Encoding::Custom);
             has_builtin_format.store(is_builtin, Ordering::Relaxed);
-            Ok(Verified { is_converted, ..verified? })
+            let report = check_result?;
+            Ok(Verified { is_converted, ..report })
         }))
     }
 
@@ -294,7 +300,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
-        let Some(loaded) = decoded.value() else { return false };
+        let Some(loaded) = decoded.value::<Typed<T>>() else { return false };
         self.swap_in(loaded);
         true
     }

@@ -6,14 +6,15 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::encoding::{self, CommandResult, DEPTH_MAX, Messages, Mode, QueryResult};
+use super::encoding::{self, CommandResult, DEPTH_MAX, DecodedQuery, Messages, Mode, QueryResult};
 use crate::application::state_machine::{Context, DatabaseResult, Rules};
 
 /// The commands and queries of a [`Database`](crate::state_machine::Database), as Rust types.
 ///
-/// Implement it for a marker type, which clients can share without linking the engine. They call
-/// [`Client::database`](crate::Client::database), which works the same with and without [`WithMap`](crate::kv::WithMap). The
-/// database passes its bytes to [`serve_command`](DatabaseApi::serve_command) and [`serve_query`](DatabaseApi::serve_query).
+/// Implement it for a marker type, which clients can use without linking the storage engine. A client sends requests
+/// through [`Client::database`](crate::Client::database), with or without [`WithMap`](crate::kv::WithMap). The database
+/// passes the encoded requests to [`serve_command`](DatabaseApi::serve_command) and
+/// [`serve_query`](DatabaseApi::serve_query).
 ///
 /// The encoding is that of [`Replicated`](crate::Replicated), with the same restrictions on the types.
 ///
@@ -56,11 +57,15 @@ pub trait DatabaseApi: Sized {
     /// The result of a query.
     type Reply: DeserializeOwned + Serialize;
 
-    /// Returns the same as [`Database::rules`](crate::state_machine::Database::rules).
+    /// Returns the name of the state machine and the versions that this binary supports.
+    ///
+    /// They must equal those of [`Database::rules`](crate::state_machine::Database::rules).
     #[must_use]
     fn api_rules() -> Rules;
 
     /// Returns the lowest version that can apply a command, like [`Replicated::needs`](crate::Replicated::needs).
+    ///
+    /// The default is the latest version that this binary supports.
     #[must_use]
     fn needs_version(_command: &Self::Command) -> u16 {
         *Self::api_rules().versions().end()
@@ -84,8 +89,8 @@ pub trait DatabaseApi: Sized {
         command: &[u8],
         apply: impl FnOnce(Self::Command) -> DatabaseResult<Self::Answer>,
     ) -> DatabaseResult<Bytes> {
-        let needs_later_version = encoding::split_command(command)
-            .is_some_and(|(needed_version, _)| needed_version > context.version);
+        let needs_later_version =
+            encoding::split_command(command).is_some_and(|parts| parts.needed_version > context.version);
         let decoded = Self::decode_command(command);
         let result = if needs_later_version {
             CommandResult::TooEarly(context.version)
@@ -97,18 +102,23 @@ pub trait DatabaseApi: Sized {
         Ok(result.encode())
     }
 
-    /// Decodes a query, passes it to `answer`, and encodes the reply.
+    /// Decodes a query, passes it to `run_query`, and encodes the reply.
+    ///
+    /// A malformed query gets an empty reply, which its client reports as an error.
     ///
     /// # Errors
     ///
-    /// The error of `answer`.
+    /// The error of `run_query`.
     fn serve_query(
         query: &[u8],
-        answer: impl FnOnce(&Self::Query) -> DatabaseResult<Self::Reply>,
+        run_query: impl FnOnce(&Self::Query) -> DatabaseResult<Self::Reply>,
     ) -> DatabaseResult<Bytes> {
-        let Some((query, mode)) = encoding::decode_query(query, DEPTH_MAX) else { return Ok(Bytes::new()) };
-        let reply = answer(&query)?;
+        let Some(DecodedQuery { query, mode }) = encoding::decode_query(query, DEPTH_MAX) else {
+            return Ok(Bytes::new());
+        };
+        let reply = run_query(&query)?;
         let result = match mode {
+            // Clients before release 0.1.3 send no mode, and neither does `encode_query`.
             None => QueryResult::Plain(reply),
             Some(Mode::Watch) if Self::keeps_waiting(&query, &reply) => QueryResult::Waits,
             Some(Mode::Now | Mode::Watch) => QueryResult::Reply(reply),
@@ -119,20 +129,20 @@ pub trait DatabaseApi: Sized {
     /// Decodes a command, for [`grows`](crate::state_machine::Database::grows) or an authorizer.
     #[must_use]
     fn decode_command(command: &[u8]) -> Option<Self::Command> {
-        let (_, encoded) = encoding::split_command(command)?;
-        encoding::decode_exactly(encoded, DEPTH_MAX).ok()
+        let payload = encoding::split_command(command)?.payload;
+        encoding::decode_exactly(payload, DEPTH_MAX).ok()
     }
 
     /// Decodes a query, for an authorizer.
     #[must_use]
     fn decode_query(query: &[u8]) -> Option<Self::Query> {
-        encoding::decode_query(query, DEPTH_MAX).map(|(query, _)| query)
+        encoding::decode_query(query, DEPTH_MAX).map(|decoded| decoded.query)
     }
 
     /// Decodes a query if it belongs to a watch, for [`waits`](crate::state_machine::Database::waits).
     #[must_use]
     fn decode_watch(query: &[u8]) -> Option<Self::Query> {
-        let (query, mode) = encoding::decode_query(query, DEPTH_MAX)?;
+        let DecodedQuery { query, mode } = encoding::decode_query(query, DEPTH_MAX)?;
         (mode == Some(Mode::Watch)).then_some(query)
     }
 
@@ -146,18 +156,19 @@ pub trait DatabaseApi: Sized {
         encoding::command::<OnDatabase<Self>>(command).expect("bincode can encode the command")
     }
 
-    /// Encodes a query, for a test or a simulation. Its result is the encoding of `Some(reply)`.
+    /// Encodes a query, for a test or a simulation. The database answers it with the encoding of `Some(reply)`.
     ///
     /// # Panics
     ///
     /// Panics if bincode cannot encode the query.
     #[must_use]
     fn encode_query(query: &Self::Query) -> Bytes {
-        encoding::query::<OnDatabase<Self>>(query, None).expect("bincode can encode the query")
+        let no_mode = None;
+        encoding::query::<OnDatabase<Self>>(query, no_mode).expect("bincode can encode the query")
     }
 }
 
-/// The type parameter of a [`TypedClient`](crate::client::TypedClient) for the [`DatabaseApi`] `A`.
+/// A marker that makes a [`TypedClient`](crate::client::TypedClient) use the types of the [`DatabaseApi`] `A`.
 pub struct OnDatabase<A>(PhantomData<A>);
 
 impl<A: DatabaseApi> Messages for OnDatabase<A> {

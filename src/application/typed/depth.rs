@@ -13,13 +13,14 @@ use serde::de::{
 
 use crate::base::codec::{self, CodecError};
 
-/// Part of the message of a value that is nested too deeply.
+/// The error for a value that is nested too deeply. serde passes it on only as text, so [`is_too_deep`] searches for it.
 const TOO_DEEP_MESSAGE: &str = "the value is nested more deeply than `Replicated::max_depth` allows";
 
-/// Decodes a value of at most `depth_max` levels from the start of `bytes`. Also returns the rest.
+/// Decodes a value of at most `depth_max` levels from the start of `bytes`. Also returns the bytes after it.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<(T, &[u8]), CodecError> {
-    let (value, encoded_length) =
-        codec::decode_seed(DepthLimited { inner: PhantomData, levels_left: depth_max }, bytes)?;
+    // serde uses `PhantomData<T>` as the seed that simply deserializes a `T`.
+    let seed = DepthLimited { inner: PhantomData::<T>, levels_left: depth_max };
+    let (value, encoded_length) = codec::decode_seed(seed, bytes)?;
     Ok((value, &bytes[encoded_length..]))
 }
 
@@ -29,16 +30,20 @@ pub(super) fn is_too_deep(error: &CodecError) -> bool {
 
 /// Wraps a deserializer, a visitor, a seed or an accessor of serde, with the number of levels that may still be entered.
 ///
-/// It supports what bincode does: only the methods for containers recurse.
+/// It passes the limit on to everything that can decode a nested value. It supports only bincode, so as a visitor it
+/// forwards only the methods that bincode calls for containers.
 struct DepthLimited<T> {
     inner: T,
     levels_left: usize,
 }
 
 impl<T> DepthLimited<T> {
+    /// Wraps the visitor of a container with one level less. Fails if no level is left.
     fn enter_level<V, E: Error>(&self, visitor: V) -> Result<DepthLimited<V>, E> {
-        let levels_left = self.levels_left.checked_sub(1).ok_or_else(|| E::custom(TOO_DEEP_MESSAGE))?;
-        Ok(DepthLimited { inner: visitor, levels_left })
+        if self.levels_left == 0 {
+            return Err(E::custom(TOO_DEEP_MESSAGE));
+        }
+        Ok(DepthLimited { inner: visitor, levels_left: self.levels_left - 1 })
     }
 }
 
@@ -50,31 +55,45 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for DepthLimited<S> {
     }
 }
 
-macro_rules! forward {
-    (leaves: $($leaf:ident)*; containers: $($container:ident($($argument:ident: $kind:ty),*))*) => {
-        $(fn $leaf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-            self.inner.$leaf(visitor)
-        })*
-        $(fn $container<V: Visitor<'de>>(self, $($argument: $kind,)* visitor: V) -> Result<V::Value, D::Error> {
+/// Implements methods of [`Deserializer`] for values that contain no others. They only call the inner deserializer.
+macro_rules! forward_scalars {
+    ($($method:ident)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+            self.inner.$method(visitor)
+        }
+    )*};
+}
+
+/// Implements methods of [`Deserializer`] for containers, which take one level. Each lists its arguments before the visitor.
+macro_rules! forward_containers {
+    ($($method:ident($($argument:ident: $argument_type:ty),*))*) => {$(
+        fn $method<V: Visitor<'de>>(self, $($argument: $argument_type,)* visitor: V) -> Result<V::Value, D::Error> {
             let visitor = self.enter_level(visitor)?;
-            self.inner.$container($($argument,)* visitor)
-        })*
-    };
+            self.inner.$method($($argument,)* visitor)
+        }
+    )*};
 }
 
 impl<'de, D: Deserializer<'de>> Deserializer<'de> for DepthLimited<D> {
     type Error = D::Error;
 
-    forward! {
-        leaves: deserialize_any deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
-            deserialize_i128 deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
-            deserialize_f32 deserialize_f64 deserialize_char deserialize_str deserialize_string deserialize_bytes
-            deserialize_byte_buf deserialize_unit deserialize_identifier deserialize_ignored_any;
-        containers: deserialize_option() deserialize_seq() deserialize_map() deserialize_tuple(length: usize)
-            deserialize_unit_struct(name: &'static str) deserialize_newtype_struct(name: &'static str)
-            deserialize_tuple_struct(name: &'static str, length: usize)
-            deserialize_struct(name: &'static str, fields: &'static [&'static str])
-            deserialize_enum(name: &'static str, variants: &'static [&'static str])
+    forward_scalars! {
+        deserialize_any deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
+        deserialize_i128 deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
+        deserialize_f32 deserialize_f64 deserialize_char deserialize_str deserialize_string deserialize_bytes
+        deserialize_byte_buf deserialize_unit deserialize_identifier deserialize_ignored_any
+    }
+
+    forward_containers! {
+        deserialize_option()
+        deserialize_seq()
+        deserialize_map()
+        deserialize_tuple(length: usize)
+        deserialize_unit_struct(name: &'static str)
+        deserialize_newtype_struct(name: &'static str)
+        deserialize_tuple_struct(name: &'static str, length: usize)
+        deserialize_struct(name: &'static str, fields: &'static [&'static str])
+        deserialize_enum(name: &'static str, variants: &'static [&'static str])
     }
 
     fn is_human_readable(&self) -> bool {
@@ -151,9 +170,9 @@ impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for DepthLimited<A> {
     type Variant = DepthLimited<A::Variant>;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
-        self.inner
-            .variant_seed(seed)
-            .map(|(tag, variant)| (tag, DepthLimited { inner: variant, levels_left: self.levels_left }))
+        // The seed decodes only the variant's tag, which cannot be nested.
+        let (tag, variant) = self.inner.variant_seed(seed)?;
+        Ok((tag, DepthLimited { inner: variant, levels_left: self.levels_left }))
     }
 }
 

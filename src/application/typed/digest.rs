@@ -1,4 +1,6 @@
-//! Hashes that ignore the order within maps and sequences, so that two equal `HashMap`s have the same.
+//! Digests: hashes that ignore the order within maps and sequences, so that two equal `HashMap`s hash alike.
+//!
+//! A value is encoded as CBOR, which is self-describing, and then decoded as a [`Digest`] instead of its own type.
 
 use core::fmt;
 
@@ -8,13 +10,18 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::base::sorted_map::SortedMap;
 
-/// The hashes of the names of a struct's fields, with those of their values.
+/// Maps the digest of each field's name to the digest of that field's value.
 pub(super) type FieldDigests = SortedMap<Digest, Digest>;
 
 /// Stands for the name of the only field of a value that has no named fields.
 const UNNAMED_FIELD: Digest = Digest(0);
 
-/// Hashes each field of a struct. A value without named fields counts as one field, and one that CBOR cannot describe as none.
+/// The hash of CBOR's null, which encodes `None` and `()`.
+const NULL_HASH: u64 = 0;
+
+/// Returns the digest of each field of a struct.
+///
+/// A value without named fields counts as one field. The result is empty if CBOR cannot represent the value.
 pub(super) fn hash_fields(value: &impl Serialize) -> FieldDigests {
     let mut cbor = Vec::new();
     if ciborium::into_writer(value, &mut cbor).is_err() {
@@ -24,20 +31,26 @@ pub(super) fn hash_fields(value: &impl Serialize) -> FieldDigests {
 }
 
 fn hash_cbor_fields(cbor: &[u8]) -> FieldDigests {
-    if let Ok(fields) = ciborium::from_reader(cbor) {
+    // CBOR encodes a struct as a map from names to values.
+    if let Ok(fields) = ciborium::from_reader::<FieldDigests, _>(cbor) {
         return fields;
     }
-    match ciborium::from_reader(cbor) {
+    match ciborium::from_reader::<Digest, _>(cbor) {
         Ok(value_digest) => FieldDigests::from([(UNNAMED_FIELD, value_digest)]),
         Err(_) => FieldDigests::new(),
     }
 }
 
-/// Hashes all fields of a value together.
+/// Combines the digests of all fields of a value into one hash.
 pub(super) fn hash_value(value: &impl Serialize) -> u64 {
-    hash_fields(value).values().fold(0, |hash, field| xxh3_64_with_seed(&field.0.to_le_bytes(), hash))
+    let mut combined_hash = 0;
+    for Digest(field_hash) in hash_fields(value).values() {
+        combined_hash = xxh3_64_with_seed(&field_hash.to_le_bytes(), combined_hash);
+    }
+    combined_hash
 }
 
+/// The order-independent hash of a value. Deserializing any value as this type computes it.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Digest(u64);
 
@@ -47,7 +60,7 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
-/// Hashes any value. It adds the hashes of the items of a collection, so that their order does not matter.
+/// Hashes any value. For a collection, it hashes the sum of the items' hashes, so that their order does not matter.
 struct DigestVisitor;
 
 impl<'de> Visitor<'de> for DigestVisitor {
@@ -90,7 +103,7 @@ impl<'de> Visitor<'de> for DigestVisitor {
     }
 
     fn visit_none<E: Error>(self) -> Result<u64, E> {
-        Ok(0)
+        Ok(NULL_HASH)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<u64, A::Error> {
@@ -104,7 +117,8 @@ impl<'de> Visitor<'de> for DigestVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<u64, A::Error> {
         let mut sum = 0_u64;
         while let Some((Digest(key_hash), Digest(value_hash))) = entries.next_entry()? {
-            sum = sum.wrapping_add(xxh3_64_with_seed(&value_hash.to_le_bytes(), key_hash));
+            let entry_hash = xxh3_64_with_seed(&value_hash.to_le_bytes(), key_hash);
+            sum = sum.wrapping_add(entry_hash);
         }
         self.visit_u64(sum)
     }

@@ -3,11 +3,13 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::nulls::reject_null_in_some;
 use crate::application::state_machine::RestoreError;
 use crate::base::codec;
 
-/// First bytes of a state in CBOR: the tag that marks a CBOR document (RFC 8949 §3.4.6), twice. A state in bincode is
-/// unlikely to begin with three bytes by chance, and does not with six.
+/// First bytes of a state in CBOR: the tag that marks a CBOR document (RFC 8949 §3.4.6), twice.
+///
+/// A state in bincode might begin with the three bytes of one tag by chance, but practically never with all six.
 const CBOR_PREFIX: [u8; 6] = [0xd9, 0xd9, 0xf7, 0xd9, 0xd9, 0xf7];
 
 /// Returns whether a snapshot is in CBOR.
@@ -15,7 +17,7 @@ pub(super) fn is_cbor(snapshot: &[u8]) -> bool {
     snapshot.starts_with(&CBOR_PREFIX)
 }
 
-/// Returns whether a snapshot is that of a state in [`SnapshotFormat::Cbor`], and not of some other value.
+/// Returns whether `snapshot` is exactly the encoding of `state` in [`SnapshotFormat::Cbor`].
 pub(super) fn is_cbor_of(state: &impl Serialize, snapshot: &[u8]) -> bool {
     let Some(cbor) = snapshot.strip_prefix(&CBOR_PREFIX) else { return false };
     let mut encoded = Vec::new();
@@ -35,7 +37,8 @@ pub enum SnapshotFormat {
     /// `untagged`, or `serde_json::Value`. Any change of the fields changes the format.
     #[default]
     Bincode,
-    /// CBOR (RFC 8949), which stores the names and types of fields, and so supports these features and `default`.
+    /// CBOR (RFC 8949), which stores the names and types of fields, and so supports what bincode cannot, and
+    /// `#[serde(default)]`.
     ///
     /// A state may be nested up to 256 levels deep, and must not contain `Some(None)`, `Some(())` or `Some(Value::Null)`,
     /// which CBOR cannot tell from `None`. Snapshots in bincode from before the switch can still be loaded.
@@ -47,20 +50,15 @@ impl SnapshotFormat {
     ///
     /// # Panics
     ///
-    /// Panics with the reason if the format cannot represent the state. A node catches that, and keeps its log.
+    /// Panics with the reason if the format cannot represent the state. A node catches the panic, and does not
+    /// compact its log.
     #[must_use]
     pub fn encode(self, state: &impl Serialize) -> Vec<u8> {
         match self {
             SnapshotFormat::Bincode => codec::try_encode(state).unwrap_or_else(|error| {
                 panic!("bincode cannot encode the state, which may use `flatten`; choose `SnapshotFormat::Cbor` ({error})")
             }),
-            SnapshotFormat::Cbor => {
-                super::nulls::reject_null_in_some(state).unwrap_or_else(|error| panic!("CBOR would change the state: {error}"));
-                let mut bytes = CBOR_PREFIX.to_vec();
-                ciborium::into_writer(state, &mut bytes)
-                    .unwrap_or_else(|error| panic!("the state cannot be encoded as CBOR: {error}"));
-                bytes
-            }
+            SnapshotFormat::Cbor => encode_cbor(state),
         }
     }
 
@@ -75,6 +73,7 @@ impl SnapshotFormat {
         {
             return decode_cbor(cbor);
         }
+        // `Cbor` falls back to bincode, for a snapshot from before the application switched formats.
         codec::decode_state(bytes).map_err(|error| {
             RestoreError(format!(
                 "the state has another type, or uses a serde feature that bincode cannot decode, such as \
@@ -85,7 +84,20 @@ impl SnapshotFormat {
     }
 }
 
-fn decode_cbor<T: DeserializeOwned>(mut unread: &[u8]) -> Result<T, RestoreError> {
+fn encode_cbor(state: &impl Serialize) -> Vec<u8> {
+    if let Err(error) = reject_null_in_some(state) {
+        panic!("CBOR would change the state: {error}");
+    }
+    let mut bytes = CBOR_PREFIX.to_vec();
+    if let Err(error) = ciborium::into_writer(state, &mut bytes) {
+        panic!("the state cannot be encoded as CBOR: {error}");
+    }
+    bytes
+}
+
+/// Decodes the bytes after [`CBOR_PREFIX`], which must be exactly one value.
+fn decode_cbor<T: DeserializeOwned>(cbor: &[u8]) -> Result<T, RestoreError> {
+    let mut unread = cbor;
     let state = ciborium::from_reader(&mut unread)
         .map_err(|error| RestoreError(format!("the state in CBOR has another type ({error})")))?;
     if !unread.is_empty() {

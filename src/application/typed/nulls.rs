@@ -1,4 +1,7 @@
-//! Finds a value that CBOR changes although its encoding stays the same: `Some` of a value that is encoded as null, as `None` is.
+//! Finds a `Some` that would be loaded from CBOR as `None`.
+//!
+//! CBOR encodes `Some(x)` as just `x`, and both `None` and `()` as null. So `Some(None)` and `Some(())` decode to `None`.
+//! Comparing encodings after a round trip does not reveal that, because they are all the same.
 
 use serde::ser::{self, Serialize, Serializer};
 
@@ -10,17 +13,26 @@ pub(super) fn reject_null_in_some(value: &(impl Serialize + ?Sized)) -> CheckRes
     value.serialize(NullChecker { is_directly_in_some: false })
 }
 
-/// A serializer without output.
+/// A serializer that only traverses a value, and fails at a null that is directly inside a `Some`.
 struct NullChecker {
     /// Whether the value is the whole content of a `Some`.
     is_directly_in_some: bool,
 }
 
-/// Implements methods that accept their arguments, with this result.
-macro_rules! accept {
-    ($ok:ty, $result:expr; $($name:ident($($argument:ty),*))*) => {$(
-        fn $name(self, $(_: $argument),*) -> Result<$ok, Error> {
-            Ok($result)
+/// Implements methods of [`Serializer`] for values that are never null. Each lists the types of its arguments.
+macro_rules! accept_scalars {
+    ($($method:ident($($argument_type:ty),*))*) => {$(
+        fn $method(self, $(_: $argument_type),*) -> CheckResult {
+            Ok(())
+        }
+    )*};
+}
+
+/// Implements the methods of [`Serializer`] that begin a container. Each lists the types of its arguments.
+macro_rules! begin_containers {
+    ($($method:ident($($argument_type:ty),*))*) => {$(
+        fn $method(self, $(_: $argument_type),*) -> Result<NullChecker, Error> {
+            Ok(NullChecker { is_directly_in_some: false })
         }
     )*};
 }
@@ -36,20 +48,21 @@ impl Serializer for NullChecker {
     type SerializeStruct = NullChecker;
     type SerializeStructVariant = NullChecker;
 
-    accept! { (), ();
+    accept_scalars! {
         serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
         serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
         serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) serialize_u128(u128)
         serialize_f32(f32) serialize_f64(f64) serialize_unit_variant(&'static str, u32, &'static str)
     }
 
-    accept! { NullChecker, NullChecker { is_directly_in_some: false };
+    begin_containers! {
         serialize_seq(Option<usize>) serialize_tuple(usize) serialize_map(Option<usize>)
         serialize_tuple_struct(&'static str, usize) serialize_struct(&'static str, usize)
         serialize_tuple_variant(&'static str, u32, &'static str, usize)
         serialize_struct_variant(&'static str, u32, &'static str, usize)
     }
 
+    // CBOR encodes `()`, `None` and unit structs as null, so all three arrive here.
     fn serialize_unit(self) -> CheckResult {
         if self.is_directly_in_some {
             return Err(ser::Error::custom(
@@ -63,7 +76,7 @@ impl Serializer for NullChecker {
         self.serialize_unit()
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> CheckResult {
+    fn serialize_unit_struct(self, _name: &'static str) -> CheckResult {
         self.serialize_unit()
     }
 
@@ -71,15 +84,16 @@ impl Serializer for NullChecker {
         value.serialize(NullChecker { is_directly_in_some: true })
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> CheckResult {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _name: &'static str, value: &T) -> CheckResult {
+        // CBOR encodes a newtype as its content, which therefore stays directly inside any `Some`.
         value.serialize(self)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        _: &'static str,
-        _: u32,
-        _: &'static str,
+        _name: &'static str,
+        _variant_index: u32,
+        _variant: &'static str,
         value: &T,
     ) -> CheckResult {
         reject_null_in_some(value)
@@ -90,14 +104,15 @@ impl Serializer for NullChecker {
     }
 }
 
-/// Implements the traits of containers, whose methods check each part.
-macro_rules! containers {
-    ($($container:ident { $($name:ident($($key:ty)?))* })*) => {$(
-        impl ser::$container for NullChecker {
+/// Implements serde's traits for containers, with methods that check each element. A type in parentheses is that of the
+/// field name which the method takes before the element.
+macro_rules! impl_container_traits {
+    ($($container_trait:ident { $($method:ident($($field_name_type:ty)?))* })*) => {$(
+        impl ser::$container_trait for NullChecker {
             type Ok = ();
             type Error = Error;
 
-            $(fn $name<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> CheckResult {
+            $(fn $method<T: Serialize + ?Sized>(&mut self, $(_: $field_name_type,)? value: &T) -> CheckResult {
                 reject_null_in_some(value)
             })*
 
@@ -108,7 +123,7 @@ macro_rules! containers {
     )*};
 }
 
-containers! {
+impl_container_traits! {
     SerializeSeq { serialize_element() }
     SerializeTuple { serialize_element() }
     SerializeTupleStruct { serialize_field() }

@@ -119,10 +119,11 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// data. By default, commands whose encoding is longer than 1 KiB count as growing.
     #[must_use]
     fn grows(&self, command: &Self::Command) -> bool {
+        // A command that cannot be encoded has no known length, and counts as growing.
         codec::is_longer_than(command, SHORT_COMMAND_BYTES).unwrap_or(true)
     }
 
-    /// Checks that a restricted client may send a command.
+    /// Checks that a restricted client, one that has only the permissions granted to it, may send a command.
     ///
     /// The module [`access`](crate::access) has an example.
     ///
@@ -147,7 +148,7 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// Returns the number of levels to which commands and queries may be nested while `version` is active.
     ///
     /// Each enum, struct, tuple, option, sequence and map is a level. A deeper command has no effect. The limit applies to
-    /// commands from feature level 5 on, and changing it needs a new version. The default is 1,024.
+    /// commands once the cluster has feature level 5 or higher. Changing it needs a new version. The default is 1,024.
     #[must_use]
     fn max_depth(_version: u16) -> usize {
         encoding::DEPTH_MAX
@@ -165,7 +166,7 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
 
     /// Returns whether a query takes so long that it should run on a clone of the state, on another thread.
     ///
-    /// It then delays only its caller, provided that the state is cheap to clone. By default, no query does.
+    /// Such a query delays only its caller, provided that the state is cheap to clone. The default is `false`.
     ///
     /// A node runs up to 32 such queries at a time, and cannot cancel them. A client waits for a running query until
     /// its own timeout.
@@ -184,8 +185,8 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
 
     /// Returns the prefix of the keys on which a waiting query depends.
     ///
-    /// Together with [`keys_changed_after`](Replicated::keys_changed_after), this spares the query the commands that do not
-    /// concern it. The default is the empty prefix, which matches every key.
+    /// Together with [`keys_changed_after`](Replicated::keys_changed_after), it lets a node wake the query only when a key
+    /// with this prefix changes. The default is the empty prefix, which matches every key.
     #[must_use]
     fn watched_prefix(_query: &Self::Query) -> Bytes {
         Bytes::new()
@@ -203,22 +204,26 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
         None
     }
 
-    /// Called when that time has come. See [`StateMachine::deadline_reached`](crate::StateMachine::deadline_reached).
+    /// Called when the cluster time reaches [`next_deadline`](Replicated::next_deadline).
     ///
-    /// Timers and commands take turns. A timer that runs for longer than its period therefore fires less often, and
+    /// See [`StateMachine::deadline_reached`](crate::StateMachine::deadline_reached).
+    ///
+    /// Timer calls alternate with commands. A timer that runs for longer than its period therefore fires less often, and
     /// delays each request by its own duration.
     ///
-    /// Timers that are due together share their rounds of consensus. The leader appends them in *bursts* that double up
-    /// to 128 entries, as long as it applies a burst within 20 ms. Each call has its own entry. A state machine that
-    /// runs inline gets one timer call per step, so that the node can send heartbeats between the calls. Two cases need
-    /// care:
+    /// Each timer call has its own log entry, but the leader appends timers that are due together in one batch. The size of
+    /// that batch doubles up to 128 entries, as long as the leader applies a batch within 20 ms. A state machine that
+    /// [runs inline](Replicated::runs_inline) gets one timer call per step of the node, so that the node can send
+    /// heartbeats between the calls. Two cases need care:
     ///
-    /// - **Slow calls right behind many fast ones** enter the log as one burst, and requests wait for all of them. If a
-    ///   call can take more than a few milliseconds, do its work in parts, or handle all cheap timers in one call.
-    /// - **A call that leaves its deadline in the past for ever** fills the log at the full rate.
+    /// - **Slow calls right after many fast ones** enter the log as one large batch, and requests wait for all of them. If
+    ///   a call can take more than a few milliseconds, do its work in parts, or handle all cheap timers in one call.
+    /// - **A call that never moves its deadline forward** fills the log as fast as the cluster can commit.
     fn deadline_reached(&mut self, _context: &Context) {}
 
-    /// Returns whether all methods are always fast. See [`StateMachine::runs_inline`](crate::StateMachine::runs_inline).
+    /// Returns whether all methods are fast enough to run on the node's own task.
+    ///
+    /// See [`StateMachine::runs_inline`](crate::StateMachine::runs_inline).
     #[must_use]
     fn runs_inline() -> bool {
         false
@@ -273,7 +278,8 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// }
     ///
     /// async fn wait_until_free(client: &Client) -> Result<(), ClientError> {
-    ///     client.typed::<Seat>().watch(&()).await.map(drop)
+    ///     client.typed::<Seat>().watch(&()).await?;
+    ///     Ok(())
     /// }
     /// ```
     fn session_ended(&mut self, _context: &Context, _session: LogIndex) {}
@@ -281,8 +287,8 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// Called on a state that was loaded from a snapshot, just before it replaces `previous`.
     ///
     /// That happens when a node restarts, joins or has fallen far behind. Fields with `#[serde(skip)]` have their
-    /// default values now. Take the handles of this process from `previous`, and rebuild what is derived from the
-    /// state: `apply` is not called for the commands in the snapshot. Leave the replicated fields unchanged.
+    /// default values now. Take process-local resources, such as channels, from `previous`, and rebuild derived data:
+    /// `apply` is not called for the commands in the snapshot. Leave the replicated fields unchanged.
     /// See `docs/develop/embedding.md#act-on-committed-commands`.
     ///
     /// # Example
@@ -298,7 +304,7 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// #[derive(Clone, Deserialize, Serialize)]
     /// struct Prices {
     ///     by_item: BTreeMap<String, u64>,
-    ///     /// Belongs to this process. Its handlers hold the receivers.
+    ///     /// Local to this process, whose request handlers hold the receivers.
     ///     #[serde(skip)]
     ///     cache: watch::Sender<BTreeMap<String, u64>>,
     /// }
@@ -311,7 +317,9 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     ///
     ///     fn apply(&mut self, _context: &Context, (item, price): (String, u64)) {
     ///         self.by_item.insert(item.clone(), price);
-    ///         self.cache.send_modify(|cache| _ = cache.insert(item, price));
+    ///         self.cache.send_modify(|cached_prices| {
+    ///             cached_prices.insert(item, price);
+    ///         });
     ///     }
     ///
     ///     fn query(&self, item: String) -> Option<u64> {
@@ -324,7 +332,7 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     ///     }
     /// }
     ///
-    /// let (cache, for_handlers) = watch::channel(BTreeMap::new());
+    /// let (cache, cache_receiver) = watch::channel(BTreeMap::new());
     /// let state_machine = rivven_cluster::Typed::new(Prices { by_item: BTreeMap::new(), cache });
     /// ```
     fn restored(&mut self, _previous: &mut Self) {}
@@ -355,10 +363,15 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// and sort a set that you serialize as text. Floats must survive exactly, for which serde_json needs its feature
     /// `float_roundtrip`. This crate's feature `config` enables it.
     ///
-    /// The check cannot see a field that `save` omits, a list, a tuple or a tuple struct that `load` reorders, or which
-    /// of two `untagged` variants with the same fields was meant. Nor can it see reordered parts of a field that
-    /// differs from load to load, such as one that contains the time. Beside a `HashMap` or a timestamp, it may miss a
-    /// `#[serde(skip)]` field that `save` writes and `load` forgets.
+    /// The check does not detect:
+    ///
+    /// - a field that `save` omits;
+    /// - a list, a tuple or a tuple struct that `load` reorders;
+    /// - confusion between two `untagged` variants with the same fields;
+    /// - reordered parts of a field that differs from load to load, such as one that contains the time.
+    ///
+    /// If the state has a `HashMap` or a timestamp, the check may also miss a `#[serde(skip)]` field that `save` writes
+    /// and `load` forgets.
     #[must_use]
     fn save(&self, version: u16) -> Vec<u8> {
         Self::snapshot_format(version).encode(self)
@@ -391,6 +404,7 @@ impl<T: Replicated> Messages for T {
     }
 
     fn depth_max() -> usize {
-        T::max_depth(*T::rules().versions().end())
+        let latest_version = *T::rules().versions().end();
+        T::max_depth(latest_version)
     }
 }

@@ -1,22 +1,27 @@
 //! Checks that a snapshot of a typed state decodes to the value that was encoded.
 //!
-//! A state need not implement `PartialEq`, and has fields that are not replicated. Any of these findings passes the check:
+//! The *original* state is saved as the *snapshot*, which is loaded as the *decoded* state, which is saved again as the
+//! *reencoded* bytes. The states cannot be compared directly: they need not implement `PartialEq`, and may have fields
+//! that are not replicated. Instead, the check passes if one of these holds:
 //!
-//! - The decoded state has the same encoding.
-//! - It has the same serialized fields as the original. Its encoding may differ in any way, as a checksum over a `HashMap` does.
-//! - Its encoding has the same bytes in another order, and loads to the same fields. A `HashMap` reorders the bytes, and so
-//!   does a `load` that confuses two fields. Only the latter changes the value again in a second round trip.
+//! 1. The reencoded bytes equal the snapshot.
+//! 2. Both states have the same serialized fields, and the bytes differ for a harmless reason, such as a timestamp.
+//! 3. The reencoded bytes are a permutation of the snapshot, and both decode to the same fields. A `HashMap` permutes the
+//!    bytes, and so does a `load` that swaps two fields. But only that `load` makes the two decode differently.
+//! 4. Both states have the same serialized fields, and `save` yields different bytes from call to call.
 
-use super::digest::{self, FieldDigests};
+use super::digest;
 use super::format::is_cbor_of;
 use super::replicated::Replicated;
 use crate::application::state_machine::{Encoding, RestoreError, Verified, hash_of_histogram};
 use crate::base::codec;
 
-/// Number of further loads or saves that must agree before a reordering counts as a change of the value.
+/// Number of times that a load or a save is repeated to find out whether its result varies.
 const REPEAT_COUNT: usize = 32;
 
-/// Describes a snapshot that survives a round trip. `original` is the state that it was made from.
+/// Checks the round trip of a snapshot, and reports how it is encoded.
+///
+/// `original` is the state that was saved, or `None` if the caller expects a built-in format, whose check does not need it.
 pub(super) fn check<T: Replicated>(
     version: u16,
     snapshot: &[u8],
@@ -24,7 +29,8 @@ pub(super) fn check<T: Replicated>(
 ) -> Result<Verified, RestoreError> {
     let decoded = T::load(version, snapshot)?;
     if codec::is_encoding_of(&decoded, snapshot) {
-        return Ok(Verified::default());
+        // Case 1 for a snapshot in bincode, which needs no second buffer.
+        return Ok(Verified { encoding: Encoding::Standard, ..Verified::default() });
     }
     let reencoded = decoded.save(version);
     let encoding = if is_cbor_of(&decoded, &reencoded) {
@@ -35,30 +41,32 @@ pub(super) fn check<T: Replicated>(
         Encoding::Custom
     };
     let content_hash = (encoding == Encoding::Custom).then(|| digest::hash_value(&decoded));
-    let verified = Verified { encoding, content_hash, ..Verified::default() };
+    let report = Verified { encoding, content_hash, ..Verified::default() };
+    // Case 1.
     if reencoded == snapshot {
-        return Ok(verified);
+        return Ok(report);
     }
-    let original_with_same_fields = match (original, content_hash) {
-        (Some(original), Some(content_hash)) if digest::hash_value(&original) == content_hash => {
-            Some(original)
+    // Case 2.
+    let mut has_same_fields = false;
+    if let Some(original) = original
+        && let Some(decoded_hash) = content_hash
+        && digest::hash_value(&original) == decoded_hash
+    {
+        has_same_fields = true;
+        if is_byte_difference_harmless(version, original, &decoded, snapshot, &reencoded)? {
+            return Ok(report);
         }
-        _ => None,
-    };
-    let has_same_fields = original_with_same_fields.is_some();
-    if let Some(original) = original_with_same_fields
-        && is_byte_difference_harmless(version, original, &decoded, snapshot, &reencoded)?
-    {
-        return Ok(verified);
     }
+    // Free the memory of this copy, because the remaining cases load further ones.
     drop(decoded);
-    if hash_of_histogram(&reencoded) == hash_of_histogram(snapshot)
-        && decode_to_same_fields::<T>(version, [snapshot, &reencoded])?
-    {
-        return Ok(verified);
+    // Case 3. Permutations have the same histogram of byte values.
+    let is_permutation = hash_of_histogram(&reencoded) == hash_of_histogram(snapshot);
+    if is_permutation && decode_to_same_fields::<T>(version, snapshot, &reencoded)? {
+        return Ok(report);
     }
+    // Case 4.
     if has_same_fields && has_varying_encoding(version, &T::load(version, snapshot)?) {
-        return Ok(verified);
+        return Ok(report);
     }
     let first_difference = reencoded.iter().zip(snapshot).take_while(|(new, old)| new == old).count();
     Err(RestoreError(format!(
@@ -71,9 +79,10 @@ pub(super) fn check<T: Replicated>(
     )))
 }
 
-/// Returns whether two states with equal fields may have encodings, `snapshot` and `reencoded`, that consist of other bytes.
+/// Returns whether `snapshot` and `reencoded` differ for a harmless reason, given that the states have the same fields.
 ///
-/// A timestamp explains that, and so does a checksum over another order. Otherwise `load` has lost a field that serde skips.
+/// A timestamp is harmless, and so is a checksum that depends on the order of a `HashMap`. Without such a reason, `load`
+/// may have lost a field that `save` writes but serde skips.
 fn is_byte_difference_harmless<T: Replicated>(
     version: u16,
     original: T,
@@ -81,19 +90,23 @@ fn is_byte_difference_harmless<T: Replicated>(
     snapshot: &[u8],
     reencoded: &[u8],
 ) -> Result<bool, RestoreError> {
-    if original.save(version) != snapshot {
+    let does_save_vary = original.save(version) != snapshot;
+    if does_save_vary {
         return Ok(true);
     }
-    let has_same_order =
-        codec::try_encode(&original).is_ok_and(|bytes| codec::is_encoding_of(decoded, &bytes));
+    // bincode writes collections in their iteration order, so with equal fields, only that order can change its bytes.
+    let has_same_iteration_order = codec::try_encode(&original)
+        .is_ok_and(|original_bincode| codec::is_encoding_of(decoded, &original_bincode));
+    // Free the memory of this copy before loading another one.
     drop(original);
     let reencoded_again = T::load(version, snapshot)?.save(version);
     if reencoded_again == reencoded {
-        // A round trip is repeatable, so only another order of the original's collections explains the difference.
-        return Ok(!has_same_order);
+        // The round trip is deterministic, so the only harmless reason left is another iteration order in the original.
+        return Ok(!has_same_iteration_order);
     }
-    // Two round trips of the same snapshot also yield different bytes, and not only another order.
-    Ok(hash_of_histogram(&reencoded_again) != hash_of_histogram(reencoded))
+    // Round trips of the same snapshot vary. That explains the difference, unless they only permute the bytes: see case 3.
+    let is_permutation = hash_of_histogram(&reencoded_again) == hash_of_histogram(reencoded);
+    Ok(!is_permutation)
 }
 
 /// Returns whether `save` varies from call to call. Two calls can agree by chance, if each builds a small `HashMap`.
@@ -102,23 +115,28 @@ fn has_varying_encoding<T: Replicated>(version: u16, state: &T) -> bool {
     (0..REPEAT_COUNT).any(|_| state.save(version) != first_encoding)
 }
 
-/// Returns whether two snapshots load to the same fields, apart from the order within collections.
+/// Returns whether `snapshot` and `reencoded` decode to the same fields, apart from the order within collections.
 ///
-/// A difference proves nothing in a field that differs between two loads of the same bytes, as one does that `load` takes
-/// from a clock.
-fn decode_to_same_fields<T: Replicated>(version: u16, snapshots: [&[u8]; 2]) -> Result<bool, RestoreError> {
-    let load = |snapshot| T::load(version, snapshot).map(|state| digest::hash_fields(&state));
-    let loaded = [load(snapshots[0])?, load(snapshots[1])?];
-    let fields = loaded.iter().flat_map(FieldDigests::keys);
+/// It ignores a field that also differs between two loads of the same bytes, such as one that `load` sets from a clock.
+fn decode_to_same_fields<T: Replicated>(
+    version: u16,
+    snapshot: &[u8],
+    reencoded: &[u8],
+) -> Result<bool, RestoreError> {
+    let load_fields = |bytes: &[u8]| T::load(version, bytes).map(|state| digest::hash_fields(&state));
+    let snapshot_fields = load_fields(snapshot)?;
+    let reencoded_fields = load_fields(reencoded)?;
+    let all_fields = snapshot_fields.keys().chain(reencoded_fields.keys());
     let mut differing_fields: Vec<_> =
-        fields.filter(|field| loaded[0].get(field) != loaded[1].get(field)).collect();
-    // Load the two snapshots again in turn, and ignore each field that turns out to vary from load to load.
-    for (snapshot, first_load) in snapshots.into_iter().zip(&loaded).cycle().take(REPEAT_COUNT) {
+        all_fields.filter(|field| snapshot_fields.get(field) != reencoded_fields.get(field)).collect();
+    // Load the two again, alternately, and keep only the fields that are the same in each load of the same bytes.
+    let first_loads = [(snapshot, &snapshot_fields), (reencoded, &reencoded_fields)];
+    for (bytes, first_fields) in first_loads.into_iter().cycle().take(REPEAT_COUNT) {
         if differing_fields.is_empty() {
             break;
         }
-        let reloaded = load(snapshot)?;
-        differing_fields.retain(|field| reloaded.get(field) == first_load.get(field));
+        let reloaded_fields = load_fields(bytes)?;
+        differing_fields.retain(|field| reloaded_fields.get(field) == first_fields.get(field));
     }
     Ok(differing_fields.is_empty())
 }

@@ -1,7 +1,8 @@
 //! The audit log: one event for each privileged request and each refusal, under the `tracing` target [`AUDIT_TARGET`].
 //!
-//! Each caller has its own rate limits, one for refusals and one for other requests. So a flood of refusals hides
-//! neither what other callers attempt, nor what the same caller achieves.
+//! Each caller has its own rate limits, one for refusals and one for other requests. So a flood of refusals suppresses
+//! neither the events of other callers, nor the allowed requests of the same caller. A limit counts events in a fixed
+//! [`Window`] of time.
 
 mod topics;
 
@@ -14,8 +15,7 @@ use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
 use self::topics::TopicNames;
-use crate::application::access::PolicyError;
-use crate::application::access::{Principal, Sender};
+use crate::application::access::{PolicyError, Principal, Sender};
 use crate::base::id::NodeId;
 use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
@@ -24,10 +24,7 @@ use crate::cluster_state::enrollment::{
 };
 use crate::cluster_state::session::{Proposal, Release, Termination};
 use crate::node::backup::data::ExportRequest;
-use crate::node::protocol::request::AccessQuery;
-use crate::node::protocol::request::Direction;
-use crate::node::protocol::request::NodeRequest;
-use crate::node::protocol::request::RemoteRequest;
+use crate::node::protocol::request::{AccessQuery, Direction, NodeRequest, RemoteRequest};
 use crate::node::{Caller, Rank, Rejection, Reply, Request};
 use crate::partition::metadata::{Command, FactorChange};
 
@@ -43,13 +40,13 @@ use crate::partition::metadata::{Command, FactorChange};
 /// | `request`, `result` | what was requested and how it ended, with the names of topics, and with control characters escaped; never a value or the secret of a token |
 /// | `suppressed` | the number of this caller's events that were left out before this one |
 pub const AUDIT_TARGET: &str = "rivven_cluster::audit";
-/// Period of the rate limits.
+/// Time after which a rate limit is reset.
 const WINDOW_DURATION: Duration = Duration::from_secs(10);
-/// Maximum number of rate limits. Further callers share one.
+/// Maximum number of windows. Further callers share one window for each kind of event.
 const WINDOWS_MAX: usize = 4096;
-/// Maximum length of a request or a result in the log, in bytes. The grants of one client fit.
+/// Maximum length of a request or a result in the log, in bytes. It suffices for all grants of one client.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
-/// Maximum length of a metadata command, which may list thousands of partitions.
+/// Maximum length of a request that is logged in its `Debug` format, in bytes. It may list thousands of partitions.
 const DEBUG_TEXT_BYTES_MAX: usize = 256;
 
 // The descriptions of the requests that carry the application's data.
@@ -67,7 +64,7 @@ enum EventKind {
 }
 
 impl EventKind {
-    /// Returns the number of events that one caller may cause in a period.
+    /// Returns the number of events that one caller may cause in a window.
     fn events_per_window_max(self) -> u32 {
         match self {
             EventKind::Privileged => 1000,
@@ -77,11 +74,11 @@ impl EventKind {
     }
 }
 
-/// The events of one caller in the current period.
+/// The rate limit of one caller for one kind of event.
 #[derive(Debug)]
 struct Window {
     ends_at: Instant,
-    /// Events that were written to the log in this period.
+    /// Events that were written to the log in this window.
     written_count: u32,
     /// Events that were left out since the last one that was written.
     suppressed_count: u64,
@@ -89,7 +86,9 @@ struct Window {
 
 /// The rate limits of one node.
 #[derive(Debug, Default)]
-pub(crate) struct AuditLog(Mutex<SortedMap<WindowKey, Window>>);
+pub(crate) struct AuditLog {
+    windows: Mutex<SortedMap<WindowKey, Window>>,
+}
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct WindowKey {
@@ -103,7 +102,7 @@ impl AuditLog {
     /// suppressed before it.
     fn admit_event(&self, caller: Option<Principal>, kind: EventKind) -> Option<u64> {
         let now = Instant::now();
-        let mut windows = lock(&self.0);
+        let mut windows = lock(&self.windows);
         let mut key = WindowKey { caller, kind };
         if windows.len() >= WINDOWS_MAX && !windows.contains_key(&key) {
             windows.retain(|_, window| now < window.ends_at);
@@ -111,6 +110,7 @@ impl AuditLog {
                 key.caller = None;
             }
         }
+        // A new window is inserted as already ended, so that it is started below.
         let window =
             windows.entry(key).or_insert(Window { ends_at: now, written_count: 0, suppressed_count: 0 });
         if window.ends_at <= now {
@@ -134,43 +134,47 @@ impl AuditLog {
         result: Result<&str, &str>,
     ) {
         let kind = if result.is_ok() { EventKind::Privileged } else { EventKind::Refusal };
+        // The peer has no name, so it shares the rate limit of all such peers.
         if let Some(suppressed_count) = self.admit_event(None, kind) {
             write(None, Some(address), request, result, suppressed_count);
         }
     }
 
-    /// Logs that the node has dropped a message.
+    /// Logs that the node has dropped a message, because it does not accept its sender as a member.
     pub(super) fn log_dropped_message(&self, from: NodeId) {
         let sender = Sender::from(Caller::Node(from));
         if let Some(suppressed_count) = self.admit_event(Some(sender.principal), EventKind::DroppedMessage) {
-            let result = "it is removed, revoked, or not known to be a member";
-            write(Some(&sender), None, "send a message", Err(result), suppressed_count);
+            let reason = "it is removed, revoked, or not known to be a member";
+            let unknown_address = None;
+            write(Some(&sender), unknown_address, "send a message", Err(reason), suppressed_count);
         }
     }
 }
 
-/// Writes an event. `result` is the outcome, or the reason for a refusal.
+/// Writes an event to the log, regardless of the rate limits. `result` is the outcome, or the reason for a refusal.
 ///
-/// `suppressed` is the number of events that were left out before this one. The sender is `None` for a peer that has not proved a name.
+/// `sender` is `None` for an unauthenticated peer. `suppressed_count` is the number of events that were left out before
+/// this one.
 pub(crate) fn write(
     sender: Option<&Sender>,
     address: Option<SocketAddr>,
     request: &str,
     result: Result<&str, &str>,
-    suppressed: u64,
+    suppressed_count: u64,
 ) {
     let caller = sender.map_or_else(|| "unknown".to_owned(), |sender| sender.principal.to_string());
     let certificate = sender.and_then(|sender| sender.certificate).map(tracing::field::display);
     let address = address.map(tracing::field::display);
-    let suppressed = (suppressed > 0).then_some(suppressed);
+    // `tracing` omits a field that is `None`.
+    let suppressed = (suppressed_count > 0).then_some(suppressed_count);
     let request = truncate_and_escape(TEXT_BYTES_MAX, request);
     match result {
-        Ok(result) => {
-            let result = truncate_and_escape(TEXT_BYTES_MAX, result);
+        Ok(outcome) => {
+            let result = truncate_and_escape(TEXT_BYTES_MAX, outcome);
             tracing::info!(target: AUDIT_TARGET, caller, certificate, address, request, result, suppressed, "allowed");
         }
-        Err(result) => {
-            let result = truncate_and_escape(TEXT_BYTES_MAX, result);
+        Err(reason) => {
+            let result = truncate_and_escape(TEXT_BYTES_MAX, reason);
             tracing::warn!(target: AUDIT_TARGET, caller, certificate, address, request, result, suppressed, "refused");
         }
     }
@@ -200,18 +204,19 @@ fn truncate_and_escape(bytes_max: usize, value: impl fmt::Display) -> String {
     }
 
     let mut writer = TruncatingWriter { output: String::new(), bytes_max };
-    if write!(writer, "{value}").is_err() {
+    let is_truncated = write!(writer, "{value}").is_err();
+    if is_truncated {
         writer.output.push('…');
     }
     writer.output
 }
 
-/// Where requests come from.
+/// The origin of requests, with the log in which they are audited.
 #[derive(Debug)]
 pub(crate) struct Source {
     pub(super) audit: Arc<AuditLog>,
     pub(super) sender: Sender,
-    /// `None` for the process of the node.
+    /// `None` for a caller in the node's own process.
     pub(super) address: Option<SocketAddr>,
 }
 
@@ -225,27 +230,27 @@ impl Source {
     /// Logs that a connection was closed because its certificate is not trusted.
     #[cfg(feature = "quic-base")]
     pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
-        AuditedRequest {
+        let connection_attempt = AuditedRequest {
             source: self,
             description: "connect".into(),
             logged_results: LoggedResults::RefusalsOnly,
             topic_names: None,
-        }
-        .write_if_admitted(EventKind::Refusal, Err(reason));
+        };
+        connection_attempt.write_if_admitted(EventKind::Refusal, Err(reason));
     }
 }
 
 /// A request in progress. A privileged one that is dropped without a reply is logged with an unknown result.
 pub(crate) struct AuditedRequest {
     source: Arc<Source>,
-    /// The description of the request in the log.
+    /// The text for the field `request` of the event.
     description: Cow<'static, str>,
     logged_results: LoggedResults,
     /// The names of the topics that the request refers to by ID, if they are looked up.
     topic_names: Option<TopicNames>,
 }
 
-/// Which results of a request are logged beside refusals, and how its answer is read.
+/// Which results of a request are logged, and as which type a [`Reply::Answer`] to it is decoded.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum LoggedResults {
     RefusalsOnly,
@@ -284,14 +289,15 @@ impl AuditedRequest {
         }
     }
 
+    /// Writes an event for this request, unless the caller's rate limit suppresses it.
     fn write_if_admitted(&self, kind: EventKind, result: Result<&str, &str>) {
         let Source { audit, sender, address } = &*self.source;
-        if let Some(suppressed) = audit.admit_event(Some(sender.principal), kind) {
-            let mut request = self.description.to_string();
+        if let Some(suppressed_count) = audit.admit_event(Some(sender.principal), kind) {
+            let mut description = self.description.to_string();
             if let Some(topic_names) = &self.topic_names {
-                topic_names.append_to(&mut request);
+                topic_names.append_to(&mut description);
             }
-            write(Some(sender), *address, &request, result, suppressed);
+            write(Some(sender), *address, &description, result, suppressed_count);
         }
     }
 }
@@ -311,6 +317,7 @@ fn refusal_reason(reply: &Reply) -> Option<String> {
     if let Reply::Rejected(Rejection::Forbidden) = reply {
         return Some("its role does not allow the request".to_owned());
     }
+    // The reply to a batch of requests to partitions can deny some of them.
     reply.denied_question()
 }
 
@@ -326,7 +333,8 @@ fn describe_result(logged_results: LoggedResults, reply: &Reply) -> Option<Strin
         }
         Reply::Rejected(rejection) => describe_failure(rejection),
         Reply::Unknown => "unknown".to_owned(),
-        Reply::Ordered { answer, .. } if let Err(refusal) = &**answer => describe_failure(refusal),
+        // `Ordered` is the reply to a committed metadata command, which can still fail when it is applied.
+        Reply::Ordered { answer, .. } if let Err(error) = &**answer => describe_failure(error),
         Reply::Done { at, .. } | Reply::Ordered { at, .. } => format!("done at index {}", at.index),
         Reply::Answer { .. } if logged_results == LoggedResults::AllWithPolicyError => {
             describe_failure(&reply.node_answer::<PolicyError>()?)
@@ -362,8 +370,8 @@ impl Description {
 }
 
 fn describe(request: &Request) -> Description {
-    // Requests with data are frequent and large, so they are neither cloned nor decoded. That includes an exchange of
-    // producers, which the node refuses if it has a deletion.
+    // Requests with data are frequent and large, so they are neither cloned nor decoded. `Ask` is a produce or a fetch, and
+    // `Direction::Write` marks a batch of produces. Such a batch needs no search for deletions, because the node refuses them.
     if matches!(request, Request::Propose(Proposal::Command(_) | Proposal::Once { .. })) {
         Description::ordinary(COMMAND_DESCRIPTION)
     } else if matches!(request, Request::Query { .. }) {
@@ -382,9 +390,12 @@ fn describe_decoded(request: RemoteRequest) -> Description {
             Description::ordinary(QUERY_DESCRIPTION)
         }
         RemoteRequest::Partition { .. } => Description::ordinary(RECORDS_DESCRIPTION),
+        // An exchange is a batch of requests to partitions. Only its deletions of records are privileged.
         RemoteRequest::Exchange(_, exchange) => {
-            let deletions: Vec<String> =
-                exchange.deletions().map(|(id, offset)| format!("partition {id} before {offset}")).collect();
+            let deletions: Vec<String> = exchange
+                .deletions()
+                .map(|(partition, offset)| format!("partition {partition} before {offset}"))
+                .collect();
             if deletions.is_empty() {
                 Description::ordinary(RECORDS_DESCRIPTION)
             } else {
@@ -426,7 +437,7 @@ fn describe_proposal(proposal: &Proposal) -> Description {
             Command::CreateTopic { spec, .. } => {
                 Description::privileged(format!("create topic {:?}", spec.name))
             }
-            // Every client that uses locks or watches asks for this once.
+            // A raise that any client may propose is routine: each one that uses locks or watches asks for it once.
             Command::SetFeatureLevel { .. } if Rank::to_propose(proposal) == Rank::Client => {
                 Description::ordinary("raise the feature level")
             }
@@ -460,17 +471,17 @@ fn describe_node_request(request: NodeRequest) -> Description {
             logged_results: LoggedResults::AllWithPolicyError,
         },
         NodeRequest::EndSessions(Termination { sessions, release }) => {
-            let sessions = Vec::from_iter(sessions.iter().map(ToString::to_string)).join(", ");
-            let when = if release == Release::UnsafeImmediate { " immediately" } else { "" };
-            let text = format!("end{when} the sessions {sessions}").into();
+            let session_ids = sessions.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let immediately = if release == Release::UnsafeImmediate { " immediately" } else { "" };
+            let text = format!("end{immediately} the sessions {session_ids}").into();
             Description { text, logged_results: LoggedResults::AllWithPolicyError }
         }
         // Only the first page of the list is logged. It begins at session 0.
-        NodeRequest::Access(AccessQuery::Sessions(_, from)) if from.value() == 0 => {
+        NodeRequest::Access(AccessQuery::Sessions(_, first_session)) if first_session.value() == 0 => {
             Description::privileged("list sessions")
         }
         NodeRequest::Access(_) => Description::ordinary("ask about access"),
-        // A signer polls for these, and a join is logged with the address of the joining node.
+        // The process that signs certificates polls `Uncertified`. A `Preview` is part of a join, which has its own event.
         NodeRequest::Enroll(EnrollmentRequest::Uncertified | EnrollmentRequest::Preview(_)) => {
             Description::ordinary("read the joins")
         }

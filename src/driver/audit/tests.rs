@@ -26,7 +26,7 @@ async fn many_callers_use_bounded_memory() {
         callers.filter_map(|caller| audit.admit_event(caller, EventKind::Refusal)).count(),
         WINDOWS_MAX + 100
     );
-    assert_eq!(audit.0.lock().unwrap().len(), WINDOWS_MAX + 1);
+    assert_eq!(audit.windows.lock().unwrap().len(), WINDOWS_MAX + 1);
 }
 
 #[test]

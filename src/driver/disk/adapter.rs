@@ -1,4 +1,7 @@
-//! Passes the tasks and jobs of a node to a [`Disk`], which has one method for each kind.
+//! Adapts a [`Disk`] to [`Workers`], through which the event loop runs a node's storage tasks and background jobs.
+//!
+//! The node expects a result for each task and job, but a `Disk` reports results as separate [`Input`]s. So each task and job
+//! is answered at once with a *receipt*: an empty result, which tells the node not to wait for another one.
 
 use std::collections::VecDeque;
 
@@ -16,9 +19,9 @@ use crate::node::{Input, JobWork, NodeInput, NodeJob, StoreOperation, StoreTask,
 pub(crate) struct DiskWorkers<D> {
     disk: D,
     node_id: NodeId,
-    /// Results that need no waiting.
+    /// Inputs for the node that are available at once, such as receipts.
     ready_inputs: VecDeque<NodeInput>,
-    /// The results of the jobs and upkeep tasks that are running.
+    /// The futures of the running background jobs and upkeep tasks (scrubs, repairs and measurements).
     pending_inputs: Vec<PendingInput>,
 }
 
@@ -41,15 +44,21 @@ impl<D: Disk> Workers for DiskWorkers<D> {
             StoreOperation::Save(snapshot) => self.disk.save(snapshot),
             StoreOperation::Upkeep(task) => {
                 let node_id = self.node_id;
-                let result = self.disk.upkeep(task);
-                self.pending_inputs.push(Box::pin(async move { Input::upkeep_done(node_id, result.await) }));
+                let pending_result = self.disk.upkeep(task);
+                self.pending_inputs
+                    .push(Box::pin(async move { Input::upkeep_done(node_id, pending_result.await) }));
             }
-            StoreOperation::CheckFreeSpace if self.disk.regains_room() => {
-                // The time only becomes the job ID of the input.
-                self.ready_inputs
-                    .push_back(compat::input::room_is_back(self.node_id, Instant::ORIGIN).into());
+            StoreOperation::CheckFreeSpace => {
+                let has_free_space = self.disk.regains_room();
+                if has_free_space {
+                    // The node ignores the time in this input.
+                    let space_freed = compat::input::room_is_back(self.node_id, Instant::ORIGIN);
+                    self.ready_inputs.push_back(space_freed.into());
+                }
             }
-            StoreOperation::CheckFreeSpace | StoreOperation::Tidy => {}
+            // A `Disk` schedules its own maintenance.
+            StoreOperation::Tidy => {}
+            // The node has stopped, and needs no more results. The disk is closed later, by `close`.
             StoreOperation::Finish => self.pending_inputs.clear(),
         }
     }
@@ -81,7 +90,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
     }
 
     fn close(&mut self) -> impl Future<Output = ()> + Send {
-        // The only job after the last task drops the state machine.
+        // `Finish` has cleared the list. At most one job has started since: the one that drops the state machine.
         let last_job = self.pending_inputs.pop();
         let close_disk = self.disk.close();
         let await_last_job = async move {
@@ -89,7 +98,9 @@ impl<D: Disk> Workers for DiskWorkers<D> {
                 let _ = timeout(STOP_TIMEOUT, job).await;
             }
         };
-        async move { _ = tokio::join!(biased; await_last_job, close_disk) }
+        async move {
+            tokio::join!(biased; await_last_job, close_disk);
+        }
     }
 }
 

@@ -21,18 +21,18 @@ use crate::storage::StorageError;
 pub enum Completion {
     /// The result of [`Disk::submit`], with the ID of the batch.
     Written(WriteId, Result<(), StorageError>),
-    /// The result of [`Disk::read`].
+    /// The result of [`Disk::read`], with the ID of the read and the record batches.
     Read(ReadId, Result<Vec<Batch>, StorageError>),
-    /// The result of [`Disk::save`].
+    /// The result of [`Disk::save`], or the failure of [`Disk::build`].
     Saved(Result<(), StorageError>),
-    /// The result of [`Disk::build`].
+    /// The result of [`Disk::build`]: the encoded state.
     Built(Bytes),
 }
 
 /// A running background job. It resolves to the input that the driver passes to the node.
 pub type PendingInput = Pin<Box<dyn Future<Output = Input> + Send>>;
 
-/// A running task of [`Disk::upkeep`].
+/// A running maintenance task of [`Disk::upkeep`].
 pub type PendingUpkeep = Pin<Box<dyn Future<Output = UpkeepResult> + Send>>;
 
 /// The asynchronous interface through which a driver reaches its [`Storage`] and runs slow jobs.
@@ -56,7 +56,8 @@ pub trait Disk {
 
     /// Starts writing a short batch, during which the node will probably have nothing else to do.
     ///
-    /// The contract is that of [`submit`](Disk::submit), which the default implementation calls.
+    /// This is a hint that the disk may save the handover to another thread. The contract is that of
+    /// [`submit`](Disk::submit), which the default implementation calls.
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);
     }
@@ -69,7 +70,7 @@ pub trait Disk {
     /// Starts saving a snapshot. See [`Storage::save`].
     fn save(&mut self, snapshot: Snapshot);
 
-    /// Starts a snapshot job, concurrently with all other operations.
+    /// Starts encoding a frozen copy of the state for a snapshot, concurrently with all other operations.
     ///
     /// Call [`Frozen::write`], which can take seconds, and report its result as [`Completion::Built`]. If the job
     /// cannot run, report a failed [`Completion::Saved`] instead.
@@ -82,21 +83,25 @@ pub trait Disk {
         Box::pin(core::future::ready(job.run()))
     }
 
-    /// Starts a scrub, repair or measurement, in order with the writes. See [`Storage::upkeep`].
+    /// Starts a maintenance task, in order with the writes: a scrub, a repair or a measurement. See [`Storage::upkeep`].
     ///
-    /// If the store fails, decline the task, and fail the next write. The default implementation declines every task.
+    /// If the store fails, resolve to [`UpkeepResult::Declined`], and fail the next write. The default implementation
+    /// declines every task.
     fn upkeep(&mut self, _task: Upkeep) -> PendingUpkeep {
         Box::pin(core::future::ready(UpkeepResult::Declined))
     }
 
-    /// Returns whether the previous check found free space on a full disk, and starts the next check.
+    /// Polls whether a full disk has free space again.
     ///
-    /// See [`Storage::regains_room`]. The default implementation returns `false`.
+    /// It must not block, so it returns the result of the previous check, and starts the next one. See
+    /// [`Storage::regains_room`]. The default implementation returns `false`.
     fn regains_room(&mut self) -> bool {
         false
     }
 
-    /// Forwards to [`Storage::verify_at_next_start`]. The default implementation does nothing.
+    /// Asks the store to verify its data when it is next opened.
+    ///
+    /// See [`Storage::verify_at_next_start`]. The default implementation does nothing.
     fn verify_at_next_start(&mut self) {}
 
     /// Waits for the next operation to complete. Stays pending while none is in progress.

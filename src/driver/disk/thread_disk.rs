@@ -1,8 +1,9 @@
-//! A [`Disk`] on the threads that the library's own nodes use.
+//! [`ThreadDisk`]: a [`Disk`] that runs a blocking [`Storage`] on a thread, and jobs on further threads.
 
 use core::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
+use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 
 use super::interface::{Completion, Disk, PendingInput, PendingUpkeep};
@@ -20,16 +21,17 @@ use crate::storage::{Storage, StorageError};
 ///
 /// The thread alternates between writes and reads, so that a backlog of reads cannot starve writes, and calls
 /// [`Storage::tidy`] while it is idle. It ends when the disk is closed or dropped. Snapshot jobs and background jobs
-/// run on their own threads, and those of the state machine share one.
+/// run in a thread pool, except for the jobs that call the state machine, which share one thread.
 ///
-/// A panic of the store, or an error in anything but a read or a snapshot, fails all later operations. It is first reported as
-/// a failed write, which halts the node. If no write has caused it, that completion has the default ID.
+/// An error of a read or of a snapshot save fails only that operation. Any other error, and any panic of the store, is
+/// fatal: all later operations fail, too. A fatal error is reported as a failed write, which halts the node. If another
+/// operation has caused it, that completion has the default [`WriteId`].
 ///
 /// Inside [`run_dedicated`](crate::driver::run_dedicated), the runtime's own thread performs some of the writes.
 pub struct ThreadDisk {
     threads: Threads<StoreCall>,
     shared: Arc<Shared>,
-    /// Whether the store can save snapshots on another thread than its own.
+    /// Whether the store has handed out a saver, which saves snapshots in the pool instead of on the storage thread.
     has_detached_saver: bool,
     completion_receiver: mpsc::UnboundedReceiver<Completion>,
     /// Result of the check for free space that is in progress.
@@ -37,7 +39,9 @@ pub struct ThreadDisk {
 }
 
 /// An operation for the storage thread. It returns its completion, unless its result has a channel of its own.
-struct StoreCall(StoreFn);
+struct StoreCall {
+    call: StoreFn,
+}
 
 type StoreFn = Box<dyn FnOnce(&mut dyn Storage) -> Option<Completion> + Send>;
 
@@ -45,12 +49,13 @@ impl Operation for StoreCall {
     type Output = Completion;
 
     fn run(self, storage: &mut dyn Storage) -> Option<Completion> {
-        (self.0)(storage)
+        (self.call)(storage)
     }
 }
 
+/// The state that the disk shares with its threads.
 struct Shared {
-    /// Fails all operations after the store has failed once.
+    /// Catches panics of the store, and fails all operations after a fatal error.
     store_guard: StoreGuard,
     /// Whether a failed write was sent to the node.
     is_failure_reported: AtomicBool,
@@ -58,7 +63,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// Performs an operation that is no write, and reports the failure of the store as that of a write.
+    /// Performs an operation other than a write. Its error is fatal, and is reported once, as a failed write.
     fn perform_non_write<T>(
         &self,
         operation: impl FnOnce() -> Result<T, StorageError>,
@@ -70,6 +75,15 @@ impl Shared {
                     self.completion_sender.send(Completion::Written(WriteId::default(), Err(error.clone())));
             }
         })
+    }
+
+    /// Like `perform_non_write`, but only a panic is fatal. An error fails just this operation.
+    fn perform_recoverable<T>(
+        &self,
+        operation: impl FnOnce() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        // The `Ok` hides the operation's own result from the guard.
+        self.perform_non_write(|| Ok(operation())).flatten()
     }
 }
 
@@ -92,9 +106,11 @@ impl ThreadDisk {
             is_failure_reported: AtomicBool::new(false),
             completion_sender: completion_sender.clone(),
         });
-        let shared_state = Arc::clone(&shared);
-        let maintenance =
-            move |storage: &mut dyn Storage| shared_state.perform_non_write(|| storage.tidy()) == Ok(true);
+        let maintenance = {
+            let shared = Arc::clone(&shared);
+            // Returns whether more work remains. After a fatal error, none does.
+            move |storage: &mut dyn Storage| shared.perform_non_write(|| storage.tidy()).unwrap_or(false)
+        };
         let threads = Threads::start(storage, completion_sender, Box::new(maintenance))?;
         Ok(ThreadDisk { threads, shared, has_detached_saver, completion_receiver, free_space_check: None })
     }
@@ -105,7 +121,7 @@ impl ThreadDisk {
         run: impl FnOnce(&Shared, &mut dyn Storage) -> Option<Completion> + Send + 'static,
     ) {
         let shared = Arc::clone(&self.shared);
-        self.threads.submit(kind, StoreCall(Box::new(move |storage| run(&shared, storage))));
+        self.threads.submit(kind, StoreCall { call: Box::new(move |storage| run(&shared, storage)) });
     }
 
     /// Queues an operation whose result has a channel of its own. The channel closes if the store has failed.
@@ -113,20 +129,22 @@ impl ThreadDisk {
         &self,
         run: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError> + Send + 'static,
     ) -> oneshot::Receiver<T> {
-        let (sender, result) = oneshot::channel();
+        let (result_sender, result_receiver) = oneshot::channel();
         self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
             if let Ok(value) = shared.perform_non_write(|| run(storage)) {
-                let _ = sender.send(value);
+                let _ = result_sender.send(value);
             }
             None
         });
-        result
+        result_receiver
     }
 
     fn submit_write(&self, kind: OperationKind, batch: WriteBatch) {
         self.run_on_storage_thread(kind, move |shared, storage| {
             let result = shared.store_guard.perform(|| storage.write(&batch));
-            shared.is_failure_reported.fetch_or(result.is_err(), Ordering::Relaxed);
+            if result.is_err() {
+                shared.is_failure_reported.store(true, Ordering::Relaxed);
+            }
             Some(Completion::Written(batch.id, result))
         });
     }
@@ -139,6 +157,7 @@ impl ThreadDisk {
         });
     }
 
+    /// Queues the last operation, which closes the store.
     fn submit_finish(&self) {
         self.run_on_storage_thread(OperationKind::Last, |shared, storage| {
             shared.store_guard.finish(storage);
@@ -164,27 +183,26 @@ impl Disk for ThreadDisk {
 
     fn read(&mut self, id: ReadId, read: Read) {
         self.run_on_storage_thread(OperationKind::Read, move |shared, storage| {
-            // The inner `Ok` keeps a failed read from failing the whole store.
-            Some(Completion::Read(id, shared.perform_non_write(|| Ok(storage.read(&read))).flatten()))
+            Some(Completion::Read(id, shared.perform_recoverable(|| storage.read(&read))))
         });
     }
 
     fn save(&mut self, snapshot: Snapshot) {
         if self.has_detached_saver {
-            return self.run_in_pool(move |shared| {
-                Completion::Saved(
-                    shared.perform_non_write(|| Ok(shared.store_guard.save_detached(&snapshot))).flatten(),
-                )
+            self.run_in_pool(move |shared| {
+                Completion::Saved(shared.perform_recoverable(|| shared.store_guard.save_detached(&snapshot)))
+            });
+        } else {
+            self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
+                Some(Completion::Saved(shared.perform_recoverable(|| storage.save(&snapshot))))
             });
         }
-        self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
-            Some(Completion::Saved(shared.perform_non_write(|| Ok(storage.save(&snapshot))).flatten()))
-        });
     }
 
     fn build(&mut self, job: Frozen) {
         self.run_in_pool(|_| match catch_panic(|| job.write()) {
-            Ok(state) => Completion::Built(state),
+            Ok(encoded_state) => Completion::Built(encoded_state),
+            // `Built` cannot carry an error, so a failed build is reported as a failed save.
             Err(panic) => {
                 let place = "the job that builds a snapshot".to_owned();
                 Completion::Saved(Err(StorageError::Failed {
@@ -196,34 +214,41 @@ impl Disk for ThreadDisk {
     }
 
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
-        let (sender, result) = oneshot::channel();
-        let failure_input = job.failed();
+        let (input_sender, input_receiver) = oneshot::channel();
+        let input_if_not_run = job.failed();
         self.threads.run(job.uses_state_machine(), move |should_continue| {
-            drop(sender.send(job.run_or_fail(should_continue)))
+            let _ = input_sender.send(job.run_or_fail(should_continue));
         });
-        Box::pin(async move { result.await.unwrap_or(failure_input) })
+        Box::pin(async move { input_receiver.await.unwrap_or(input_if_not_run) })
     }
 
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
-        let result = self.submit_with_own_channel(move |storage| storage.upkeep(&task));
-        Box::pin(async move { result.await.unwrap_or(UpkeepResult::Declined) })
+        let result_receiver = self.submit_with_own_channel(move |storage| storage.upkeep(&task));
+        Box::pin(async move { result_receiver.await.unwrap_or(UpkeepResult::Declined) })
     }
 
     fn regains_room(&mut self) -> bool {
         // This must not block, so it returns the result of the previous check, and starts the next one.
-        let previous_check = self.free_space_check.as_mut().map(oneshot::Receiver::try_recv);
-        let is_check_running = previous_check == Some(Err(oneshot::error::TryRecvError::Empty));
-        if !is_check_running {
-            self.free_space_check = Some(self.submit_with_own_channel(|storage| Ok(storage.regains_room())));
+        let mut has_free_space = false;
+        if let Some(previous_check) = &mut self.free_space_check {
+            has_free_space = match previous_check.try_recv() {
+                Ok(result) => result,
+                // The check is still running.
+                Err(TryRecvError::Empty) => return false,
+                // The store has failed.
+                Err(TryRecvError::Closed) => false,
+            };
         }
-        previous_check == Some(Ok(true))
+        self.free_space_check = Some(self.submit_with_own_channel(|storage| Ok(storage.regains_room())));
+        has_free_space
     }
 
     fn verify_at_next_start(&mut self) {
-        drop(self.submit_with_own_channel(|storage| {
+        // The operation runs even though nothing waits for its result.
+        let _result_receiver = self.submit_with_own_channel(|storage| {
             storage.verify_at_next_start();
             Ok(())
-        }));
+        });
     }
 
     async fn completed(&mut self) -> Completion {

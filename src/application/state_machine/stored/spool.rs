@@ -1,11 +1,12 @@
-//! The spool: a copy that arrives in a file beside the database, so that the old state stays whole meanwhile.
+//! The spool: a file that buffers an incoming copy of the state, so that the database keeps its old state meanwhile.
 //!
 //! ```text
-//!   state.copy       the engine's own file, or chunks of rows, each after its length in 8 bytes
-//!   state.progress   what the file is a copy of, and how much of it is durable
+//!   state.copy       the source's database file, or chunks of rows, each with a length prefix of 8 bytes
+//!   state.progress   what `state.copy` is a copy of, and how much of it is durable
 //! ```
 //!
-//! A complete spool is read back before it replaces anything. From then on, the node needs no source to get a whole state.
+//! A complete spool is read back and verified before it replaces the old state. The node can then install it even if the
+//! source is gone.
 
 use core::time::Duration;
 use std::io;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::Directory;
-use super::journal::{Revision, decode_checksummed, encode_checksummed, len_u64};
+use super::journal::{Revision, UNKNOWN_TIME, decode_checksummed, encode_checksummed, len_u64};
 use super::messages::{FileInfo, RowsChunk};
 use crate::base::id::NodeId;
 use crate::base::knobs::Knob;
@@ -24,18 +25,22 @@ use crate::base::primitives::to_usize;
 pub(super) const COPY_FILE: &str = "state.copy";
 const PROGRESS_FILE: &str = "state.progress";
 const TEMPORARY_PROGRESS_FILE: &str = "state.progress.new";
-/// Bytes after which the progress is saved. A restart fetches at most so many again.
+/// Number of appended bytes after which the progress is saved. It bounds what a restart has to fetch again.
+///
+/// The simulator can lower it with a [`Knob`].
 const UNSAVED_BYTES_MAX: usize = 16 * 1024 * 1024;
 const LENGTH_PREFIX_BYTES: usize = 8;
 
+/// What [`COPY_FILE`] contains.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum SpoolContent {
     /// The rows up to and including this key. `None` before the first row.
     Rows(Option<Bytes>),
+    /// The bytes of the source's database file.
     File(FileInfo),
 }
 
-/// A position in the file, with a hash chain over the chunks before it.
+/// An offset in [`COPY_FILE`], with a running checksum of the chunks before it.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Cursor {
     pub(super) offset: u64,
@@ -49,7 +54,7 @@ impl Cursor {
     }
 }
 
-/// How far a complete spool has been read back.
+/// The result of one step of verifying a complete spool.
 pub(super) enum Verification {
     Unfinished,
     Intact,
@@ -63,7 +68,7 @@ pub(super) struct Spool {
     pub(super) revision: Revision,
     /// Version of the state machine at that revision.
     pub(super) version: u16,
-    /// Cluster time of a copy of rows. A file has its own in its journal.
+    /// Cluster time at that revision. Only a copy of rows sets it, because a database file has the time in its journal.
     pub(super) time: Duration,
     /// The node that sends the copy, or `None` for a backup.
     pub(super) source: Option<NodeId>,
@@ -75,16 +80,16 @@ pub(super) struct Spool {
     /// Bytes that were appended since the progress was last saved.
     #[serde(skip)]
     unsaved_bytes: usize,
-    /// End of the chunks that this process has read back.
+    /// End of the chunks that this process has read back to verify them.
     #[serde(skip)]
     verified: Cursor,
-    /// End of the rows that this process has passed on to the database.
+    /// End of the chunks that this process has read to install their rows in the database.
     #[serde(skip)]
     installed: Cursor,
 }
 
 impl Spool {
-    /// Begins a spool in place of any other.
+    /// Creates an empty spool, and deletes the files of any earlier one.
     pub(super) fn create(
         directory: &dyn Directory,
         revision: Revision,
@@ -98,7 +103,7 @@ impl Spool {
         Ok(Spool {
             revision,
             version,
-            time: Duration::ZERO,
+            time: UNKNOWN_TIME,
             source,
             content,
             end: start,
@@ -109,16 +114,18 @@ impl Spool {
         })
     }
 
-    /// Reads the progress of an earlier process.
+    /// Reads the progress that an earlier process has saved. Returns `None` if it is missing or corrupt.
     pub(super) fn load(directory: &dyn Directory) -> io::Result<Option<Spool>> {
         let Some(file_length) = directory.length(PROGRESS_FILE)? else { return Ok(None) };
-        Ok(decode_checksummed(&directory.read(PROGRESS_FILE, 0, to_usize(file_length))?))
+        let whole_file = directory.read(PROGRESS_FILE, 0, to_usize(file_length))?;
+        Ok(decode_checksummed(&whole_file))
     }
 
     pub(super) fn remove(directory: &dyn Directory) -> io::Result<()> {
-        [PROGRESS_FILE, TEMPORARY_PROGRESS_FILE, COPY_FILE]
-            .into_iter()
-            .try_for_each(|name| directory.remove(name))
+        for name in [PROGRESS_FILE, TEMPORARY_PROGRESS_FILE, COPY_FILE] {
+            directory.remove(name)?;
+        }
+        Ok(())
     }
 
     /// Returns the number of bytes that have been appended.
@@ -131,14 +138,15 @@ impl Spool {
         self.completed_for_snapshot.is_some()
     }
 
-    /// Returns whether the file has everything that the progress claims.
+    /// Returns whether [`COPY_FILE`] is at least as long as the saved progress says.
     pub(super) fn has_all_saved_bytes(&self, directory: &dyn Directory) -> io::Result<bool> {
         Ok(directory.length(COPY_FILE)?.is_some_and(|file_length| file_length >= self.end.offset))
     }
 
     pub(super) fn append_rows(&mut self, directory: &dyn Directory, chunk: &RowsChunk) -> io::Result<()> {
         let encoded = encode_checksummed(chunk);
-        self.append_chunk(directory, &[&len_u64(&encoded).to_le_bytes()[..], &encoded].concat())?;
+        let length_prefix = len_u64(&encoded).to_le_bytes();
+        self.append_chunk(directory, &[length_prefix.as_slice(), &encoded].concat())?;
         self.content = SpoolContent::Rows(chunk.last_key());
         Ok(())
     }
@@ -150,9 +158,10 @@ impl Spool {
         Ok(())
     }
 
-    /// Saves the progress, if the spool is complete or has grown enough.
+    /// Syncs the copy and replaces the progress file atomically, if the spool is complete or has grown enough.
     pub(super) fn save_progress_if_due(&mut self, directory: &dyn Directory) -> io::Result<()> {
-        if !self.is_complete() && self.unsaved_bytes < Knob::UnsyncedBytes.or(UNSAVED_BYTES_MAX) {
+        let is_due = self.is_complete() || self.unsaved_bytes >= Knob::UnsyncedBytes.or(UNSAVED_BYTES_MAX);
+        if !is_due {
             return Ok(());
         }
         self.unsaved_bytes = 0;
@@ -163,9 +172,10 @@ impl Spool {
         directory.rename(TEMPORARY_PROGRESS_FILE, PROGRESS_FILE)
     }
 
-    /// Reads the next chunk back.
+    /// Reads the next chunk back. Once all are read, compares their checksum with that of the appended chunks.
     pub(super) fn verify_next_chunk(&mut self, directory: &dyn Directory) -> io::Result<Verification> {
         if self.verified.offset == self.end.offset {
+            // The offsets are equal, so this compares the checksums.
             return Ok(if self.verified == self.end { Verification::Intact } else { Verification::Damaged });
         }
         let Some(chunk) = self.read_chunk_at(directory, self.verified.offset)? else {
@@ -175,25 +185,24 @@ impl Spool {
         Ok(Verification::Unfinished)
     }
 
-    /// Reads the next rows. Returns `None` if they are damaged.
+    /// Reads the next chunk of rows to install, and moves past it. Returns `None` if it is damaged or none is left.
     pub(super) fn read_next_rows(&mut self, directory: &dyn Directory) -> io::Result<Option<RowsChunk>> {
         let Some(chunk) = self.read_chunk_at(directory, self.installed.offset)? else { return Ok(None) };
         self.installed.advance(&chunk);
         Ok(decode_checksummed(&chunk[LENGTH_PREFIX_BYTES..]))
     }
 
-    /// Returns `None` if no chunk fits between this offset and the end.
+    /// Reads the chunk at `offset`, including any length prefix. Returns `None` if no whole chunk begins there.
     fn read_chunk_at(&self, directory: &dyn Directory, offset: u64) -> io::Result<Option<Vec<u8>>> {
         let remaining_bytes = to_usize(self.end.offset - offset);
         let chunk_length = match &self.content {
             SpoolContent::File(file) => to_usize(file.chunk_bytes).min(remaining_bytes),
             SpoolContent::Rows(_) => {
-                let prefix_bytes =
-                    directory.read(COPY_FILE, offset, LENGTH_PREFIX_BYTES.min(remaining_bytes))?;
-                let Ok(length_prefix) = <[u8; LENGTH_PREFIX_BYTES]>::try_from(prefix_bytes) else {
-                    return Ok(None);
-                };
-                to_usize(u64::from_le_bytes(length_prefix)).saturating_add(LENGTH_PREFIX_BYTES)
+                let prefix = directory.read(COPY_FILE, offset, LENGTH_PREFIX_BYTES.min(remaining_bytes))?;
+                let Ok(whole_prefix) = <[u8; LENGTH_PREFIX_BYTES]>::try_from(prefix) else { return Ok(None) };
+                let rows_length = to_usize(u64::from_le_bytes(whole_prefix));
+                // A corrupt prefix can have any value.
+                rows_length.saturating_add(LENGTH_PREFIX_BYTES)
             }
         };
         if chunk_length == 0 || chunk_length > remaining_bytes {

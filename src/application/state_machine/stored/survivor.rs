@@ -1,10 +1,13 @@
-//! Lets a cluster continue from a whole database that its survivor's log does not lead to.
+//! Forced recovery on a node that was in the middle of a state transfer when the cluster lost its quorum.
 //!
-//! A node installs its leader's snapshot first, and fetches the state afterwards. Meanwhile its database is whole, but
-//! older than the snapshot, or newer after a copy. The hash chain cannot show that the two belong together, so the node
-//! records that in an [anchor](super::journal::Anchor) before the snapshot becomes durable.
+//! The *survivor* is the node from which an operator recovers the cluster. Normally, replaying its log leads to the rows
+//! in its database. During a transfer it does not, because a node installs the leader's snapshot first and fetches the
+//! state afterwards. The rows are then a whole state, but older than the snapshot, or newer after a copy. The hash chain
+//! cannot show that rows and snapshot share a history, so the node records that fact in an
+//! [anchor](super::journal::Anchor) before the snapshot becomes durable.
 //!
-//! A forced recovery skips the calls that do not follow from such a database, and takes its revision into the new snapshot.
+//! Anchored rows are a *fallback state*. A forced recovery skips the [calls](Call) of the log that do not follow from it,
+//! and *adopts* it: the new snapshot gets the revision of the rows.
 
 use core::time::Duration;
 
@@ -27,22 +30,21 @@ impl Engine {
     fn revision_before_entry(&mut self, entry_index: LogIndex) -> DatabaseResult<Revision> {
         let view = self.commit_and_view()?;
         let mut revision = self.header.head;
-        while revision.index == entry_index
-            && let Some(record) = journal::record_after(&view, revision.call_count - 1)?
-        {
-            revision = record
-                .calls
-                .iter()
-                .take_while(|call| call.index != entry_index)
-                .fold(record.start, Revision::after_call);
+        // The calls of one entry can span several journal records, so walk back one record at a time.
+        while revision.index == entry_index {
+            let calls_before_last = revision.call_count - 1;
+            let Some(last_record) = journal::record_after(&view, calls_before_last)? else { break };
+            let earlier_calls = last_record.calls.iter().take_while(|call| call.index != entry_index);
+            revision = earlier_calls.fold(last_record.start, Revision::after_call);
         }
         Ok(revision)
     }
 }
 
 impl DatabaseHandle {
-    /// Returns why a stopped node whose log ends at `last_index` could not continue alone. It first installs a copy that
-    /// has arrived.
+    /// Returns why a stopped node whose log ends at `last_index` cannot be the survivor, or `None` if it can.
+    ///
+    /// If the database has a gap, this first installs a complete spool, which may close the gap or be a fallback state.
     pub(crate) fn find_survivor_gap(&self, last_index: LogIndex) -> Result<Option<StateGap>, CallError> {
         self.run_guarded(|engine| {
             if engine.find_gap(last_index)?.is_none() {
@@ -55,8 +57,9 @@ impl DatabaseHandle {
         })
     }
 
-    /// Prepares for the calls of a forced recovery. The survivor's own log ends at `last_index`, and the recovered log
-    /// continues at `resume_index`.
+    /// Prepares the replay of a forced recovery. Returns the gap that prevents the recovery, if there is one.
+    ///
+    /// The survivor's own log ends at `last_index`, and the recovered log continues at `resume_index`.
     pub(crate) fn begin_recovery(
         &self,
         last_index: LogIndex,
@@ -64,19 +67,21 @@ impl DatabaseHandle {
     ) -> Result<Option<StateGap>, CallError> {
         // The database has the calls of this recovery already if an earlier start was interrupted.
         let is_repeated_recovery = self.lock().header.head.index == resume_index;
-        let gap = self.find_survivor_gap(if is_repeated_recovery { resume_index } else { last_index })?;
+        let last_allowed_index = if is_repeated_recovery { resume_index } else { last_index };
+        let survivor_gap = self.find_survivor_gap(last_allowed_index)?;
         self.run_guarded(|engine| {
             engine.began_with_recovery = true;
             if engine.has_fallback_state() {
-                let recovered_log_gap = engine.find_gap(resume_index)?;
-                engine.position.allow_skipping(recovered_log_gap);
+                // `find_survivor_gap` reports no gap for a fallback state, but the replay must skip every call if there is one.
+                let replay_gap = engine.find_gap(resume_index)?;
+                engine.position.allow_skipping(replay_gap);
             }
-            engine.position.on_gap_checked(gap);
-            Ok(gap)
+            engine.position.on_gap_checked(survivor_gap);
+            Ok(survivor_gap)
         })
     }
 
-    /// Returns the version under which the rows were last changed.
+    /// Returns the version of the state machine under which the rows were last changed.
     pub(crate) fn version(&self) -> u16 {
         self.lock().head_version()
     }
@@ -86,14 +91,17 @@ impl DatabaseHandle {
         self.lock().head_time
     }
 
-    /// Makes the revision of the rows the node's position, and raises the rows to the version of `context`.
+    /// Adopts a fallback state as the node's position, and upgrades its rows to the version in `context`.
     ///
-    /// Returns the index of their last call. Returns `None`, and adopts nothing, if replaying the log has led to the rows.
+    /// Returns the log index of the last call that the rows contain. Returns `None`, and adopts nothing, if replaying the
+    /// log has reached the rows anyway.
     pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
         self.run_guarded(|engine| {
             let mismatch_policy = engine.position.stop_skipping();
+            // Leave out the calls that an interrupted start has made for this recovery.
             let rows_revision = engine.revision_before_entry(context.index)?;
             let has_replay_reached_rows = match mismatch_policy {
+                // A mismatch would have failed the replay.
                 MismatchPolicy::Fail => true,
                 MismatchPolicy::SkipFromMismatch => engine.position.revision() == rows_revision,
                 MismatchPolicy::SkipAll => false,
@@ -102,6 +110,7 @@ impl DatabaseHandle {
                 return Ok(None);
             }
             engine.position.adopt(rows_revision);
+            // A `Raise` activates a version. If an interrupted start has made that call already, it is replayed.
             let is_raise_journaled =
                 engine.next_journaled_call()?.is_some_and(|call| call.kind == CallKind::Raise);
             if is_raise_journaled || engine.head_version() < context.version {

@@ -1,32 +1,34 @@
-//! The calls that a database has applied, but not committed yet.
+//! The open transaction of a database: the [`Call`]s, such as commands, that it has applied but not committed yet.
 
 use super::journal::{Call, Revision};
 use crate::base::knobs::Knob;
 
-/// Size of the calls after which the open transaction is committed, in bytes. Some engines round a record up to a power of
-/// two, so it is a little less than one.
+/// Size of the calls, in bytes, at which the open transaction is committed. The simulator can lower it with a [`Knob`].
+///
+/// It is just below 1 MiB, because some storage engines round the size of a journal record up to a power of two.
 const TRANSACTION_BYTES_MAX: usize = 960 * 1024;
 
-/// Whether a commit must be synced.
+/// Whether a commit must be synced to disk.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum SyncMode {
-    /// Only if the engine has a reason of its own, such as too many unsynced bytes.
+    /// Sync only if it is due anyway, for example because too many bytes are unsynced.
     IfDue,
+    /// Always sync.
     Force,
 }
 
 impl SyncMode {
-    pub(super) fn forced_if(condition: bool) -> SyncMode {
-        if condition { SyncMode::Force } else { SyncMode::IfDue }
+    pub(super) fn forced_if(must_sync: bool) -> SyncMode {
+        if must_sync { SyncMode::Force } else { SyncMode::IfDue }
     }
 }
 
 /// The calls since the last commit. They become one record of the journal.
 pub(super) struct OpenTransaction {
-    /// Revision before the first call.
+    /// Revision of the database before the first call.
     pub(super) start: Revision,
     pub(super) calls: Vec<Call>,
-    /// Approximate size of the calls.
+    /// Approximate encoded size of `calls`, in bytes.
     pub(super) bytes: usize,
 }
 
@@ -40,7 +42,7 @@ impl OpenTransaction {
         self.calls.push(call);
     }
 
-    /// Returns whether it is large enough to be committed.
+    /// Returns whether the transaction has reached its size limit, and should be committed.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= Knob::BatchBytes.or(TRANSACTION_BYTES_MAX)
     }
