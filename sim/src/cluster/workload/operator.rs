@@ -16,7 +16,6 @@ use super::admin::move_replicas;
 use super::procedures::address_of;
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::node_id;
-
 use crate::kit::faults::{Fault, Window};
 
 /// Interval between the requests.
