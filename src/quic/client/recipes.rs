@@ -32,6 +32,10 @@ use crate::quic::{Client, ClientError};
 
 /// Delay before a guard starts to watch its key. Most locks are released earlier.
 const KEY_WATCH_DELAY: Duration = Duration::from_secs(1);
+/// For a queue entry that carries no value of the application.
+const NO_VALUE: Option<Bytes> = None;
+/// Starts a watch at the current log index.
+const FROM_NOW: Option<LogIndex> = None;
 
 /// A guard for a distributed lock, a leadership, a semaphore permit, a barrier or a service registration.
 ///
@@ -84,10 +88,24 @@ pub struct LockGuard {
 #[derive(Debug)]
 struct QueueKeyGuard {
     lease: Lease,
-    /// The key of the entry, and the state of its wait in the queue.
+    /// The queue entry: its key, and the progress of the wait for its turn.
     place: Place,
     /// Whether the key was deleted or never written, so that dropping this value has nothing to do.
     is_released: bool,
+}
+
+impl Drop for QueueKeyGuard {
+    fn drop(&mut self) {
+        if self.is_released {
+            return;
+        }
+        let lease = self.lease.clone();
+        let place = self.place.clone();
+        // This task keeps the lease alive until the key is removed, the lease is lost, or the removal is denied.
+        self.lease.session().client().spawn_release(self.lease.runtime(), async move {
+            lease.session().release(Releasable::QueueEntry(Box::new(place))).await;
+        });
+    }
 }
 
 impl LockGuard {
@@ -137,8 +155,10 @@ impl LockGuard {
         let update = if_still_held(Operation::hold(key.clone(), value));
         let transacted = session.transact_prefixed(&update).await.map_err(expired_as_lease_lost)?;
         match &transacted.outcomes[..] {
+            // The key was overwritten, and still belonged to the session.
             [Outcome::Put(Some(previous_entry))] if is_queue_entry(previous_entry) => return Ok(()),
-            // The key had been detached from its session, so another client may hold the lock. Do not revive it.
+            // The key had been detached from its session, so another client may hold the lock. The write has attached it
+            // again, so delete it.
             [Outcome::Put(_)] => {
                 let _ = session.transact_prefixed(&if_still_held(Operation::delete(key.clone()))).await;
             }
@@ -168,11 +188,11 @@ impl LockGuard {
     /// Fails like [`LockGuard::release`]. Returns [`ClientError::LeaseLost`] if the lease runs out while no node answers.
     pub async fn leave(self) -> Result<(), ClientError> {
         let lease = self.key_guard.lease.clone();
-        // Waiting for the other participants can take much longer than the lease lasts.
+        // The wait for the other participants has no timeout, so the loss of the lease has to end it.
         let lease_lost = async {
             lease.lost_ignoring_shutdown().await;
             if lease.session().client().has_reached(Stage::Closed) {
-                // `remove_entry` reports a closed client itself.
+                // Never complete, so that `remove_entry` reports the closed client.
                 core::future::pending().await
             }
         };
@@ -197,19 +217,22 @@ impl Drop for LockGuard {
     }
 }
 
-/// Watches the key of a guard until it is deleted, or until the client may no longer see whether it is.
+/// Watches the key of a guard. Raises `key_deleted` when the key is gone, or when the client is denied access to it.
+///
+/// [`Holding`] is the sans-IO state of that watch: it supplies the queries, and interprets their answers.
 async fn watch_key(client: Client, mut key_watch: Holding, key_deleted: Signal<bool>) {
     sleep(KEY_WATCH_DELAY).await;
     loop {
         let query = key_watch.query();
-        let on_answer = |answer: &Answered| {
-            let has_changes = key_watch.answered(answer.applied, &answer.answer)?;
+        let on_answer = |response: &Answered| {
+            let has_changes = key_watch.answered(response.applied, &response.answer)?;
             Ok(HandledAnswer { value: (), has_changes })
         };
         match client.query_or_watch_store(&query, on_answer).await {
             Ok(()) => {}
             Err(ClientError::LeaseLost | ClientError::Rejected(Rejection::Denied(_))) => {
-                return key_deleted.set(true);
+                key_deleted.set(true);
+                return;
             }
             Err(_) => sleep(RETRY_DELAY).await,
         }
@@ -231,20 +254,6 @@ pub struct LockPlace {
     pub description: Option<Bytes>,
 }
 
-impl Drop for QueueKeyGuard {
-    fn drop(&mut self) {
-        if self.is_released {
-            return;
-        }
-        let lease = self.lease.clone();
-        let place = self.place.clone();
-        // This task keeps the lease alive until the key is removed, the lease is lost, or the removal is denied.
-        self.lease.session().client().spawn_release(self.lease.runtime(), async move {
-            lease.session().release(Releasable::QueueEntry(Box::new(place))).await;
-        });
-    }
-}
-
 /// Maps an expired session to a lost lease.
 fn expired_as_lease_lost(error: ClientError) -> ClientError {
     if error == ClientError::SessionExpired { ClientError::LeaseLost } else { error }
@@ -262,7 +271,7 @@ impl Lease {
     /// timeout of the lease expires. Returns [`Rejection::Denied`] if the client loses its access while it waits. Otherwise fails like
     /// [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn lock(&self, name: &str) -> Result<LockGuard, ClientError> {
-        self.enter_queue(Queue::Lock, name, Rule::First, None).await
+        self.enter_queue(Queue::Lock, name, Rule::First, NO_VALUE).await
     }
 
     /// Waits for a shared lock, and returns its guard.
@@ -275,7 +284,7 @@ impl Lease {
     /// Fails like [`Lease::lock`].
     #[doc(alias("rwlock", "read_lock"))]
     pub async fn lock_shared(&self, name: &str) -> Result<LockGuard, ClientError> {
-        self.enter_queue(Queue::Lock, name, Rule::Shared, None).await
+        self.enter_queue(Queue::Lock, name, Rule::Shared, NO_VALUE).await
     }
 
     /// Campaigns in an election, and waits until this client is the leader.
@@ -300,7 +309,7 @@ impl Lease {
     /// Fails like [`Lease::lock`].
     #[doc(alias = "semaphore")]
     pub async fn acquire(&self, name: &str, permits: usize) -> Result<LockGuard, ClientError> {
-        self.enter_queue(Queue::Semaphore, name, Rule::Permits(permits), None).await
+        self.enter_queue(Queue::Semaphore, name, Rule::Permits(permits), NO_VALUE).await
     }
 
     /// Waits until `count` participants are at a barrier at the same time.
@@ -312,7 +321,7 @@ impl Lease {
     ///
     /// Fails like [`Lease::lock`].
     pub async fn barrier(&self, name: &str, count: usize) -> Result<LockGuard, ClientError> {
-        self.enter_queue(Queue::Barrier, name, Rule::Participants(count), None).await
+        self.enter_queue(Queue::Barrier, name, Rule::Participants(count), NO_VALUE).await
     }
 
     /// Registers an instance of a service, until the guard is dropped or the lease ends.
@@ -343,14 +352,14 @@ impl Lease {
         let mut key_guard = QueueKeyGuard { lease: self.clone(), place, is_released: false };
 
         let token = tokio::select! {
-                    biased;
-                    token = self.write_key_and_wait(&mut key_guard, value) => token.map_err(expired_as_lease_lost)?,
-                    () = self.lost() => {
-        // A shutdown also counts as a loss, but has its own error.
-                        session.client().fail_if_reached(Stage::Draining).await?;
-                        return Err(ClientError::LeaseLost);
-                    }
-                };
+            biased;
+            result = self.write_key_and_wait(&mut key_guard, value) => result.map_err(expired_as_lease_lost)?,
+            () = self.lost() => {
+                // A shutdown also counts as a loss, but has its own error.
+                session.client().fail_if_reached(Stage::Draining).await?;
+                return Err(ClientError::LeaseLost);
+            }
+        };
         let key_deleted = Signal::new(false);
         let key_watch = Holding::new(key_guard.place.key().clone(), token);
         let client = session.client();
@@ -366,9 +375,11 @@ impl Lease {
         value: Option<Bytes>,
     ) -> Result<LogIndex, ClientError> {
         let session = self.session();
-        let result = session.transact_prefixed(&key_guard.place.entry(value)).await;
+        let add_entry = key_guard.place.entry(value);
+        let result = session.transact_prefixed(&add_entry).await;
         // A denied command has written no key.
         key_guard.is_released = result.as_ref().is_err_and(|error| error.denial().is_some());
+        // The token is the log index of the transaction.
         let token = result?.at;
         key_guard.place.entered(token);
         session.wait_for_turn(&mut key_guard.place, self.wait_timeout()).await?;
@@ -384,6 +395,7 @@ impl Lease {
     /// Fails like [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn set_description(&self, text: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = system::description(self.session().id());
+        // The key is ephemeral, so it ends with the lease.
         self.session().transact_prefixed(&Transaction::new().then(Operation::hold(key, text))).await?;
         Ok(())
     }
@@ -434,7 +446,9 @@ impl Client {
     /// Fails like [`Client::range`].
     pub async fn leader(&self, election: &str) -> Result<Option<(Bytes, u64)>, ClientError> {
         let candidates = self.read_queue(Queue::Election, election).await?;
-        Ok(candidates.into_iter().next().map(|(_, entry)| (entry.value, entry.created.value())))
+        let Some((_key, entry)) = candidates.into_iter().next() else { return Ok(None) };
+        let token = entry.created.value();
+        Ok(Some((entry.value, token)))
     }
 
     /// Watches the candidates of an [election](Lease::elect).
@@ -445,7 +459,7 @@ impl Client {
     ///
     /// Fails like [`Client::watch`].
     pub async fn watch_election(&self, election: &str) -> Result<Watch, ClientError> {
-        self.without_prefix().watch(self.queue_range(Queue::Election, election), None).await
+        self.without_prefix().watch(self.queue_range(Queue::Election, election), FROM_NOW).await
     }
 
     /// Returns the values of the [registered](Lease::register) instances of a service, oldest first.
@@ -468,7 +482,7 @@ impl Client {
     ///
     /// Fails like [`Client::watch`].
     pub async fn watch_instances(&self, service: &str) -> Result<Watch, ClientError> {
-        self.without_prefix().watch(self.queue_range(Queue::Service, service), None).await
+        self.without_prefix().watch(self.queue_range(Queue::Service, service), FROM_NOW).await
     }
 
     /// Returns the range of the keys of a queue.
@@ -481,7 +495,7 @@ impl Client {
         self.namespace.name(name)
     }
 
-    /// Reads a queue in its order.
+    /// Returns the keys and entries of a queue's participants, oldest first.
     pub(super) async fn read_queue(
         &self,
         queue: Queue,

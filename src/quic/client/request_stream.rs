@@ -27,16 +27,18 @@ use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireE
 pub(super) const DEFAULT_PRIORITY: i32 = 0;
 /// Number of bytes that may wait to be written to one stream. Beyond it, callers wait.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
-/// Time limit for receiving the next chunk of an answer that has begun.
+/// Time limit for receiving the next chunk of a reply that has begun.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One request stream to one node. A separate task writes to it, so a caller that gives up in the middle of a frame
 /// does not leave half a frame in the stream.
 #[derive(Clone)]
-pub(in crate::quic) struct RequestStream(Arc<StreamOwner>);
+pub(in crate::quic) struct RequestStream {
+    inner: Arc<Inner>,
+}
 
-/// Ends the stream when its last user is dropped.
-struct StreamOwner {
+/// Shared by the clones of a stream, but not by its tasks. Dropping it ends the stream.
+struct Inner {
     connection_state: Arc<ConnectionState>,
     state: Arc<StreamState>,
 }
@@ -44,10 +46,11 @@ struct StreamOwner {
 /// What the streams of one connection share.
 struct ConnectionState {
     connection: Connection,
+    /// Makes the writers of the streams take turns.
     writer_queue: WriterQueue,
-    /// Generation of the client's certificate in the handshake.
+    /// Generation of the client's certificate in the handshake. Each renewal begins a new generation.
     certificate_generation: u64,
-    /// Raised when the last stream is dropped. It ends the tasks that would keep the connection open.
+    /// Raises its signal when the last stream is dropped, which ends the tasks that would keep the connection open.
     unused_guard: SetOnDrop<bool>,
 }
 
@@ -55,22 +58,22 @@ struct ConnectionState {
 #[derive(Default)]
 struct StreamState {
     pending: Mutex<PendingRequests>,
-    /// Wakes the writer.
+    /// Wakes the task that writes the frames.
     frames_queued: Notify,
     /// A fair lock, which serves as the FIFO queue of the callers that wait for space in the buffer.
     space_waiters: tokio::sync::Mutex<()>,
-    /// Wakes the first waiter.
+    /// Wakes the caller that holds `space_waiters`.
     space_freed: Notify,
     /// Time at which the last chunk of a long reply has arrived.
     last_progress_at: Arc<Mutex<Option<Instant>>>,
 }
 
-/// Requests that wait for their answers.
+/// Requests that wait for their replies.
 #[derive(Default)]
 struct PendingRequests {
     /// Whether the stream accepts no more requests.
     is_closed: bool,
-    /// Whether the node has ended the stream with a goodbye, which promises that it has read no unanswered request.
+    /// Whether the node has ended the stream with a goodbye, which means that it has not read the requests that are still pending.
     has_received_goodbye: bool,
     last_request_id: u64,
     /// Encoded requests that wait for the writer.
@@ -80,7 +83,7 @@ struct PendingRequests {
 }
 
 impl RequestStream {
-    /// Opens the first stream of a connection, which is closed as soon as its node is no longer trusted.
+    /// Opens the first stream of a connection. The connection is closed as soon as its node is no longer trusted.
     pub(super) async fn open(
         connection: Connection,
         mut trusted_peer: TrustedPeer,
@@ -95,16 +98,17 @@ impl RequestStream {
             unused_guard,
         };
         let stream = RequestStream::open_on(Arc::new(connection_state), DEFAULT_PRIORITY).await?;
-        stream.spawn_for_connection(
-            async move { trusted_peer.wait_until_untrusted().await.close(&connection) },
-        );
+        stream.spawn_for_connection(async move {
+            let close_reason = trusted_peer.wait_until_untrusted().await;
+            close_reason.close(&connection);
+        });
         Ok(stream)
     }
 
     /// Runs a task until the connection is closed or has no streams.
     pub(super) fn spawn_for_connection(&self, task: impl Future<Output = ()> + Send + 'static) {
         let connection = self.connection().clone();
-        let is_unused = self.0.connection_state.unused_guard.signal.clone();
+        let is_unused = self.inner.connection_state.unused_guard.signal.clone();
         spawn(async move {
             tokio::select! {
                 biased;
@@ -116,17 +120,17 @@ impl RequestStream {
     }
 
     pub(super) fn connection(&self) -> &Connection {
-        &self.0.connection_state.connection
+        &self.inner.connection_state.connection
     }
 
     pub(super) fn certificate_generation(&self) -> u64 {
-        self.0.connection_state.certificate_generation
+        self.inner.connection_state.certificate_generation
     }
 
     /// Returns the reason if the node has rejected the client's certificate after the handshake.
     pub(super) fn certificate_refusal(&self) -> Option<DialError> {
         let error = self.connection().close_reason()?;
-        was_rejected_for_certificate(&error).then(|| dial_error(&error))
+        if was_rejected_for_certificate(&error) { Some(dial_error(&error)) } else { None }
     }
 
     async fn open_on(
@@ -135,6 +139,7 @@ impl RequestStream {
     ) -> Result<RequestStream, DialError> {
         let (send_stream, receive_stream) =
             connection_state.connection.open_bi().await.map_err(|error| dial_error(&error))?;
+        // This fails only for a closed stream, which the first write detects.
         let _ = send_stream.set_priority(priority);
         let state = Arc::new(StreamState::default());
         let write_timeout = None;
@@ -143,33 +148,34 @@ impl RequestStream {
         spawn(Arc::clone(&state).write_frames(frame_writer));
         let frame_reader = FrameReader::new(receive_stream, CHUNK_TIMEOUT, FRAME_BYTES_MAX)
             .with_progress(Arc::clone(&state.last_progress_at));
-        spawn(ReplyReader(Arc::clone(&state)).deliver(frame_reader));
-        Ok(RequestStream(Arc::new(StreamOwner { connection_state, state })))
+        spawn(ReplyReader { state: Arc::clone(&state) }.run(frame_reader));
+        Ok(RequestStream { inner: Arc::new(Inner { connection_state, state }) })
     }
 
     /// Opens another stream on the same connection.
     pub(in crate::quic) async fn open_another(&self, priority: i32) -> Result<RequestStream, DialError> {
-        RequestStream::open_on(Arc::clone(&self.0.connection_state), priority).await
+        RequestStream::open_on(Arc::clone(&self.inner.connection_state), priority).await
     }
 
-    /// Returns the number of requests that wait for an answer.
+    /// Returns the number of requests that wait for a reply.
     pub(in crate::quic) fn pending_request_count(&self) -> usize {
-        lock(&self.0.state.pending).reply_senders.len()
+        lock(&self.inner.state.pending).reply_senders.len()
     }
 
     /// Returns the time at which the last chunk of a long reply has arrived.
     pub(super) fn last_progress_at(&self) -> Option<Instant> {
-        *lock(&self.0.state.last_progress_at)
+        *lock(&self.inner.state.last_progress_at)
     }
 
     pub(in crate::quic) fn is_open(&self) -> bool {
-        self.connection().close_reason().is_none() && !lock(&self.0.state.pending).is_closed
+        self.connection().close_reason().is_none() && !lock(&self.inner.state.pending).is_closed
     }
 
     /// Sends a request, and waits for its reply.
     pub(in crate::quic) async fn request(&self, request: Request) -> Result<Reply, Failure> {
-        let state = &*self.0.state;
+        let state = &*self.inner.state;
         if state.must_wait_for_space() {
+            // Boxing the rare wait keeps the future of each request small.
             Box::pin(state.wait_for_space()).await;
         }
         let (reply_sender, reply_receiver) = oneshot::channel();
@@ -184,7 +190,8 @@ impl RequestStream {
     /// Returns the failure of a queued request whose stream has ended.
     fn unanswered_failure(&self) -> Failure {
         let close_reason = self.connection().close_reason();
-        let has_received_goodbye = lock(&self.0.state.pending).has_received_goodbye;
+        let has_received_goodbye = lock(&self.inner.state.pending).has_received_goodbye;
+        // A node that has rejected the connection has read none of its requests.
         let is_unread_by_node =
             has_received_goodbye || close_reason.as_ref().is_some_and(was_rejected_before_request);
         if is_unread_by_node { self.unsent_failure() } else { Failure::Lost(self.loss_reason()) }
@@ -192,7 +199,7 @@ impl RequestStream {
 
     /// Passes a request to the writer, and returns its ID.
     fn enqueue(&self, request: Request, reply_sender: oneshot::Sender<Reply>) -> Result<u64, Failure> {
-        let state = &self.0.state;
+        let state = &self.inner.state;
         let mut pending = lock(&state.pending);
         if pending.is_closed {
             return Err(self.unsent_failure());
@@ -201,9 +208,10 @@ impl RequestStream {
         let id = pending.last_request_id;
         let was_buffer_empty = pending.unwritten_frames.is_empty();
         // On a request beyond `REQUEST_BYTES_MAX`, a node would close the connection, with all other requests on it.
-        if let Err(error) =
-            (Frame::Request { id, request }).encode_into(&mut pending.unwritten_frames, REQUEST_BYTES_MAX)
-        {
+        let encode_result =
+            Frame::Request { id, request }.encode_into(&mut pending.unwritten_frames, REQUEST_BYTES_MAX);
+        if let Err(error) = encode_result {
+            // Free the memory by which the rejected request has grown the buffer.
             pending.unwritten_frames.shrink_to_fit();
             let WireError::TooLong { length } = error else {
                 return Err(Failure::NotSent(error.to_string()));
@@ -237,7 +245,7 @@ fn dial_error(error: &ConnectionError) -> DialError {
     DialError { reason: error.to_string(), is_refused: was_rejected_for_certificate(error) }
 }
 
-impl Drop for StreamOwner {
+impl Drop for Inner {
     fn drop(&mut self) {
         self.state.close();
     }
@@ -278,12 +286,14 @@ impl StreamState {
         }
     }
 
+    /// Refuses further requests, and wakes the writer and the callers that wait for space.
     fn close(&self) {
         lock(&self.pending).is_closed = true;
         self.frames_queued.notify_one();
         self.space_freed.notify_one();
     }
 
+    /// Writes the queued frames in batches, until the stream is closed.
     async fn write_frames(self: Arc<StreamState>, mut writer: FrameWriter) {
         let mut batch = Vec::new();
         let mut is_closed = false;
@@ -295,26 +305,29 @@ impl StreamState {
                 is_closed = pending.is_closed;
             }
             self.space_freed.notify_one();
-            let is_written = writer.write_batch(&mut batch).await == Ok(true);
-            if !is_written {
-                return self.close();
+            let is_still_open = writer.write_batch(&mut batch).await.unwrap_or(false);
+            if !is_still_open {
+                self.close();
+                return;
             }
         }
     }
 }
 
 /// The task that completes requests. When it ends or is dropped, all waiting calls fail.
-struct ReplyReader(Arc<StreamState>);
+struct ReplyReader {
+    state: Arc<StreamState>,
+}
 
 impl ReplyReader {
     /// Delivers each reply to its caller, until the stream ends.
-    async fn deliver(self, mut frame_reader: FrameReader) {
+    async fn run(self, mut frame_reader: FrameReader) {
         while let Ok(Some(Frame::Reply { id, reply })) = frame_reader.next().await {
             if id == GOODBYE_ID {
-                lock(&self.0.pending).has_received_goodbye = true;
+                lock(&self.state.pending).has_received_goodbye = true;
                 break;
             }
-            let reply_sender = lock(&self.0.pending).reply_senders.remove(&id);
+            let reply_sender = lock(&self.state.pending).reply_senders.remove(&id);
             if let Some(reply_sender) = reply_sender {
                 let _ = reply_sender.send(reply);
             }
@@ -324,8 +337,8 @@ impl ReplyReader {
 
 impl Drop for ReplyReader {
     fn drop(&mut self) {
-        self.0.close();
-        lock(&self.0.pending).reply_senders.clear();
+        self.state.close();
+        lock(&self.state.pending).reply_senders.clear();
     }
 }
 

@@ -1,8 +1,8 @@
 //! Rounds: a producer sends the batches of all its partitions together.
 //!
-//! The packet, step and disk sync for a small batch cost more than its records. So while batches are in flight, those of other
-//! partitions wait and grow, and are sent together when the earlier ones are acknowledged. An idle producer never waits, and
-//! neither does a full batch.
+//! For a small batch, the fixed costs, such as the packet and the disk sync, exceed the cost of the records. So while batches are in
+//! flight, those of other partitions wait and grow, and are sent together when the earlier ones are acknowledged. An idle producer
+//! never waits, and neither does a full batch.
 
 use core::time::Duration;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,31 +14,38 @@ use tokio::time::{Instant, timeout_at};
 use crate::base::primitives::lock;
 use crate::quic::signal::{SetOnDrop, Signal};
 
-/// Maximum time that a round waits for the one before, in which a partition may be far away or unable to commit.
+/// Maximum time that a round waits for the previous round, which a distant or stalled partition may delay.
 const PREVIOUS_ROUND_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The rounds of one producer. It refers to the last round.
+/// The rounds of one producer.
 #[derive(Default)]
-pub(super) struct Rounds(Mutex<Weak<Round>>);
+pub(super) struct Rounds {
+    /// The last round that has begun. It cannot be upgraded once that round is complete.
+    last_round: Mutex<Weak<Round>>,
+}
 
-/// Batches that leave together. The round is complete when all of them have dropped it.
+/// Batches that are sent together. The round is complete when all of them have dropped it.
 pub(super) struct Round {
+    /// Raises its signal when the round is dropped.
     completion_guard: SetOnDrop<bool>,
-    /// `None` if the previous round was complete when this one began.
+    /// Raised when the previous round is complete. `None` if it already was when this round began.
     previous_completion: Option<Signal<bool>>,
+    /// Time at which the round is sent even if the previous round is not complete.
     send_deadline: Instant,
+    /// Whether the round's batches are being sent, so that no further batch can join.
     is_sent: AtomicBool,
 }
 
 impl Rounds {
-    /// Waits until the next round leaves.
+    /// Joins the next round, and waits until it is time to send. The caller holds the round until its batch has ended.
     pub(super) async fn wait_to_send(&self) -> Arc<Round> {
         let round = self.join_open_round();
         if let Some(previous_completion) = &round.previous_completion {
             let _ = timeout_at(round.send_deadline, previous_completion.raised()).await;
         }
-        // The callers that were just acknowledged queue their next records, and then their writers join.
+        // Let the callers whose records were just acknowledged queue their next records.
         yield_now().await;
+        // Let the writers that receive those records join this round.
         yield_now().await;
         round.is_sent.store(true, Ordering::Relaxed);
         round
@@ -46,7 +53,7 @@ impl Rounds {
 
     /// Returns the round that has not been sent yet, and begins one if there is none.
     fn join_open_round(&self) -> Arc<Round> {
-        let mut last_round = lock(&self.0);
+        let mut last_round = lock(&self.last_round);
         let previous_completion = match last_round.upgrade() {
             Some(open_round) if !open_round.is_sent.load(Ordering::Relaxed) => return open_round,
             Some(sent_round) => Some(sent_round.completion_guard.signal.clone()),

@@ -1,4 +1,7 @@
-//! [`ClientSession`]: exactly-once commands. [`Numbers`] decides what is sent, and this module does the waiting.
+//! [`ClientSession`]: exactly-once commands.
+//!
+//! [`Numbers`] is the sans-IO state of a session: it assigns the sequence numbers, and interprets the replies. [`Place`] is that of
+//! an entry in the queue of a [lock or another recipe](super::recipes). This module sends their requests, and waits.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -22,9 +25,9 @@ use crate::quic::Client;
 
 /// Delay before a failed request is repeated.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The command of an entry that only renews or ends its session.
+/// The empty command, for a proposal that only renews or ends its session.
 const NO_COMMAND: Bytes = Bytes::new();
-/// Delay before a denied release is repeated.
+/// Delay before a release is repeated after a denial, or after the loss of the lease.
 const BACKGROUND_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Something that a client releases in the background.
@@ -80,11 +83,11 @@ pub struct ClientSession {
     id: LogIndex,
     /// The sequence numbers of the commands, and the time for which the session is valid.
     sequence_numbers: Arc<Mutex<Numbers>>,
-    /// Held by the command that gets the next number, so that commands are numbered in FIFO order.
+    /// Held by the command that gets the next sequence number, so that commands are numbered in FIFO order.
     numbering_lock: Arc<AsyncMutex<()>>,
-    /// Notified when a command has completed.
+    /// Notified when a command has released its sequence number, and when the session has ended.
     number_freed: Arc<Notify>,
-    /// Whether the commands of this clone release something, so that a draining client still sends them.
+    /// Whether the commands of this clone release something, so that they are still sent during a graceful shutdown.
     is_releasing: bool,
 }
 
@@ -106,22 +109,22 @@ impl Drop for SessionGuard {
 }
 
 impl ClientSession {
-    /// Returns the session with a guard that ends it.
+    /// Makes the session end when its last clone is dropped.
     pub(super) fn with_end_on_drop(self) -> ClientSession {
         let _lease_guard = self.client.shared.lifecycle.held_leases.begin();
         let end_on_drop = SessionGuard { session: self.clone(), runtime: Handle::current(), _lease_guard };
         ClientSession { end_on_drop: Some(Arc::new(end_on_drop)), ..self }
     }
 
-    /// Returns a clone whose commands a draining client still sends.
+    /// Returns a clone whose commands are still sent during a graceful shutdown.
     pub(super) fn clone_for_release(&self) -> ClientSession {
         ClientSession { is_releasing: true, ..self.clone() }
     }
 
     /// Releases something that was dropped, and retries through an outage. An expired session releases everything.
     ///
-    /// After a denial or the loss of the lease, this returns, and another task retries for as long as the session may be open. That task does not
-    /// keep the lease alive, and a shutdown does not wait for it.
+    /// After a denial or the loss of the lease, this returns, and a background task retries for as long as the session may be
+    /// open. That task does not keep the lease alive, and a shutdown does not wait for it.
     pub(super) async fn release(&self, releasable: Releasable) {
         loop {
             match self.try_release(&releasable).await {
@@ -132,6 +135,7 @@ impl ClientSession {
                 Err(_) => break,
             }
         }
+        // Without the guard, this clone does not delay the end of the session.
         let session = ClientSession { end_on_drop: None, ..self.clone() };
         self.client.spawn(&Handle::current(), async move {
             loop {
@@ -156,7 +160,7 @@ impl ClientSession {
         }
     }
 
-    /// Returns whether the cluster certainly has not expired the session.
+    /// Returns whether the session is certainly still open. Otherwise the cluster may have expired it.
     pub(super) fn is_valid(&self) -> bool {
         self.lease_time().until().is_some_and(|valid_until| self.client.now() < valid_until)
     }
@@ -178,6 +182,7 @@ impl ClientSession {
             return Ok(());
         }
         let deadline = self.client.now() + self.client.request_timeout();
+        // This reserved sequence number ends the session.
         self.send_command(Ticket::END, &NO_COMMAND, deadline).await?;
         lock(&self.sequence_numbers).mark_finished();
         self.number_freed.notify_waiters();
@@ -243,26 +248,28 @@ impl ClientSession {
         }
     }
 
-    /// Renews a lease. Waits for no other command.
+    /// Renews a lease. Unlike [`renew`](Self::renew), this uses a reserved sequence number, so it waits for no other command.
     pub(super) async fn renew_lease(&self) -> Result<(), ClientError> {
         let deadline = self.client.now() + self.client.request_timeout();
         self.send_command(Numbers::RENEWAL, &NO_COMMAND, deadline).await?;
         Ok(())
     }
 
-    /// Sends a command until it is answered. Returns `None` if it has to be sent again under another number.
+    /// Sends a command until it is answered. Returns `None` if it has to be sent again under a new sequence number.
     async fn send_command(
         &self,
-        number: u64,
+        sequence_number: u64,
         command: &Bytes,
         deadline: Instant,
     ) -> Result<Option<Reply>, ClientError> {
         let make_request = || {
-            let ticket = lock(&self.sequence_numbers).ticket(number);
+            // The ticket names the session and the sequence number, by which the cluster detects a duplicate.
+            let ticket = lock(&self.sequence_numbers).ticket(sequence_number);
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
+        // A shutdown already waits for this command, so `Admitted` sends it even while the client drains.
         let (reply, call) = self.client.call_until(deadline, &make_request, RequestKind::Admitted).await?;
-        lock(&self.sequence_numbers).answered(self.client.now(), number, reply, &call)
+        lock(&self.sequence_numbers).answered(self.client.now(), sequence_number, reply, &call)
     }
 
     /// Assigns the next sequence number, as soon as the limit on commands in flight allows.
@@ -287,19 +294,21 @@ impl ClientSession {
         self.client.fail_if_reached(Stage::Stopping).await?;
         let session = self.clone_for_release();
         place.leave(&lock(&self.sequence_numbers));
-        // There is no transaction for the removal while an earlier command that could recreate the entry is in flight.
+        // `place.removal` returns the transaction that removes the entry, or `None` while an earlier command that could
+        // recreate the entry is in flight.
         let removal = loop {
             let number_freed = self.number_freed.notified();
-            let removal = place.removal(&lock(&self.sequence_numbers));
-            match removal {
-                Some(removal) => break removal,
-                None => number_freed.await,
+            if let Some(transaction) = place.removal(&lock(&self.sequence_numbers)) {
+                break transaction;
             }
+            number_freed.await;
         };
         let transacted = match session.transact_prefixed(&removal).await {
+            // The entry was deleted with the session.
             Err(ClientError::SessionExpired) => return Ok(false),
             result => result?,
         };
+        // `removed` fails only if the entry was already gone.
         let was_in_queue = place.removed(&transacted, waits_for_others).is_ok();
         // Finish leaving. At a barrier, this can wait for the other participants.
         let wait_timeout = None;
@@ -328,23 +337,24 @@ impl ClientSession {
             let result = if let Some(transaction) = place.change() {
                 self.transact_prefixed(&transaction).await.map(|transacted| place.changed(&transacted))
             } else if let Some(query) = place.query() {
-                let on_answer = |answer: &Answered| {
-                    let has_changes = place.answered(answer.applied, &answer.answer)?;
+                let on_answer = |response: &Answered| {
+                    let has_changes = place.answered(response.applied, &response.answer)?;
                     Ok(HandledAnswer { value: (), has_changes })
                 };
-                let response = self.client.query_or_watch_store(&query, on_answer);
+                let run_query = self.client.query_or_watch_store(&query, on_answer);
                 if matches!(query, Query::Watch { .. })
                     && let Some(wait_timeout) = wait_timeout
                 {
                     let deadline = *wait_deadline.get_or_insert_with(|| TokioInstant::now() + wait_timeout);
-                    timeout_at(deadline, response).await.map_err(|_| ClientError::NotFree)?
+                    timeout_at(deadline, run_query).await.map_err(|_elapsed| ClientError::NotFree)?
                 } else {
-                    response.await
+                    run_query.await
                 }
             } else {
                 return Ok(());
             };
             match result {
+                Ok(()) => {}
                 // Retry through an outage: the participant keeps its queue entry for as long as its lease lasts.
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => {
                     if !self.is_valid() {
@@ -352,7 +362,7 @@ impl ClientSession {
                     }
                     sleep(RETRY_DELAY).await;
                 }
-                result => result?,
+                Err(error) => return Err(error),
             }
         }
     }
@@ -368,7 +378,7 @@ impl ClientSession {
     }
 }
 
-/// Number of a command in flight. It is released when the caller stops waiting, whatever the outcome.
+/// The sequence number of a command in flight. It is released when the caller stops waiting, whatever the outcome.
 struct SequenceNumberGuard<'a> {
     session: &'a ClientSession,
     number: u64,
@@ -409,7 +419,7 @@ impl Client {
                     is_releasing: false,
                 })
             }
-            // The reply to an `Open` for which there is no space.
+            // As the reply to `Open`, this means that the session table has no space.
             (Reply::Expired, _) => Err(ClientError::TooManySessions),
             (other, _) => Err(ClientError::unexpected(&other)),
         }

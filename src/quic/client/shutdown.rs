@@ -44,11 +44,16 @@ impl Client {
         self.abort_and_close();
     }
 
+    /// Waits for the pending writes, and then closes the client like [`abort_and_close`](Self::abort_and_close).
     pub(in crate::quic) async fn drain_and_close(&self) -> Option<ClosedEndpoint> {
         self.shared.lifecycle.drain().await;
         self.abort_and_close()
     }
 
+    /// Ends the client's tasks, and closes its transport.
+    ///
+    /// Returns the QUIC endpoint, so that the caller can wait for its peers and its socket. Returns `None` if the client was
+    /// already closed, or is simulated.
     fn abort_and_close(&self) -> Option<ClosedEndpoint> {
         self.shared.lifecycle.advance_to(Stage::Closed);
         self.shared.reloader.release_endpoints();
@@ -72,20 +77,22 @@ impl Client {
         self.shared.lifecycle.wait_for_stage(stage).await;
     }
 
-    /// Fails if the shutdown has reached a stage.
+    /// Fails with [`ClientError::Closed`] if the shutdown has reached a stage. It yields before it fails.
     pub(super) async fn fail_if_reached(&self, stage: Stage) -> Result<(), ClientError> {
         if self.has_reached(stage) { yield_then_fail().await } else { Ok(()) }
     }
 
-    /// Admits a new write. A shutdown waits until the result is dropped.
+    /// Admits a new write. A shutdown waits until the guard is dropped.
     pub(super) async fn begin_write(&self) -> Result<PendingGuard, ClientError> {
         match self.shared.lifecycle.admit_write() {
-            Some(write) => Ok(write),
+            Some(write_guard) => Ok(write_guard),
             None => yield_then_fail().await,
         }
     }
 
-    /// Admits a write of several requests, and returns the client that sends them. Drop it when the call ends.
+    /// Admits a write of several requests, and returns a client that sends them even during a graceful shutdown.
+    ///
+    /// A shutdown waits until that client is dropped. A nested operation is part of the outer one.
     pub(super) async fn begin_compound_operation(&self) -> Result<Client, ClientError> {
         if self.compound_operation.is_some() {
             return Ok(self.clone());
@@ -94,12 +101,12 @@ impl Client {
         Ok(Client { compound_operation: Some(Arc::new(operation)), ..self.clone() })
     }
 
-    /// Counts a write that releases something, and that a draining client therefore still sends.
+    /// Admits a write that releases a lock, a lease or a group membership. Unlike other writes, it is admitted during a shutdown.
     pub(super) fn begin_release(&self) -> PendingGuard {
         self.shared.lifecycle.pending_writes.begin()
     }
 
-    /// Runs `work` until the client is closed.
+    /// Runs `work`. If the client is closed first, cancels it and fails with [`ClientError::Closed`].
     pub(super) async fn unless_closed<T>(&self, work: impl Future<Output = T>) -> Result<T, ClientError> {
         self.shared.lifecycle.unless_closed(work).await.ok_or(ClientError::Closed)
     }
@@ -117,18 +124,19 @@ impl Client {
         runtime.spawn(boxed(task_until_closed)).abort_handle()
     }
 
-    /// Spawns a task that releases something. A shutdown waits for it.
+    /// Spawns a task that releases a lock or a lease. A shutdown waits for it.
     pub(super) fn spawn_release(&self, runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) {
         let release_guard = self.begin_release();
         self.spawn(runtime, async move {
-            // The task may hold the last clone of a lease, whose own release has to begin before this one ends.
+            // If the task holds the last clone of a lease, its end begins the release of that lease. Drop the guard only
+            // afterwards, so that a shutdown cannot complete between the two releases.
             task.await;
             drop(release_guard);
         });
     }
 
     pub(crate) fn downgrade(&self) -> WeakClient {
-        WeakClient(Arc::downgrade(&self.shared))
+        WeakClient { shared: Arc::downgrade(&self.shared) }
     }
 }
 
@@ -139,11 +147,14 @@ async fn yield_then_fail<T>() -> Result<T, ClientError> {
 }
 
 /// A reference to a client that does not keep it open.
-pub(crate) struct WeakClient(Weak<Shared>);
+pub(crate) struct WeakClient {
+    shared: Weak<Shared>,
+}
 
 impl WeakClient {
+    /// Returns a client with no key prefix and the default timeout, or `None` if all clones were dropped.
     pub(crate) fn upgrade(&self) -> Option<Client> {
-        let shared = self.0.upgrade()?;
+        let shared = self.shared.upgrade()?;
         Some(Client {
             shared,
             namespace: Namespace::default(),

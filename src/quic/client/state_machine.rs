@@ -40,13 +40,14 @@ impl Client {
     /// Fails like [`Client::status`].
     pub async fn health(&self, address: &PeerName) -> Result<Option<Health>, ClientError> {
         let reply = self.request(address, NodeRequest::Health.into()).await?;
-        match Health::of_reply(&reply) {
-            Some(health) => Ok(Some(health)),
-            None => {
-                // This fails unless the reply is the answer of an earlier release.
-                decode_machine_status(reply)?;
-                Ok(None)
-            }
+        if let Some(health) = Health::of_reply(&reply) {
+            return Ok(Some(health));
+        }
+        match reply {
+            // An earlier release answers, but without the health.
+            Reply::Answer { .. } => Ok(None),
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(ClientError::unexpected(&other)),
         }
     }
 
@@ -61,7 +62,8 @@ impl Client {
         &self,
         address: &PeerName,
     ) -> Result<Option<MachineStatus>, ClientError> {
-        decode_machine_status(self.request(address, NodeRequest::Health.into()).await?)
+        let reply = self.request(address, NodeRequest::Health.into()).await?;
+        decode_machine_status(reply)
     }
 
     /// Asks one node to take a snapshot, waits until it is durable, and returns its log index.
@@ -86,19 +88,21 @@ impl Client {
         let mut first_applied_index = None;
         loop {
             let reply = self.request(address, request.into()).await?;
+            // Set if the state machine cannot decode the snapshot that it has taken at this index.
             let unreadable_index = Health::of_reply(&reply).and_then(|health| health.unreadable_state);
-            let status = decode_machine_status(reply)?.ok_or_else(not_upgraded)?;
-            let target_index = *first_applied_index.get_or_insert(status.applied);
-            if status.snapshot >= target_index {
-                return Ok(status.snapshot);
+            let MachineStatus { applied: applied_index, snapshot: snapshot_index, .. } =
+                decode_machine_status(reply)?.ok_or_else(not_upgraded)?;
+            let target_index = *first_applied_index.get_or_insert(applied_index);
+            if snapshot_index >= target_index {
+                return Ok(snapshot_index);
             }
-            if let Some(index) = unreadable_index
-                && index >= target_index
+            if let Some(unreadable_index) = unreadable_index
+                && unreadable_index >= target_index
             {
-                return Err(ClientError::StateUnreadable(index));
+                return Err(ClientError::StateUnreadable(unreadable_index));
             }
             sleep(RETRY_DELAY).await;
-            // The snapshot is requested only once. Further requests poll for its index.
+            // The snapshot is requested only once. The reply to `Health` reports its index, too.
             request = NodeRequest::Health;
         }
     }
@@ -147,18 +151,21 @@ impl Client {
     /// arrived. A rejection is returned as a reply, not as an error.
     pub async fn request(&self, address: &PeerName, request: Request) -> Result<Reply, ClientError> {
         self.fail_if_reached(Stage::Stopping).await?;
-        Ok(self.attempt(address, request, Instant::now() + self.request_timeout()).await?)
+        let deadline = Instant::now() + self.request_timeout();
+        Ok(self.attempt(address, request, deadline).await?)
     }
 
-    /// Checks that the cluster has the key-value store, so that its commands never reach another state machine.
+    /// Fails with [`ClientError::NoMap`] unless the cluster's state machine includes the key-value store.
+    ///
+    /// This keeps the store's commands from reaching another state machine.
     pub(super) async fn require_store(&self) -> Result<(), ClientError> {
         if self.shared.has_store.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // Any query would do: only the form of the answer matters.
+        // The key is arbitrary: only the form of the answer matters.
         let probe = Query::Count(Range::key(""));
         let answer = self.query(probe.encode()).await?.answer;
-        // The store of 0.1.0 interprets the query as a key.
+        // The store answers with a count. The store of release 0.1.0 instead looks the query up as a key, or rejects it.
         let has_store = decode_answer::<u64>(&answer).is_ok()
             || matches!(Answer::decode(&answer), Ok(Answer::Value(_) | Answer::Malformed));
         if !has_store {
@@ -169,6 +176,7 @@ impl Client {
     }
 }
 
+/// Decodes the status in the reply to a health or snapshot request. Returns `None` if the node's release does not know the request.
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 fn decode_machine_status(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
     match reply {

@@ -36,7 +36,7 @@ pub enum TokenError {
     /// A token or a certificate could not be generated.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// This joining node needs a certificate from the CA of its token, and the given one is neither that CA nor issued by it.
+    /// This joining node needs a certificate from the CA that its token pins, but the signing CA is neither that CA nor issued by it.
     #[error(
         "node {0} waits for a certificate, but its token is for another CA: sign with that one, or run `member cancel {0}` and create a new token"
     )]
@@ -60,13 +60,8 @@ impl Client {
     pub async fn create_token(&self, uses: u32, lifetime: Duration) -> Result<JoinToken, TokenError> {
         let token = self.random_token()?;
         let pinned_ca_hash = token.authority;
-        self.send_enrollment_request(EnrollmentRequest::Change(Change::Create {
-            key: token.public_key(),
-            authority: pinned_ca_hash,
-            uses,
-            lifetime,
-        }))
-        .await?;
+        let change = Change::Create { key: token.public_key(), authority: pinned_ca_hash, uses, lifetime };
+        self.send_enrollment_request(EnrollmentRequest::Change(change)).await?;
         Ok(token)
     }
 
@@ -79,11 +74,8 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn tokens(&self) -> Result<Vec<TokenStatus>, TokenError> {
         let response = self.send_enrollment_request(EnrollmentRequest::Tokens).await?;
-        if let EnrollmentResponse::Tokens(tokens) = response {
-            Ok(tokens)
-        } else {
-            Err(unexpected(&response))
-        }
+        let EnrollmentResponse::Tokens(tokens) = response else { return Err(unexpected(&response)) };
+        Ok(tokens)
     }
 
     /// Returns the IDs of the tokens that pin a CA which this client does not trust, as after a replacement of the CA.
@@ -92,16 +84,18 @@ impl Client {
     ///
     /// Fails like [`Client::own_grants`], and without an operator certificate.
     pub async fn stale_tokens(&self) -> Result<Vec<String>, TokenError> {
-        let (_, response) = self.query_access(AccessQuery::TokenAuthorities).await?;
+        let (_applied_index, response) = self.query_access(AccessQuery::TokenAuthorities).await?;
         let AccessAnswer::TokenAuthorities(tokens) = response else { return Err(unexpected(&response)) };
         let credentials = self.credentials();
         let trusted_ca_hashes: Vec<_> =
             credentials.authorities.iter().chain(&credentials.chain).filter_map(authority_hash).collect();
-        Ok(tokens
-            .into_iter()
-            .filter(|(_, pinned_ca_hash)| !trusted_ca_hashes.contains(pinned_ca_hash))
-            .map(|(id, _)| id)
-            .collect())
+        let mut stale_token_ids = Vec::new();
+        for (token_id, pinned_ca_hash) in tokens {
+            if !trusted_ca_hashes.contains(&pinned_ca_hash) {
+                stale_token_ids.push(token_id);
+            }
+        }
+        Ok(stale_token_ids)
     }
 
     /// Revokes the token with this [ID](JoinToken::id), and cancels its joins that have no certificate yet.
@@ -112,12 +106,12 @@ impl Client {
     ///
     /// Fails if the cluster cannot be reached or rejects the request. It is safe to retry.
     pub async fn revoke_token(&self, id: &str) -> Result<(), TokenError> {
-        // A whole token must not appear in a request or a message.
-        let id = match id.parse::<JoinToken>() {
+        // The caller may pass a whole token by mistake. Its secret must not appear in a request or an error message.
+        let public_id = match id.parse::<JoinToken>() {
             Ok(token) => token.id(),
             Err(_) => displayable_id(id),
         };
-        self.send_enrollment_request(EnrollmentRequest::Change(Change::Revoke(id))).await?;
+        self.send_enrollment_request(EnrollmentRequest::Change(Change::Revoke(public_id))).await?;
         Ok(())
     }
 
@@ -138,6 +132,7 @@ impl Client {
         let credentials = self.credentials();
         // Keep the joins that `authority` can sign. `join.authority` is the hash of the CA that the join's token pins.
         uncertified_joins.retain(|(_, join)| authority.root_for(join.authority, &credentials).is_some());
+        // Fail if nodes are waiting, but all of them for other CAs.
         if uncertified_joins.is_empty()
             && let Some(node) = first_waiting_node
         {
@@ -147,8 +142,8 @@ impl Client {
         for (node, join) in &uncertified_joins {
             let root_ca =
                 authority.root_for(join.authority, &credentials).ok_or(TokenError::OtherAuthority(*node))?;
-            let chain =
-                authority.certify(*node, &credentials.identity().cluster, join.joiner.key, root_ca)?;
+            let public_key = join.joiner.key;
+            let chain = authority.certify(*node, &credentials.identity().cluster, public_key, root_ca)?;
             client.send_enrollment_request(EnrollmentRequest::Change(Change::Certify(*node, chain))).await?;
         }
         Ok(uncertified_joins.into_iter().map(|(node, _)| node).collect())
@@ -160,7 +155,7 @@ impl Client {
     ///
     /// Fails like [`Client::members`].
     pub async fn pending_joins(&self) -> Result<Vec<PendingJoin>, ClientError> {
-        // This makes the leader the preferred node.
+        // The next request must reach the leader. After this call, the client sends its requests there.
         self.members().await?;
         let reply = self.call(|| NodeRequest::Health.into()).await?;
         match Health::of_reply(&reply) {
@@ -181,7 +176,8 @@ impl Client {
     pub async fn cancel_join(&self, node: NodeId) -> Result<Members, ClientError> {
         let pending_join = self.pending_joins().await?.into_iter().find(|join| join.node == node);
         let client = self.begin_compound_operation().await?;
-        // Only a member can be removed, so a node that is none yet is first added as a learner.
+        // A node that still waits for its certificate, or has not contacted the leader, is not a member. Only a member can be
+        // removed, so add it as a learner first.
         if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) =
             pending_join
         {
@@ -209,7 +205,7 @@ impl Client {
         }
     }
 
-    /// Resolves a name as this client's connections do.
+    /// Resolves a name with the resolver of this client's endpoint. The error is the reason, as part of a message.
     pub(in crate::quic) async fn resolve(&self, name: &PeerName) -> Result<Vec<SocketAddr>, String> {
         let Transport::Quic(connections) = &self.shared.transport else {
             return Err("it has no resolver".to_owned());
@@ -232,6 +228,7 @@ impl Client {
     fn random_token(&self) -> Result<JoinToken, TokenError> {
         let tls_error = |reason: &str| CredentialsError::Tls(reason.to_owned());
         let credentials = self.credentials();
+        // The transport supplies both the random bytes of the secret and the CA.
         let mut secret = Secret::default();
         let pinned_ca_hash = match &self.shared.transport {
             Transport::Quic(connections) => {
@@ -257,6 +254,7 @@ impl Client {
         enrollment: EnrollmentRequest,
     ) -> Result<EnrollmentResponse, TokenError> {
         let is_change = matches!(enrollment, EnrollmentRequest::Change(_));
+        // A graceful shutdown waits for all polls of a change.
         let client = if is_change { self.begin_compound_operation().await? } else { self.clone() };
         let request = Request::from(NodeRequest::Enroll(enrollment));
         let deadline = Instant::now() + self.request_timeout();
@@ -279,6 +277,7 @@ impl Client {
     }
 }
 
+/// Returns the error for a response of the wrong kind.
 fn unexpected(response: &impl core::fmt::Debug) -> TokenError {
     ClientError::unexpected(response).into()
 }

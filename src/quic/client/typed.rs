@@ -13,7 +13,7 @@ use super::lifecycle::Stage;
 use super::session::RETRY_DELAY;
 use super::watch::POLL_INTERVAL_MIN;
 use super::{LONG_POLL_DURATION_MAX, expect_committed};
-use crate::application::kv::Answer;
+use crate::application::kv;
 use crate::application::typed::encoding::{
     self, CommandResult, Messages, Mode, QueryResult, check_round_trip, decode_command_result,
 };
@@ -82,6 +82,7 @@ pub struct TypedClient<'a, T> {
     client: &'a Client,
     /// The session in which commands are applied exactly once; `None` proposes them without one.
     session: Option<&'a ClientSession>,
+    /// The client holds no `T`, so it is `Send` and `Sync` for any `T`.
     state_type: PhantomData<fn() -> T>,
 }
 
@@ -157,7 +158,7 @@ impl Client {
         Ok(())
     }
 
-    /// Runs an encoded query on the node in this process, as soon as that has applied the log up to `after`.
+    /// Runs an encoded query on the node in this process, as soon as that node has applied the log up to `after`.
     ///
     /// This needs no round trip to the leader, and may miss commands after that index. Pass the index of your last write
     /// to read your own writes, or the default index for whatever the node has.
@@ -187,14 +188,17 @@ impl Client {
             self.fail_if_reached(Stage::Stopping).await?;
             // The node may hold the request until it has applied an index.
             let is_long_poll = true;
-            let response = local_node.request(self.shared.sender(), make_request(), deadline, is_long_poll);
-            match self.unless_closed(response).await? {
+            let identity = self.shared.sender();
+            let pending_reply = local_node.request(identity, make_request(), deadline, is_long_poll);
+            match self.unless_closed(pending_reply).await? {
                 Ok(Reply::Answer { applied, answer }) => return Ok(Answered { applied, answer }),
+                // These rejections are temporary.
                 Ok(Reply::Rejected(Rejection::Busy | Rejection::Unconfirmed | Rejection::NotFormed)) => {
                     self.shared.back_off(deadline).await;
                 }
                 Ok(Reply::Rejected(rejection)) => return Err(rejection.into()),
                 Ok(other) => return Err(ClientError::unexpected(&other)),
+                // A read has no effect, so a lost reply does not make its outcome unknown.
                 Err(Failure::Lost(reason)) => return Err(unavailable(&reason)),
                 Err(failure) => return Err(failure.into()),
             }
@@ -213,10 +217,9 @@ impl Client {
         check_length(&query)?;
         let deadline = self.now() + timeout;
         let make_request = || Request::Query { query: query.clone() };
-        match self.call_until(deadline, &make_request, kind).await? {
-            (Reply::Answer { applied, answer }, _) => Ok(Answered { applied, answer }),
-            (other, _) => Err(ClientError::unexpected(&other)),
-        }
+        let (reply, _call) = self.call_until(deadline, &make_request, kind).await?;
+        let Reply::Answer { applied, answer } = reply else { return Err(ClientError::unexpected(&reply)) };
+        Ok(Answered { applied, answer })
     }
 }
 
@@ -261,17 +264,20 @@ impl<T: Messages> TypedClient<'_, T> {
         let encoded_command = encoding::command::<T>(command)
             .map_err(|error| encoding_error("the command cannot be encoded", &error))?;
         loop {
-            let Committed { at, answer } = self.propose(encoded_command.clone()).await?;
+            let Committed { at: position, answer: encoded_result } =
+                self.propose(encoded_command.clone()).await?;
             let describe_problem = |problem: &str| {
-                format!("the command was applied at index {}, but its answer {problem}", at.index)
+                format!("the command was applied at index {}, but its answer {problem}", position.index)
             };
-            let (needed_version, active_version) = match decode_command_result(&answer) {
-                Ok(CommandResult::Answer(answer)) => return Ok((at.index, answer)),
+            // The arms that do not return are those in which the command has to wait for a later version.
+            let (needed_version, active_version) = match decode_command_result(&encoded_result) {
+                Ok(CommandResult::Answer(answer)) => return Ok((position.index, answer)),
                 Ok(CommandResult::TooEarly(active_version)) => (T::version_for(command), active_version),
                 Ok(CommandResult::NoMachine) => {
                     // The cluster runs only the key-value store, so the command needs at least the next version.
                     let active_version = self.active_version_of_store().await?;
-                    (T::version_for(command).max(active_version.saturating_add(1)), active_version)
+                    let next_version = active_version.saturating_add(1);
+                    (T::version_for(command).max(next_version), active_version)
                 }
                 Ok(CommandResult::Malformed) => return Err(Self::undecodable_error("command", command)),
                 Ok(CommandResult::Unencodable(reason)) => {
@@ -290,6 +296,7 @@ impl<T: Messages> TypedClient<'_, T> {
     async fn active_version_of_store(&self) -> Result<u16, ClientError> {
         let reply = self.client.call(|| NodeRequest::Health.into()).await?;
         let status: Option<MachineStatus> = reply.node_answer();
+        // The *rules* of a state machine are its name and its versions.
         let Some(active_rules) = status.and_then(|status| status.in_force) else { return Ok(FIRST_VERSION) };
         T::supported().check(&active_rules).map_err(|mismatch| ClientError::Answer(mismatch.to_string()))?;
         Ok(active_rules.version)
@@ -318,13 +325,10 @@ impl<T: Messages> TypedClient<'_, T> {
     /// Returns [`ClientError::Answer`] if the cluster cannot decode the query or the client cannot decode the reply.
     /// Otherwise fails like [`Client::query`].
     pub async fn query(&self, query: &T::Query) -> Result<T::Reply, ClientError> {
-        let send = |query| self.client.query(query);
-        self.send_query(query, Mode::Now, send)
-            .await?
-            .ok_or_else(|| ClientError::unexpected(&QueryResult::<()>::Waits))
+        self.query_without_waiting(query, |encoded_query| self.client.query(encoded_query)).await
     }
 
-    /// Runs a query on the node in this process, as soon as that has applied the log up to `after`.
+    /// Runs a query on the node in this process, as soon as that node has applied the log up to `after`.
     ///
     /// This needs no round trip to the leader, and may miss commands after that index.
     ///
@@ -332,10 +336,7 @@ impl<T: Messages> TypedClient<'_, T> {
     ///
     /// Fails like [`query`](TypedClient::query), and like [`Client::query_local`].
     pub async fn query_local(&self, after: LogIndex, query: &T::Query) -> Result<T::Reply, ClientError> {
-        let send = |query| self.client.query_local(after, query);
-        self.send_query(query, Mode::Now, send)
-            .await?
-            .ok_or_else(|| ClientError::unexpected(&QueryResult::<()>::Waits))
+        self.query_without_waiting(query, |encoded_query| self.client.query_local(after, encoded_query)).await
     }
 
     /// Waits until [`Replicated::waits`] returns `false` for a query, and then returns its reply.
@@ -349,12 +350,24 @@ impl<T: Messages> TypedClient<'_, T> {
     pub async fn watch(&self, query: &T::Query) -> Result<T::Reply, ClientError> {
         loop {
             let next_poll_at = Instant::now() + POLL_INTERVAL_MIN;
-            if let Some(reply) =
-                self.send_query(query, Mode::Watch, |query| self.client.watch_query(query)).await?
-            {
+            let send = |encoded_query| self.client.watch_query(encoded_query);
+            if let Some(reply) = self.send_query(query, Mode::Watch, send).await? {
                 return Ok(reply);
             }
             sleep_until(next_poll_at).await;
+        }
+    }
+
+    /// Sends a query with `send`, and asks the node to answer at once.
+    async fn query_without_waiting<F: Future<Output = Result<Answered, ClientError>>>(
+        &self,
+        query: &T::Query,
+        send: impl Fn(Bytes) -> F,
+    ) -> Result<T::Reply, ClientError> {
+        match self.send_query(query, Mode::Now, send).await? {
+            Some(reply) => Ok(reply),
+            // Only a watch may be answered with `Waits`.
+            None => Err(ClientError::unexpected(&QueryResult::<()>::Waits)),
         }
     }
 
@@ -365,26 +378,28 @@ impl<T: Messages> TypedClient<'_, T> {
         mode: Mode,
         send: impl Fn(Bytes) -> F,
     ) -> Result<Option<T::Reply>, ClientError> {
-        let encode = |mode| {
+        let encode_with_mode = |mode: Option<Mode>| {
             encoding::query::<T>(query, mode)
                 .map_err(|error| encoding_error("the query cannot be encoded", &error))
         };
-        let mut answer = send(encode(Some(mode))?).await?.answer;
+        let mut answer = send(encode_with_mode(Some(mode))?).await?.answer;
         // A node of an earlier release knows no mode, and returns an empty answer to a query that it cannot decode.
         let is_resent_without_mode = answer.is_empty();
         if is_resent_without_mode {
-            answer = send(encode(None)?).await?.answer;
+            answer = send(encode_with_mode(None)?).await?.answer;
         }
         match codec::decode(&answer) {
             Ok(QueryResult::Reply(reply)) => Ok(Some(reply)),
+            // `Plain` is the reply to a query without a mode.
             Ok(QueryResult::Plain(reply)) if is_resent_without_mode => Ok(Some(reply)),
             Ok(QueryResult::Waits) => Ok(None),
             Ok(QueryResult::Unencodable(reason)) => {
                 Err(encoding_error("the reply cannot be encoded", &reason))
             }
+            // The node cannot decode the query without a mode either.
             _ if answer.is_empty() => Err(Self::undecodable_error("query", query)),
             // The key-value store has read the query as a key that does not exist.
-            _ if !is_resent_without_mode && Answer::decode(&answer) == Ok(Answer::Value(None)) => {
+            _ if !is_resent_without_mode && kv::Answer::decode(&answer) == Ok(kv::Answer::Value(None)) => {
                 Err(ClientError::Answer(
                     "the cluster has only the key-value store so far; upgrade all nodes".to_owned(),
                 ))

@@ -13,7 +13,7 @@ use crate::base::id::LogIndex;
 use crate::client::{Answered, WatchPosition};
 use crate::quic::{Client, ClientError};
 
-/// Minimum interval between two empty answers. Only an overloaded node answers sooner.
+/// Minimum time from the start of a long poll that returns no changes to the start of the next. Only an overloaded node answers sooner.
 pub(super) const POLL_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// A stream of the changes in a range of keys, created by [`Client::watch`].
@@ -53,11 +53,13 @@ pub(super) const POLL_INTERVAL_MIN: Duration = Duration::from_millis(200);
 #[must_use]
 pub struct Watch {
     client: Client,
+    /// The range, and the log index up to which all changes have been returned.
     position: WatchPosition,
 }
 
-/// What a caller has made of the answer to a query of the store.
+/// The result of the `on_answer` callback of [`Client::query_or_watch_store`].
 pub(super) struct HandledAnswer<T> {
+    /// The value to return to the caller.
     pub(super) value: T,
     /// Whether the answer had changes. After a long poll without any, the next one is delayed.
     pub(super) has_changes: bool,
@@ -76,31 +78,36 @@ impl Client {
     /// the end of the cluster's log. Otherwise fails like [`Client::transact`], because the first watch may send an
     /// empty transaction to start the store's history.
     pub async fn watch(&self, range: Range, after: Option<LogIndex>) -> Result<Watch, ClientError> {
-        // Any scan returns the revision of the store. Before its first transaction, the store has no history.
-        let mut revision = self.scan(Scan { limit: 1, ..Scan::of(Range::key("")) }).await?.at;
+        // The *revision* is the log index of the store's last command. Any scan returns it, so the key is arbitrary.
+        let any_key = Range::key("");
+        let mut revision = self.scan(Scan { limit: 1, ..Scan::of(any_key.clone()) }).await?.at;
+        // The history starts with the first transaction, even an empty one. Until then, the revision is zero.
         let has_history = revision != LogIndex::default();
         if !has_history {
             revision = self.transact(&Transaction::new()).await?.at;
         }
         let start_index = after.unwrap_or(revision);
-        let position = WatchPosition::new(self.namespace.range(range), start_index);
+        let prefixed_range = self.namespace.range(range);
+        let position = WatchPosition::new(prefixed_range, start_index);
         if start_index > revision {
-            // The log may have other entries after the last command of the store. Any query returns the applied index.
-            let applied_index = self.query(Query::Count(Range::key("")).encode()).await?.applied;
+            // The log may have other entries after the revision, so fail only if `start_index` is beyond the applied index.
+            // Any query returns that index.
+            let applied_index = self.query(Query::Count(any_key).encode()).await?.applied;
             position.check_known_at(applied_index)?;
         }
         Ok(Watch { client: self.clone(), position })
     }
 
-    /// Queries the store, and returns the value that `on_answer` makes of the answer. A [`Query::Watch`] is sent as a long poll.
+    /// Queries the store, passes the answer to `on_answer`, and returns its value. A [`Query::Watch`] is sent as a long poll.
     pub(super) async fn query_or_watch_store<T>(
         &self,
         query: &Query,
         on_answer: impl FnOnce(&Answered) -> Result<HandledAnswer<T>, ClientError>,
     ) -> Result<T, ClientError> {
-        let Query::Watch { .. } = query else {
-            return on_answer(&self.query(query.encode()).await?).map(|polled| polled.value);
-        };
+        if !matches!(query, Query::Watch { .. }) {
+            let response = self.query(query.encode()).await?;
+            return Ok(on_answer(&response)?.value);
+        }
         let next_poll_at = Instant::now() + POLL_INTERVAL_MIN;
         let HandledAnswer { value, has_changes } = on_answer(&self.watch_query(query.encode()).await?)?;
         if !has_changes {
@@ -112,10 +119,10 @@ impl Client {
     /// Sends one long poll for the changes after a position, and advances the position.
     pub(super) async fn poll_changes(&self, position: &mut WatchPosition) -> Result<Changes, ClientError> {
         let query = position.query();
-        let on_answer = |answer: &Answered| {
-            let changes = position.answered(answer.applied, &answer.answer)?;
-            let has_changes = !changes.changes.is_empty();
-            Ok(HandledAnswer { value: changes, has_changes })
+        let on_answer = |response: &Answered| {
+            let batch = position.answered(response.applied, &response.answer)?;
+            let has_changes = !batch.changes.is_empty();
+            Ok(HandledAnswer { value: batch, has_changes })
         };
         self.query_or_watch_store(&query, on_answer).await
     }
@@ -136,6 +143,7 @@ impl Watch {
     /// Otherwise fails like [`Client::query`], and the next call resumes the watch.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         let prefixed_changes = self.client.poll_changes(&mut self.position).await?;
+        // This removes the client's prefix from the keys.
         Ok(self.client.namespace.changes(prefixed_changes))
     }
 

@@ -23,53 +23,54 @@ pub enum CloseReason {
     OtherCluster {
         /// Name of this cluster.
         ours: String,
-        /// Holder that the certificate names.
+        /// The identity in the peer's certificate, which includes its cluster.
         theirs: String,
     },
     /// The peer's certificate contains the ID of this node.
     #[error("the peer's certificate identifies this node itself")]
     OwnIdentity,
-    /// The dialled peer is not a node.
+    /// The dialled peer is not a node. Contains the identity in its certificate.
     #[error("{0} is not a node")]
     NotANode(String),
     /// The peer's data cannot be decoded.
     #[error("cannot decode the stream: {0}")]
     Wire(#[from] WireError),
     /// The node has reached its limit of client connections, in total or for this address. Connect to another node,
-    /// or close connections.
+    /// or close connections. Contains the total limit.
     #[error(
         "this node serves {0} clients at most, and the limit or this address's share of it is reached; connect to another node"
     )]
     TooManyClients(usize),
-    /// The kind of frame is not allowed in this stream, or on this connection.
+    /// The kind of frame is not allowed in this stream, or on this connection. Contains the name of the kind.
     #[error("a {0} is not allowed in this stream")]
     Misplaced(&'static str),
-    /// The peer began a frame and did not finish it in time.
+    /// The peer began a frame and did not finish it within this time.
     #[error("a frame was not completed within {0:?}")]
     Stalled(Duration),
-    /// A frame exceeds the maximum size for this sender.
+    /// A frame exceeds the maximum size for its sender. Contains that maximum, in bytes.
     #[error("a frame has more than {0} bytes")]
     TooLong(usize),
-    /// The memory quota stayed too full for the peer's request during this time.
+    /// The node's memory quota had no space for the peer's request within this time.
     #[error("no memory for the request became available within {0:?}")]
     NoRoom(Duration),
     /// The peer did not read a response within this time.
     #[error("an answer was not read within {0:?}")]
     Unread(Duration),
-    /// The peer's certificate is revoked, or its CA has expired. Contains the reason.
+    /// The peer is rejected when it connects, because its certificate is revoked or its CA has expired. Contains the reason.
     #[error("access denied: {0}")]
     Untrusted(String),
-    /// While the connection was open, the peer's certificate has expired or was revoked, or its CA was removed.
+    /// While the connection was open, the peer's certificate has expired or was revoked, or its CA was removed. Contains the
+    /// reason.
     #[error("access has ended: {0}")]
     NoLongerTrusted(String),
 }
 
 impl CloseReason {
-    /// Returns the application error code of QUIC's `CONNECTION_CLOSE` frame.
+    /// Returns the application error code of QUIC's `CONNECTION_CLOSE` frame. The codes are part of the wire protocol.
     pub(in crate::quic) fn code(&self) -> u32 {
         match self {
             CloseReason::Shutdown => 0,
-            // Earlier releases know from this code that no request was read.
+            // `Untrusted` shares this code, because earlier releases already take it to mean that no request was read.
             CloseReason::Nameless(_) | CloseReason::Untrusted(_) => 1,
             CloseReason::OtherCluster { .. } => 2,
             CloseReason::OwnIdentity => 3,
@@ -85,22 +86,23 @@ impl CloseReason {
         }
     }
 
-    /// Returns the reason under which the closed connection is counted; `None` if it is not counted as rejected.
+    /// Returns the category under which the connection is counted as rejected, or `None` if closing it is no rejection.
     pub(in crate::quic) fn rejection_cause(&self) -> Option<RejectionCause> {
-        Some(match self {
-            CloseReason::Shutdown => return None,
+        match self {
+            CloseReason::Shutdown => None,
+            // The certificate names a different kind of peer or another cluster than expected.
             CloseReason::Nameless(_) | CloseReason::OtherCluster { .. } | CloseReason::NotANode(_) => {
-                RejectionCause::OtherName
+                Some(RejectionCause::OtherName)
             }
-            CloseReason::Untrusted(_) | CloseReason::NoLongerTrusted(_) => RejectionCause::Untrusted,
-            CloseReason::OwnIdentity => RejectionCause::OwnIdentity,
+            CloseReason::Untrusted(_) | CloseReason::NoLongerTrusted(_) => Some(RejectionCause::Untrusted),
+            CloseReason::OwnIdentity => Some(RejectionCause::OwnIdentity),
             CloseReason::Wire(_) | CloseReason::Misplaced(_) | CloseReason::TooLong(_) => {
-                RejectionCause::InvalidData
+                Some(RejectionCause::InvalidData)
             }
-            CloseReason::TooManyClients(_) | CloseReason::NoRoom(_) => RejectionCause::Full,
-            CloseReason::Stalled(_) => RejectionCause::Stalled,
-            CloseReason::Unread(_) => RejectionCause::Unread,
-        })
+            CloseReason::TooManyClients(_) | CloseReason::NoRoom(_) => Some(RejectionCause::Full),
+            CloseReason::Stalled(_) => Some(RejectionCause::Stalled),
+            CloseReason::Unread(_) => Some(RejectionCause::Unread),
+        }
     }
 
     /// Closes the connection, and sends the reason to the peer.

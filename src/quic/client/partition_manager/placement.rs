@@ -1,4 +1,4 @@
-//! Changes replication factors, and asks the controller for its moves.
+//! Changes replication factors, and asks the controller for its *moves*, which are partition reassignments.
 
 use super::PartitionManager;
 use crate::base::features::FACTOR_CHANGES;
@@ -33,20 +33,22 @@ impl PartitionManager {
             return Ok(());
         };
         match client.call(|| NodeRequest::SetFactor(change).into()).await? {
-            // These replies do not tell whether the factor is set: a concurrent change voids the entry, and a repeated request is
-            // stale because of the first one. The metadata decides below.
+            // The log entry was applied, but has no effect after a concurrent change of the topic. So the metadata is checked below.
             Reply::Done { .. } => {}
+            // The result of a metadata command.
             Reply::Ordered { answer, .. } => match *answer {
+                // The version is also stale if this request was sent twice, and the first attempt has succeeded.
                 Ok(_) | Err(Refusal::TopicVersionStale { .. }) => {}
                 Err(refusal) => return Err(refusal.into()),
             },
-            // A node of an earlier release does not know the request.
+            // A node of an earlier release does not know the request, and answers it like a query.
             Reply::Answer { .. } => {
                 let current = self.with_metadata(Metadata::feature_level);
                 return Err(Refusal::FeatureLevelTooLow { current, needed: FACTOR_CHANGES }.into());
             }
             other => return Err(ClientError::unexpected(&other).into()),
         }
+        // Without fresh metadata, it is unknown whether the change has taken effect.
         self.refresh().await.map_err(|error| ClientError::Unknown(error.to_string()))?;
         self.with_metadata(|metadata| match metadata.topic(change.topic) {
             Some(topic) if topic.spec.replicas == replication_factor => Ok(()),
@@ -69,7 +71,7 @@ impl PartitionManager {
     }
 }
 
-/// Returns the change that gives a topic this factor, or `None` if it has it.
+/// Returns the change that sets the replication factor of a topic, or `None` if the topic already has that factor.
 fn plan_factor_change(
     metadata: &Metadata,
     topic_name: &str,
@@ -79,12 +81,13 @@ fn plan_factor_change(
         .topic_named(topic_name)
         .ok_or_else(|| PartitionError::TopicUnknown(topic_name.to_owned()))?;
     let usable_node_count = metadata.nodes().filter(|(_, node)| !node.is_draining).count();
-    if replication_factor > topic.spec.replicas && usize::from(replication_factor) > usable_node_count {
+    let current_factor = topic.spec.replicas;
+    if replication_factor > current_factor && usize::from(replication_factor) > usable_node_count {
         return Err(
             AssignError::TooFewNodes { replicas: replication_factor, nodes: usable_node_count }.into()
         );
     }
-    if replication_factor == topic.spec.replicas {
+    if replication_factor == current_factor {
         return Ok(None);
     }
     Ok(Some(FactorChange { topic: topic_id, version: topic.version, replicas: replication_factor }))

@@ -1,4 +1,4 @@
-//! A batch in flight, and the senders that wait for its records.
+//! A batch in flight, and the callers that wait for its records.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use crate::quic::client::rounds::Round;
 
 pub(super) struct InFlightBatch {
     pub(super) request: LeaderRequest,
-    /// `None` unless the producer is idempotent.
+    /// The producer ID and sequence number that the batch occupies. `None` unless the producer is idempotent.
     pub(super) producer_slot: Option<ProducerSlot>,
     /// Size of the batch when it was first sent.
     pub(super) bytes: usize,
-    /// The senders of the batch's last records, which have no outcome yet, each with its deadline.
-    callers: VecDeque<(Instant, Caller)>,
-    /// Number of the records at the start of the batch that have expired, and whose senders have their result.
+    /// The caller of each record that has not expired, in the order of the records.
+    callers: VecDeque<Caller>,
+    /// Number of expired records that are still in the batch. They precede those of `callers`.
     expired_record_count: u64,
-    /// Keeps the round of this batch from completing.
+    /// The round in which the batch was sent, if any. It completes when all of its batches have dropped it.
     _round: Option<Arc<Round>>,
 }
 
@@ -33,7 +33,7 @@ impl InFlightBatch {
         request: LeaderRequest,
         producer_slot: Option<ProducerSlot>,
         bytes: usize,
-        callers: VecDeque<(Instant, Caller)>,
+        callers: VecDeque<Caller>,
         round: Option<Arc<Round>>,
     ) -> InFlightBatch {
         InFlightBatch { request, producer_slot, bytes, callers, expired_record_count: 0, _round: round }
@@ -44,20 +44,22 @@ impl InFlightBatch {
         self.producer_slot.as_ref().map(ProducerSlot::stamp)
     }
 
-    /// Returns the deadline of its oldest record that has no outcome yet.
+    /// Returns the time at which the next record expires, or `None` if all have expired.
     pub(super) fn expires_at(&self) -> Option<Instant> {
-        self.callers.front().map(|(deadline, _)| *deadline)
+        self.callers.front().map(|caller| caller.deadline)
     }
 
-    /// Fails the records whose deadlines have passed. They leave the batch if no leader can have written it. Returns whether the
-    /// batch still has records.
+    /// Reports a result for the records whose deadlines have passed, and removes them if no leader can have written the batch.
+    ///
+    /// Returns whether the batch still has records.
     pub(super) fn expire_records(&mut self, target: &TargetPartition) -> bool {
         let now = Instant::now();
-        let newly_expired_count = self.callers.iter().take_while(|(deadline, _)| *deadline <= now).count();
+        let newly_expired_count = self.callers.iter().take_while(|caller| caller.deadline <= now).count();
         if newly_expired_count == 0 {
             return true;
         }
         let kept_count = self.callers.len() - newly_expired_count;
+        // If no leader can have written the batch, this removes the expired records, and returns the reason for the delay.
         let unwritten_reason = self.request.trim_if_unwritten(target, kept_count);
         let is_trimmed = unwritten_reason.is_some();
         let result = match (unwritten_reason, self.request.outcome()) {
@@ -67,14 +69,16 @@ impl InFlightBatch {
             (None, None) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
         };
         notify_callers(self.callers.drain(..newly_expired_count), self.expired_record_count, &result);
-        // Trimming has removed all expired records from the batch.
-        self.expired_record_count =
-            if is_trimmed { 0 } else { self.expired_record_count + to_u64(newly_expired_count) };
-        let is_empty = is_trimmed && kept_count == 0;
-        !is_empty
+        if is_trimmed {
+            self.expired_record_count = 0;
+            kept_count > 0
+        } else {
+            self.expired_record_count += to_u64(newly_expired_count);
+            true
+        }
     }
 
-    /// Reports the result of a batch that has ended to its senders, and returns it.
+    /// Reports the result to the remaining callers, and returns it. The request must have ended.
     pub(super) fn report_to_callers(self) -> Result<Answer, Unanswered> {
         let outcome = self.request.into_outcome();
         let result = first_record_result(&outcome);
@@ -89,8 +93,8 @@ impl InFlightBatch {
 /// Returns the result for the first record of a batch.
 fn first_record_result(outcome: &RequestOutcome) -> Result<Written, ProduceFailure> {
     match (&outcome.route, outcome.result.clone()) {
-        (Some(route), Ok(Answer::Produced { first })) => {
-            Ok(Written { partition: route.partition, offset: first })
+        (Some(route), Ok(Answer::Produced { first: first_offset })) => {
+            Ok(Written { partition: route.partition, offset: first_offset })
         }
         (_, Ok(_)) => Err(ProduceFailure::Unknown("unexpected answer".to_owned())),
         (_, Err(Unanswered::Failed(error))) => Err(error.into()),
@@ -100,18 +104,20 @@ fn first_record_result(outcome: &RequestOutcome) -> Result<Written, ProduceFailu
     }
 }
 
-/// Passes the result of a batch to the senders of consecutive records, the first of which has `first_index` in the batch.
+/// Sends each caller the result for its record. The records are consecutive, and start at `start_index` in the batch.
+///
+/// The offset in `batch_result` is that of the batch's first record.
 fn notify_callers(
-    callers: impl Iterator<Item = (Instant, Caller)>,
-    first_index: u64,
+    callers: impl Iterator<Item = Caller>,
+    start_index: u64,
     batch_result: &Result<Written, ProduceFailure>,
 ) {
-    for ((_deadline, caller), index) in callers.zip(first_index..) {
+    for (caller, index_in_batch) in callers.zip(start_index..) {
         let mut record_result = batch_result.clone();
         if let Ok(Written { offset: Some(offset), .. }) = &mut record_result {
-            *offset = offset.plus(index);
+            *offset = offset.plus(index_in_batch);
         }
-        // The sender may have given up.
+        // The call may have been cancelled.
         let _ = caller.result_sender.send(record_result);
     }
 }
@@ -150,10 +156,11 @@ mod tests {
                 NewBatch { payload, predecessor: None, retry_window: SECOND, is_batch_refused: false };
             let request = LeaderRequest::begin_batch(&target, question, client.now() + SECOND, batch);
             let (result_sender, mut written) = oneshot::channel();
-            let callers = [(
-                Instant::now(),
-                Caller { result_sender, _write_guard: client.begin_write().await.unwrap() },
-            )];
+            let callers = [Caller {
+                deadline: Instant::now(),
+                result_sender,
+                _write_guard: client.begin_write().await.unwrap(),
+            }];
             let mut batch = InFlightBatch::new(request, None, 0, callers.into(), None);
             if is_sent {
                 sleep(SECOND).await;

@@ -7,14 +7,14 @@
 //! ```
 //!
 //! The records of a partition are written in the order in which they were sent. Records that arrive while a batch is in flight
-//! form the next one. Batches leave [together](super::rounds), in one request for each node.
+//! form the next one. Batches are sent [together](super::rounds), in one request for each node.
 //!
 //! With [`Acks::All`], a batch carries a producer ID and a sequence number. The producer retries it at the current
 //! leader until it is acknowledged, and the leader drops duplicates. If the deadline passes first, the producer reports
 //! an unknown outcome. The old batch may still arrive, but not after the next one, which
 //! [fences](crate::partition::replica::producers#fencing) it.
 //!
-//! Each record has its own deadline, and either its sender or the writer of its partition [claims](Claim) it. A record
+//! Each record has its own deadline, and either its caller or the writer of its partition [claims](Claim) it. A record
 //! that the writer has not claimed before the deadline is never written. The writer reports the outcome of the others.
 
 mod in_flight;
@@ -51,13 +51,13 @@ use crate::quic::{PartitionError, PartitionManager, RouteBy};
 pub use self::queued::{ProduceFailure, Written};
 pub use self::settings::ProducerSettings;
 
-/// Maximum number of records that wait for one partition. Beyond it, senders wait.
+/// Maximum number of records that wait for one partition. Beyond it, callers wait.
 const QUEUED_RECORDS_MAX: usize = 16 * 1024;
 
 /// Maximum of [`ProducerSettings::timeout`]. Leaders keep all records for longer, even if the topic's retention is
 /// shorter.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// Maximum of [`ProducerSettings::patience`]. A longer one would overflow a deadline.
+/// Maximum of [`ProducerSettings::patience`], the extra time for an unwritten record. More could overflow a deadline.
 const PATIENCE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Writes records to a topic.
@@ -102,11 +102,14 @@ pub struct Producer {
     queues: Mutex<Queues>,
     /// Makes the writers of all partitions send their partial batches together.
     rounds: Arc<Rounds>,
-    /// Held by a record that waits for the metadata, until it is queued. The lock is fair, so no later record overtakes it.
+    /// Write-locked by a call that waits for the metadata, until its record is queued. The lock is fair, which preserves the order
+    /// of the records. It is an `RwLock` so that concurrent calls can test it without excluding each other.
     metadata_lock: RwLock<()>,
 }
 
+/// The queues of the partitions, and the state for selecting and creating one.
 struct Queues {
+    /// The queue of each partition that has been written to, by partition number.
     by_partition: SortedMap<u32, PartitionQueue>,
     /// Random stream from which producer IDs are drawn.
     rng: Stream,
@@ -206,14 +209,15 @@ impl Producer {
             (partition, Some(metadata_guard))
         };
         let claim = Claim::default();
-        let caller = Caller { result_sender, _write_guard };
-        let queued_record = QueuedRecord { content, deadline, claim: claim.clone(), caller };
+        let caller = Caller { deadline, result_sender, _write_guard };
+        let queued_record = QueuedRecord { content, claim: claim.clone(), caller };
         let queue = self.queue_sender(partition);
         let enqueue_result = timeout_at(deadline, queue.send(queued_record)).await;
         drop(metadata_guard);
         let queue_timeout_failure =
             || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
         let writer_ended_failure = || {
+            // Closing the client ends its writers. Any other end is unexpected.
             if !client.has_reached(Stage::Closed) {
                 ProduceFailure::Ended
             } else if claim.try_take() {
@@ -225,12 +229,12 @@ impl Producer {
         };
         match enqueue_result {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(writer_ended_failure()),
-            Err(_) => return Err(queue_timeout_failure()),
+            Ok(Err(_queue_closed)) => return Err(writer_ended_failure()),
+            Err(_elapsed) => return Err(queue_timeout_failure()),
         }
         let received = match timeout_at(deadline, &mut result_receiver).await {
             Ok(received) => received,
-            Err(_) => {
+            Err(_elapsed) => {
                 let is_withdrawn = claim.try_take();
                 if is_withdrawn {
                     return Err(queue_timeout_failure());
@@ -239,12 +243,17 @@ impl Producer {
                 result_receiver.await
             }
         };
-        received.unwrap_or_else(|_| Err(writer_ended_failure()))
+        received.unwrap_or_else(|_sender_dropped| Err(writer_ended_failure()))
     }
 
     /// Selects the partition by the local copy of the metadata. A partition that the caller names is checked by its writer.
-    fn select_partition(&self, partition: Option<u32>, content: &Content) -> Result<u32, PartitionError> {
-        match (partition, content) {
+    fn select_partition(
+        &self,
+        requested_partition: Option<u32>,
+        content: &Content,
+    ) -> Result<u32, PartitionError> {
+        match (requested_partition, content) {
+            // Opaque batches need the same feature level as exchanges, which bundle the requests for one node.
             (_, Content::OpaqueBatch(_)) if !self.manager.supports_exchanges() => {
                 Err(ClientError::NotUpgraded("opaque batches need feature level 5".to_owned()).into())
             }
@@ -261,40 +270,43 @@ impl Producer {
     /// Also returns the guard of `metadata_lock`, which the caller holds until the record is queued.
     async fn select_partition_in_order(
         &self,
-        partition: Option<u32>,
+        requested_partition: Option<u32>,
         content: &Content,
         deadline: Instant,
     ) -> Result<(u32, RwLockWriteGuard<'_, ()>), ProduceFailure> {
         let called_at = Instant::now();
         let selection = async {
-            // A yield before the record has its place in the lock's queue would let a later one overtake it.
+            // `unconstrained` keeps tokio from yielding before this call is in the lock's queue, which would let a later call overtake it.
             let metadata_guard = unconstrained(self.metadata_lock.write()).await;
-            if let Ok(partition) = self.select_partition(partition, content) {
+            if let Ok(partition) = self.select_partition(requested_partition, content) {
                 return Ok((partition, metadata_guard));
             }
             self.manager.refresh_with_retries(called_at).await?;
-            Ok::<_, PartitionError>((self.select_partition(partition, content)?, metadata_guard))
+            let partition = self.select_partition(requested_partition, content)?;
+            Ok::<_, PartitionError>((partition, metadata_guard))
         };
         match timeout_at(deadline, selection).await {
             Ok(selected) => Ok(selected?),
-            Err(_) => Err(ProduceFailure::TooLate(NO_METADATA_REASON.to_owned())),
+            Err(_elapsed) => Err(ProduceFailure::TooLate(NO_METADATA_REASON.to_owned())),
         }
     }
 
     /// Advances the round-robin to the next partition that accepts records, or simply to the next one if none does.
     fn next_round_robin_partition(&self) -> Result<u32, PartitionError> {
+        // The count is used as a divisor, so it must not be zero.
         let partition_count = self.manager.partitions(&self.topic)?.max(1);
         let mut queues = lock(&self.queues);
         let is_failing = |number| {
             queues.by_partition.get(&number).is_some_and(|queue| queue.is_failing.load(Ordering::Relaxed))
         };
         let accepting_partition = self.manager.with_metadata(|metadata| {
-            let (_, topic) = metadata.topic_named(&self.topic)?;
+            let (_topic_id, topic) = metadata.topic_named(&self.topic)?;
             let accepts_records = |partition: &Partition| {
                 let has_min_isr = partition.in_sync.len() >= partition.min_in_sync(topic.spec.min_in_sync);
                 let needs_min_isr = self.settings.acks == Acks::All;
                 partition.leader.is_some() && (has_min_isr || !needs_min_isr)
             };
+            // Each partition once, starting after the last one that was used.
             let mut candidates = (1..=partition_count)
                 .map(|step| (queues.last_round_robin_partition + step) % partition_count);
             candidates.find(|&number| {
@@ -317,8 +329,9 @@ impl Producer {
                 topic: self.topic.clone(),
                 number: partition,
             };
-            let rng = Seed::new(rng.draw()).stream("producer of a partition", 0);
-            let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), rng);
+            // Each writer has a seed of its own, so the index of its stream can be 0.
+            let writer_rng = Seed::new(rng.draw()).stream("producer of a partition", 0);
+            let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), writer_rng);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
             let is_failing = writer.is_failing_flag();
             self.manager.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));

@@ -1,4 +1,4 @@
-//! A record on its way from its sender to the writer of its partition, and its result.
+//! A record on its way from its caller to the writer of its partition, and its result.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,34 +54,38 @@ impl ProduceFailure {
     }
 }
 
-/// A record or an opaque batch that waits to be written.
+/// A record that waits to be written. An opaque batch is queued like a single record.
 pub(super) struct QueuedRecord {
     pub(super) content: Content,
-    pub(super) deadline: Instant,
     pub(super) claim: Claim,
     pub(super) caller: Caller,
 }
 
 pub(super) enum Content {
     Record(Record),
+    /// A batch that the application has encoded in its own format.
     OpaqueBatch(OpaqueBatch),
 }
 
-/// The call that waits for the result.
+/// The call of `send` that waits for the result of a record.
 pub(super) struct Caller {
+    /// Time at which the record expires.
+    pub(super) deadline: Instant,
     pub(super) result_sender: oneshot::Sender<Result<Written, ProduceFailure>>,
     /// Makes a shutdown wait for the record, even if the call is cancelled.
     pub(super) _write_guard: PendingGuard,
 }
 
-/// Claim on a record: either the writer puts it into a batch, or its sender times out.
+/// Decides the race for a record between the writer, which puts it into a batch, and its caller, which withdraws it on a timeout.
 #[derive(Clone, Default)]
-pub(super) struct Claim(Arc<AtomicBool>);
+pub(super) struct Claim {
+    is_taken: Arc<AtomicBool>,
+}
 
 impl Claim {
-    /// Returns whether this was the first claim.
+    /// Takes the claim. Returns `false` if it was already taken.
     pub(super) fn try_take(&self) -> bool {
-        let was_claimed = self.0.swap(true, Ordering::AcqRel);
-        !was_claimed
+        let was_taken = self.is_taken.swap(true, Ordering::AcqRel);
+        !was_taken
     }
 }

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The leader appends a batch only if it has the one before, which preserves the order. Each batch in flight has its own
-//! producer ID, because replicas remember only the last committed batch of each. After a failure, only the oldest batch is
-//! retried. When that has succeeded, the others follow together.
+//! *slot*, which is a producer ID, because replicas remember only the last committed batch of each ID. After a failure, only the
+//! oldest batch is retried. When that has succeeded, the others follow together.
 //!
 //! A partial batch joins that pipeline once it has lingered for too long. With a slow follower, its records could otherwise wait
 //! for three commits in a row: the batch that was in flight, the full batches that formed behind it, and their own.
@@ -21,6 +21,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -31,7 +32,7 @@ use crate::base::flow::Window;
 use crate::base::primitives::to_usize;
 use crate::base::rng::Stream;
 use crate::client::{Payload, ProducerState, Unanswered};
-use crate::partition::records;
+use crate::partition::records::length as encoded_length;
 use crate::partition::replica::io::Acks;
 use crate::partition::replica::producers::PRODUCER_SLOTS;
 use crate::partition::replicas::exchange::Question;
@@ -39,7 +40,7 @@ use crate::partition::replicas::io::{PartitionRequest, Produce};
 use crate::quic::client::leader_request::{ExpectedLog, LeaderRequest, NewBatch, TargetPartition};
 use crate::quic::client::rounds::{Round, Rounds};
 
-/// Time for which one request asks whether a partition accepts records again.
+/// Time limit for a *probe*, a dry run that asks whether a partition accepts records again.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum time that a partial batch waits for more records while full batches are in flight.
 const LINGER_MIN: Duration = Duration::from_secs(1);
@@ -51,12 +52,12 @@ pub(super) struct Writer {
     rounds: Arc<Rounds>,
     /// The producer IDs and sequence numbers by which the leader drops duplicates.
     producer_state: ProducerState,
-    /// Records for the next batch. Their senders can still time out.
+    /// Records for the next batch. They are not claimed yet, so their callers can still withdraw them.
     open_batch: VecDeque<QueuedRecord>,
     open_batch_bytes: usize,
     /// The batches that were sent and have no reported result, oldest first.
     in_flight: VecDeque<InFlightBatch>,
-    /// Limits the bytes in flight.
+    /// Limits the bytes in flight to those that were acknowledged recently.
     window: Window,
     /// Whether the last batch was full or pipelined, and no batch in flight has failed.
     is_pipelining: bool,
@@ -100,6 +101,7 @@ impl Writer {
             if can_send_batch && self.is_open_batch_full() {
                 self.send_batch_now();
             } else if let Some(oldest) = self.in_flight.front_mut() {
+                // The records have their own deadlines. Without a timeout, `advance` cannot fail.
                 let wait_timeout = None;
                 tokio::select! {
                     biased;
@@ -109,6 +111,7 @@ impl Writer {
                     () = sleep_until_or_forever(linger_deadline) => self.send_batch_now(),
                 }
             } else if self.open_batch.is_empty() {
+                // The writer is idle. A failing partition gets no records without a key, so probe it to notice its recovery.
                 let next_record = tokio::select! {
                     biased;
                     next_record = queue.recv() => next_record,
@@ -117,6 +120,7 @@ impl Writer {
                 let Some(queued) = next_record else { return };
                 self.add_to_open_batch(queued);
             } else {
+                // A partial batch with nothing in flight waits for those of the other partitions.
                 let round = self.rounds.wait_to_send().await;
                 self.fill_open_batch(&mut queue);
                 self.send_batch(Some(round));
@@ -128,14 +132,16 @@ impl Writer {
     ///
     /// If the cluster does not support dry runs, this clears the flag, so that the next record tests the partition.
     async fn probe_partition(&self) {
-        if !self.target.manager.supports_batch_fencing() {
+        // Dry runs need the same feature level as batch fencing.
+        let supports_dry_runs = self.target.manager.supports_batch_fencing();
+        if !supports_dry_runs {
             self.is_failing.store(false, Ordering::Relaxed);
             return;
         }
         let smallest_batch_bytes = 1;
-        let question = Question::Admits(self.settings.acks, smallest_batch_bytes);
+        let dry_run = Question::Admits(self.settings.acks, smallest_batch_bytes);
         let request_deadline = self.target.manager.client().now() + PROBE_TIMEOUT;
-        let mut request = LeaderRequest::begin(&self.target, ExpectedLog::ANY, question, request_deadline);
+        let mut request = LeaderRequest::begin(&self.target, ExpectedLog::ANY, dry_run, request_deadline);
         let result = match request.wait(&self.target, PROBE_TIMEOUT).await {
             Ok(()) => request.into_outcome().result,
             Err(unanswered) => Err(unanswered),
@@ -151,8 +157,8 @@ impl Writer {
     /// Returns the encoded size of a record. An opaque batch counts as a full batch.
     fn encoded_bytes(&self, queued: &QueuedRecord) -> usize {
         match &queued.content {
-            Content::Record(record) => records::length(record),
-            // The cap keeps sums of sizes from overflowing.
+            Content::Record(record) => encoded_length(record),
+            // A batch is full when it exceeds `batch_bytes`. The cap keeps `open_batch_bytes` from overflowing.
             Content::OpaqueBatch(_) => self.settings.batch_bytes.saturating_add(1).min(usize::MAX / 2),
         }
     }
@@ -168,17 +174,19 @@ impl Writer {
     fn is_open_batch_full(&self) -> bool {
         let ends_with_opaque =
             self.open_batch.back().is_some_and(|last| matches!(last.content, Content::OpaqueBatch(_)));
+        // A limit of 0 counts as 1, so that an empty batch is never full.
+        let record_count_max = self.settings.batch_records.max(1);
         ends_with_opaque
             || self.open_batch_bytes > self.settings.batch_bytes
-            || self.open_batch.len() >= self.settings.batch_records.max(1)
+            || self.open_batch.len() >= record_count_max
     }
 
-    /// Returns the time at which the next batch stops waiting for more records: after a quarter of its oldest record's timeout.
+    /// Returns the time at which the open batch stops waiting for more records, or `None` if it is empty.
     fn linger_deadline(&self) -> Option<Instant> {
         let ProducerSettings { timeout, patience, .. } = self.settings;
         let oldest_record = self.open_batch.front()?;
         // A record's deadline is the time at which it was queued, plus `timeout` and `patience`.
-        let queued_at = oldest_record.deadline.checked_sub(timeout + patience)?;
+        let queued_at = oldest_record.caller.deadline - (timeout + patience);
         Some(queued_at + LINGER_MIN.max(timeout / 4))
     }
 
@@ -192,26 +200,26 @@ impl Writer {
         !has_failed && bytes_in_flight < self.window.limit()
     }
 
-    /// Claims the records of the next batch.
+    /// Removes up to `batch_bytes` of records from the open batch, and returns those that could be claimed.
     fn claim_batch(&mut self) -> Vec<QueuedRecord> {
         let mut batch = Vec::<QueuedRecord>::new();
-        let mut batch_bytes = 0;
+        let mut claimed_bytes = 0;
         let is_opaque = |queued: &QueuedRecord| matches!(queued.content, Content::OpaqueBatch(_));
         while let Some(candidate) = self.open_batch.front() {
             let record_bytes = self.encoded_bytes(candidate);
             // The first record always fits. An opaque batch is sent alone.
             if let Some(first_record) = batch.first() {
                 let needs_own_batch = is_opaque(first_record) || is_opaque(candidate);
-                if needs_own_batch || batch_bytes + record_bytes > self.settings.batch_bytes {
+                if needs_own_batch || claimed_bytes + record_bytes > self.settings.batch_bytes {
                     break;
                 }
             }
             self.open_batch_bytes -= record_bytes;
             let Some(queued) = self.open_batch.pop_front() else { break };
-            // The claim fails if the sender has timed out.
+            // The claim fails if the caller has timed out.
             let is_claimed = queued.claim.try_take();
             if is_claimed {
-                batch_bytes += record_bytes;
+                claimed_bytes += record_bytes;
                 batch.push(queued);
             }
         }
@@ -227,34 +235,36 @@ impl Writer {
     fn send_batch(&mut self, round: Option<Arc<Round>>) {
         let ProducerSettings { acks, timeout, .. } = self.settings;
         let has_backlog = self.is_open_batch_full() || !self.in_flight.is_empty();
-        self.is_pipelining = has_backlog && acks == Acks::All && self.target.manager.supports_exchanges();
+        let is_idempotent = acks == Acks::All;
+        // Only an exchange, which bundles the requests for one node, can name the predecessor of a batch.
+        self.is_pipelining = has_backlog && is_idempotent && self.target.manager.supports_exchanges();
         let claimed_records = self.claim_batch();
-        let Some(latest_deadline) = claimed_records.iter().map(|queued| queued.deadline).max() else {
+        let Some(latest_deadline) = claimed_records.iter().map(|queued| queued.caller.deadline).max() else {
+            // All records were withdrawn.
             return;
         };
         let mut records = Vec::with_capacity(claimed_records.len());
         let mut opaque_payload = None;
         let mut callers = VecDeque::with_capacity(claimed_records.len());
-        for QueuedRecord { content, deadline, caller, .. } in claimed_records {
+        for QueuedRecord { content, caller, .. } in claimed_records {
             match content {
                 Content::Record(record) => records.push(record),
                 Content::OpaqueBatch(opaque_batch) => opaque_payload = Some(Payload::Opaque(opaque_batch)),
             }
-            callers.push_back((deadline, caller));
+            callers.push_back(caller);
         }
         let payload = opaque_payload.unwrap_or_else(|| Payload::of(records));
         let time_left = latest_deadline.saturating_duration_since(Instant::now());
         let record_count = payload.count();
         let bytes = payload.bytes();
-        // The records are filled in from the payload when the request is sent.
+        // `records` is filled in from the payload when the request is sent, and `stamp` from the producer slot.
         let produce = Produce {
             acks,
             timeout: time_left.min(timeout),
             count: record_count,
             stamp: None,
-            records: Default::default(),
+            records: Bytes::new(),
         };
-        let is_idempotent = acks == Acks::All;
         let producer_slot = if is_idempotent {
             Some(self.producer_state.begin(record_count, self.target.manager.supports_batch_fencing()))
         } else {
@@ -276,14 +286,15 @@ impl Writer {
         self.in_flight.push_back(InFlightBatch::new(request, producer_slot, bytes, callers, round));
     }
 
-    /// Handles an event of the oldest batch in flight. If the batch has ended, reports its result to its senders.
+    /// Handles an event of the oldest batch in flight. If the batch has ended, reports its result to its callers.
     fn on_oldest_batch_event(&mut self) {
         let Some(mut ended_batch) = self.in_flight.pop_front_if(|oldest| oldest.request.result().is_some())
         else {
-            let has_failed = self.in_flight.front().is_some_and(|oldest| oldest.request.has_failed());
-            return self.is_failing.store(has_failed, Ordering::Relaxed);
+            let is_retrying = self.in_flight.front().is_some_and(|oldest| oldest.request.has_failed());
+            self.is_failing.store(is_retrying, Ordering::Relaxed);
+            return;
         };
-        let has_failed = ended_batch.request.has_failed();
+        let has_failed_attempt = ended_batch.request.has_failed();
         let producer_slot = ended_batch.producer_slot.take();
         let record_count = ended_batch.request.record_count();
         let bytes = ended_batch.bytes;
@@ -293,13 +304,13 @@ impl Writer {
         }
         self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
         // The leader appends a batch only after its predecessor. So one failed attempt fails all later batches in the pipeline.
-        if has_failed {
+        if has_failed_attempt {
             self.is_pipelining = false;
         }
         if result.is_ok() {
             self.window.acknowledge(self.target.manager.client().now(), bytes);
         }
-        let has_recovered = result.is_ok() && has_failed;
+        let has_recovered = result.is_ok() && has_failed_attempt;
         if has_recovered {
             self.resend_failed_batches();
         }
@@ -336,6 +347,7 @@ async fn sleep_until_or_forever(deadline: Option<Instant>) {
     }
 }
 
+/// Returns whether a request has ended without a definite answer, whether or not it may have taken effect.
 fn has_timed_out<T>(result: &Result<T, Unanswered>) -> bool {
     matches!(result, Err(Unanswered::TooLate(_) | Unanswered::Unknown(_)))
 }

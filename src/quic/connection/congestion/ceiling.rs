@@ -1,4 +1,4 @@
-//! An upper bound of the congestion window: the bytes that the path delivers in its shortest round trip, plus a queue of 250 ms.
+//! An upper bound of the congestion window: the bytes that the path delivers in its minimum RTT, plus a queue of 250 ms.
 //!
 //! CUBIC grows until a packet is lost, so it fills whatever queue a router has. Behind a queue of seconds, heartbeats are late and
 //! handshakes time out. The ceiling shrinks the window when the round trip grows, as in FAST TCP. It has no effect behind a shorter
@@ -9,20 +9,21 @@ use std::time::Instant;
 
 use super::floor::prorate;
 
-/// Longest queue that a connection builds.
+/// Maximum queueing delay that a connection may cause.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
-/// Bytes that a connection may have in flight beyond that queue. They make the shares of several connections converge.
+/// Bytes that a connection may have in flight beyond the measured amount. This additive increase makes the shares of competing
+/// connections converge.
 const HEADROOM_BYTES: u64 = 16 * 1024;
 
 #[derive(Clone, Copy)]
 pub(super) struct Ceiling {
-    /// Start of the current measuring period, which lasts for the shortest round trip plus [`QUEUE_DELAY_MAX`].
+    /// Start of the current measuring period, which lasts for the minimum RTT plus [`QUEUE_DELAY_MAX`].
     period_start: Instant,
     /// Bytes that were acknowledged in the current period.
     period_acked_bytes: u64,
-    /// Bytes that were acknowledged per period before that.
+    /// Bytes that were acknowledged in the previous period, prorated to the nominal length of a period.
     previous_period_acked_bytes: u64,
-    /// Whether the path has a queue of more than half the maximum.
+    /// Whether the queueing delay exceeds half of [`QUEUE_DELAY_MAX`].
     has_long_queue: bool,
 }
 
@@ -36,16 +37,15 @@ impl Ceiling {
         }
     }
 
-    /// Returns the upper bound of the window, which is unlimited while the path has no long queue.
-    pub(super) fn bytes(&self) -> u64 {
-        if self.has_long_queue {
-            self.period_acked_bytes.max(self.previous_period_acked_bytes) + HEADROOM_BYTES
-        } else {
-            u64::MAX
+    /// Returns the upper bound of the window, or `None` while the path has no long queue.
+    pub(super) fn bytes(&self) -> Option<u64> {
+        if !self.has_long_queue {
+            return None;
         }
+        Some(self.period_acked_bytes.max(self.previous_period_acked_bytes) + HEADROOM_BYTES)
     }
 
-    /// Counts acknowledged bytes, and decides from the round trips whether the path has a queue.
+    /// Counts acknowledged bytes, and decides from the RTT whether the path has a long queue.
     pub(super) fn on_ack(
         &mut self,
         now: Instant,
@@ -55,8 +55,9 @@ impl Ceiling {
     ) {
         let period = min_rtt + QUEUE_DELAY_MAX;
         if now >= self.period_start + period {
-            self.previous_period_acked_bytes =
-                prorate(self.period_acked_bytes, period, now - self.period_start);
+            // A period ends only with an acknowledgement, so it can last longer than its nominal length.
+            let elapsed = now - self.period_start;
+            self.previous_period_acked_bytes = prorate(self.period_acked_bytes, elapsed, period);
             self.period_start = now;
             self.period_acked_bytes = 0;
         }
@@ -74,7 +75,7 @@ mod tests {
         let began = Instant::now();
         let min_rtt = Duration::from_millis(50);
         let mut ceiling = Ceiling::new(began);
-        for (queue_ms, expected) in [(100, u64::MAX), (3000, 75_000 + HEADROOM_BYTES)] {
+        for (queue_ms, expected) in [(100, None), (3000, Some(75_000 + HEADROOM_BYTES))] {
             let began = ceiling.period_start;
             for step in 1..=100 {
                 let now = began + Duration::from_millis(10) * step;

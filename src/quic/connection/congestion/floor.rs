@@ -1,4 +1,6 @@
-//! A lower bound of the congestion window: the bytes that the path delivers in its shortest round trip, plus a margin.
+//! A lower bound of the congestion window: the path's bandwidth-delay product (BDP), plus a margin.
+//!
+//! The BDP is measured as the bytes that are acknowledged per minimum RTT, in *rounds* of at least that length.
 //!
 //! The margin makes the floor grow on a link with spare capacity. Behind a queue that is longer than the margin, the floor is
 //! below the bytes in flight, and CUBIC alone shares the link with other flows.
@@ -8,27 +10,28 @@ use std::time::Instant;
 
 /// Round trips after a loss in which the floor stays as it is. Retransmissions stall the streams meanwhile.
 const RECOVERY_ROUND_TRIPS: u32 = 4;
-/// Longest queue that the floor's margin may build. On a shorter path, the limit is a quarter of the round trip.
+/// Maximum queueing delay that the margin may cause. It is also limited to a quarter of the minimum RTT.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(30);
-/// Eighths of the delivered bytes that remain after a loss, and after a loss that follows another.
+/// A loss reduces the BDP estimate to 7/8.
 const EIGHTHS_KEPT_AFTER_LOSS: u64 = 7;
+/// A further loss before the floor has recovered reduces it to 5/8.
 const EIGHTHS_KEPT_AFTER_REPEATED_LOSS: u64 = 5;
 
 #[derive(Clone, Copy)]
 pub(super) struct Floor {
-    /// Bytes that the path delivers in its shortest round trip.
+    /// Estimate of the BDP: the bytes that the path delivers per minimum RTT.
     bdp_bytes: u64,
-    /// Bytes of the margin. There is none just after a loss.
+    /// Bytes beyond the BDP, which probe for more bandwidth. Zero from a loss until the recovery has ended.
     margin_bytes: u64,
     /// Value of `bdp_bytes` when the round-trip time last showed a queue, or `None` if it has not since the last loss.
     ///
     /// If the path delivers clearly more without a queue, another flow has ended, and the floor doubles.
     bdp_bytes_at_last_queue: Option<u64>,
-    /// Start of the current round trip.
+    /// Start of the current round.
     round_start: Instant,
-    /// Bytes that were acknowledged in the current round trip.
+    /// Bytes that were acknowledged in the current round.
     round_acked_bytes: u64,
-    /// Whether the sender had too little data in the current round trip, so that the path may deliver more.
+    /// Whether the sender had too little data in the current round, so that the path may deliver more.
     is_app_limited: bool,
     /// Time of the last loss, if there was one.
     last_loss_at: Option<Instant>,
@@ -47,11 +50,12 @@ impl Floor {
         }
     }
 
+    /// Returns the lower bound of the window.
     pub(super) fn bytes(&self) -> u64 {
         self.bdp_bytes + self.margin_bytes
     }
 
-    /// Counts acknowledged bytes, and updates the floor when a round trip has ended.
+    /// Counts acknowledged bytes, and updates the floor when a round has ended.
     pub(super) fn on_ack(
         &mut self,
         now: Instant,
@@ -75,9 +79,10 @@ impl Floor {
         self.is_app_limited |= is_app_limited;
     }
 
-    /// Derives the delivered bytes and the margin from the round trip that has just ended.
+    /// Derives the BDP and the margin from the round that has just ended.
     fn update_from_round(&mut self, now: Instant, min_rtt: Duration, smoothed_rtt: Duration) {
-        let sample_bytes = prorate(self.round_acked_bytes, min_rtt, now - self.round_start);
+        let sample_bytes = prorate(self.round_acked_bytes, now - self.round_start, min_rtt);
+        // An app-limited round underestimates the path, so it can only raise the estimate.
         self.bdp_bytes = if self.is_app_limited { sample_bytes.max(self.bdp_bytes) } else { sample_bytes };
         let queue_delay_max = QUEUE_DELAY_MAX.min(min_rtt / 4);
         let has_queue = smoothed_rtt > min_rtt + queue_delay_max / 2;
@@ -85,18 +90,21 @@ impl Floor {
             self.bdp_bytes_at_last_queue = Some(self.bdp_bytes);
         }
         // A gain of up to a quarter proves nothing: the margin alone causes it while another flow stalls for one round trip.
-        let has_spare_capacity =
-            self.bdp_bytes_at_last_queue.is_some_and(|bytes| bytes + bytes / 4 < self.bdp_bytes);
+        let has_spare_capacity = self
+            .bdp_bytes_at_last_queue
+            .is_some_and(|earlier_bdp| self.bdp_bytes > earlier_bdp + earlier_bdp / 4);
         self.margin_bytes = if has_spare_capacity {
+            // This doubles the floor.
             self.bdp_bytes
         } else {
-            prorate(self.bdp_bytes, queue_delay_max, min_rtt)
+            // The bytes that the path delivers during the tolerated queueing delay.
+            prorate(self.bdp_bytes, min_rtt, queue_delay_max)
         };
     }
 
     /// Handles the first loss of a round trip. While the losses continue, the floor falls faster than CUBIC's window.
     pub(super) fn on_loss(&mut self, now: Instant) {
-        // A loss clears the margin, and only a round trip after the recovery restores it.
+        // A loss clears the margin, and only the first round after the recovery restores it.
         let is_repeated_loss = self.margin_bytes == 0;
         let eighths_kept =
             if is_repeated_loss { EIGHTHS_KEPT_AFTER_REPEATED_LOSS } else { EIGHTHS_KEPT_AFTER_LOSS };
@@ -108,9 +116,11 @@ impl Floor {
     }
 }
 
-/// Converts `bytes` per `whole` into bytes per `part`.
-pub(super) fn prorate(bytes: u64, part: Duration, whole: Duration) -> u64 {
-    u64::try_from(u128::from(bytes) * part.as_nanos() / whole.as_nanos().max(1)).unwrap_or(bytes)
+/// Converts `bytes` per `from_interval` into bytes per `to_interval`. Returns `bytes` if the result would overflow.
+pub(super) fn prorate(bytes: u64, from_interval: Duration, to_interval: Duration) -> u64 {
+    // Avoid a division by zero.
+    let from_nanos = from_interval.as_nanos().max(1);
+    u64::try_from(u128::from(bytes) * to_interval.as_nanos() / from_nanos).unwrap_or(bytes)
 }
 
 #[cfg(test)]

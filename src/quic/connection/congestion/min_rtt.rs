@@ -1,36 +1,35 @@
-//! The shortest round trip of the current route.
+//! The minimum round-trip time (RTT) of the current route.
 //!
-//! quinn keeps the minimum of the connection's lifetime. After a change to a longer route, the [`Ceiling`](super::Ceiling) would
-//! take the difference for a queue. So the minimum of a recent period replaces it, if that is much longer.
+//! quinn keeps the minimum over the connection's lifetime. After a change to a longer route, the [`Ceiling`](super::Ceiling) would
+//! mistake the difference for a queue. So the minimum of a recent period replaces quinn's minimum if it is much higher.
 //!
-//! Only a period counts in which the window has never limited the sender. Otherwise the minimum would include the connection's own
-//! queue, and both would grow with each period. Such a connection knows as much about its path as a new one.
+//! A period counts only if the sender was app-limited throughout. Otherwise its minimum would include the connection's own queue,
+//! and the minimum and the queue would grow with each period. An app-limited connection has no such queue, like a new one.
 
 use core::time::Duration;
 use std::time::Instant;
 
-/// Minimum length of a period. An idle connection has several keep-alives in it.
+/// Minimum length of a period. Even an idle connection sends several keep-alives in this time.
 const PERIOD: Duration = Duration::from_secs(3);
-/// Growth of the round trip that counts as a new route. Delayed acknowledgements add less, and the ceiling tolerates less.
+/// Increase of the minimum RTT above which the route counts as changed. Delayed acknowledgements add less than this, and a smaller
+/// increase does not activate the ceiling.
 const ROUTE_CHANGE_THRESHOLD: Duration = Duration::from_millis(125);
-/// Stands for a minimum that does not count. No sample can lower it, and it never exceeds quinn's minimum.
-const NO_MINIMUM: Duration = Duration::ZERO;
 
 #[derive(Clone, Copy)]
 pub(super) struct MinRttEstimator {
-    /// Minimum since the last change of the route, or [`NO_MINIMUM`] if the route has never changed.
-    route_min_rtt: Duration,
+    /// Minimum since the last change of the route, or `None` if the route has never changed.
+    route_min_rtt: Option<Duration>,
     period_start: Instant,
-    /// Minimum of the current period. It is [`NO_MINIMUM`] if the period does not count.
-    period_min_rtt: Duration,
+    /// Minimum of the current period, or `None` if the period does not count. The first period never counts.
+    period_min_rtt: Option<Duration>,
 }
 
 impl MinRttEstimator {
     pub(super) fn new(now: Instant) -> MinRttEstimator {
-        MinRttEstimator { route_min_rtt: NO_MINIMUM, period_start: now, period_min_rtt: NO_MINIMUM }
+        MinRttEstimator { route_min_rtt: None, period_start: now, period_min_rtt: None }
     }
 
-    /// Takes the round trip of a packet that was sent at `sent_at`, and returns the shortest one.
+    /// Samples the RTT of an acknowledged packet, and returns the minimum RTT. `lifetime_min_rtt` is quinn's minimum.
     pub(super) fn on_ack(
         &mut self,
         now: Instant,
@@ -38,19 +37,31 @@ impl MinRttEstimator {
         is_app_limited: bool,
         lifetime_min_rtt: Duration,
     ) -> Duration {
+        let rtt = now - sent_at;
         if now >= self.period_start + PERIOD {
-            let has_route_changed =
-                self.period_min_rtt > self.route_min_rtt.max(lifetime_min_rtt) + ROUTE_CHANGE_THRESHOLD;
-            if has_route_changed {
-                self.route_min_rtt = self.period_min_rtt;
+            if let Some(period_min_rtt) = self.period_min_rtt
+                && period_min_rtt > self.min_rtt(lifetime_min_rtt) + ROUTE_CHANGE_THRESHOLD
+            {
+                self.route_min_rtt = Some(period_min_rtt);
             }
             self.period_start = now;
-            self.period_min_rtt = Duration::MAX;
+            self.period_min_rtt = Some(rtt);
         }
-        let rtt = now - sent_at;
-        self.period_min_rtt = if is_app_limited { self.period_min_rtt.min(rtt) } else { NO_MINIMUM };
-        self.route_min_rtt = self.route_min_rtt.min(rtt);
-        self.route_min_rtt.max(lifetime_min_rtt)
+        if is_app_limited {
+            self.period_min_rtt = self.period_min_rtt.map(|min_rtt| min_rtt.min(rtt));
+        } else {
+            self.period_min_rtt = None;
+        }
+        self.route_min_rtt = self.route_min_rtt.map(|min_rtt| min_rtt.min(rtt));
+        self.min_rtt(lifetime_min_rtt)
+    }
+
+    /// Returns the minimum RTT of the current route, which is never below quinn's minimum.
+    fn min_rtt(&self, lifetime_min_rtt: Duration) -> Duration {
+        match self.route_min_rtt {
+            Some(route_min_rtt) => route_min_rtt.max(lifetime_min_rtt),
+            None => lifetime_min_rtt,
+        }
     }
 }
 

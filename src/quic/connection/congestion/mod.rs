@@ -3,7 +3,8 @@
 //! * Packets that were sent before the peer first answered do not count as congestion. A node dials its peers while they are
 //!   down, so each restart would otherwise end slow start, and a long link would then need many seconds to fill.
 //! * CUBIC reduces its window by 30% per round trip, however much was lost. After the large initial window on a slow link, that
-//!   takes many lossy round trips. Here, a window of that size falls until it has shrunk by about the lost bytes.
+//!   takes many lossy round trips. Here, a window of up to the initial size is reduced repeatedly, until it has shrunk by about
+//!   the lost bytes.
 //! * After a loss, CUBIC leaves a long link partly idle for seconds, even if the flow that it competed with has ended. So the
 //!   window has a [`Floor`], which follows the rate at which the path delivers.
 //! * CUBIC fills the queue of a router, however long it is. So the window also has a [`Ceiling`].
@@ -42,11 +43,11 @@ struct CorrectedCubic {
     last_recovery: Option<Recovery>,
 }
 
-/// The last reduction of the window.
+/// A recovery period (RFC 9002 §7.3.2), which begins when a loss reduces the window.
 #[derive(Clone, Copy)]
 struct Recovery {
     started_at: Instant,
-    /// The window before the reduction, less the bytes that were lost of it.
+    /// The window at the start of the period, minus the bytes that were lost in the period.
     surviving_bytes: u64,
 }
 
@@ -74,13 +75,16 @@ impl Controller for CorrectedCubic {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.first_ack_at.get_or_insert(now);
+        if self.first_ack_at.is_none() {
+            self.first_ack_at = Some(now);
+        }
+        let smoothed_rtt = rtt.get();
         let min_rtt = self.min_rtt_estimator.on_ack(now, sent_at, app_limited, rtt.min());
-        self.ceiling.on_ack(now, acked_bytes, min_rtt, rtt.get());
-        // A window that is not used must not grow.
-        let is_window_unused = app_limited || self.ceiling.bytes() < self.cubic.window();
-        self.cubic.on_ack(now, sent_at, acked_bytes, is_window_unused, rtt);
-        self.floor.on_ack(now, acked_bytes, app_limited, min_rtt, rtt.get());
+        self.ceiling.on_ack(now, acked_bytes, min_rtt, smoothed_rtt);
+        // CUBIC's window must not grow while it is not fully used, so the ceiling counts as a limit of the application.
+        let is_ceiling_limited = self.ceiling.bytes().is_some_and(|ceiling| ceiling < self.cubic.window());
+        self.cubic.on_ack(now, sent_at, acked_bytes, app_limited || is_ceiling_limited, rtt);
+        self.floor.on_ack(now, acked_bytes, app_limited, min_rtt, smoothed_rtt);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent_at: Instant, is_persistent: bool, lost_bytes: u64) {
@@ -88,9 +92,13 @@ impl Controller for CorrectedCubic {
         if was_sent_before_first_ack {
             return;
         }
-        // The loss of a packet that was sent before the last reduction belongs to that recovery.
-        let ongoing_recovery = self.last_recovery.filter(|recovery| sent_at <= recovery.started_at);
+        let ongoing_recovery = match self.last_recovery {
+            // The loss of a packet that was sent before the last recovery began belongs to that recovery.
+            Some(recovery) if sent_at <= recovery.started_at => Some(recovery),
+            Some(_) | None => None,
+        };
         if is_persistent {
+            // After persistent congestion, the earlier measurements are invalid.
             self.floor = Floor::new(now);
         } else if ongoing_recovery.is_none() {
             self.floor.on_loss(now);
@@ -101,14 +109,20 @@ impl Controller for CorrectedCubic {
         self.last_recovery = Some(recovery);
         self.cubic.on_congestion_event(now, sent_at, is_persistent, lost_bytes);
         let window = self.cubic.window();
-        // One reduction leaves 70% of the window.
+        // Another reduction would leave 70% of the window. Make it if even that exceeds the bytes that have survived.
         let needs_further_reduction =
             window <= INITIAL_WINDOW_BYTES && recovery.surviving_bytes < window * 7 / 10;
         if needs_further_reduction {
-            // CUBIC reacts only to a packet that was sent after its last reduction.
-            let sent_after_reduction = now + Duration::from_nanos(1);
-            let is_persistent = false;
-            self.cubic.on_congestion_event(now, sent_after_reduction, is_persistent, 0);
+            // CUBIC reacts only to a packet that was sent after its last reduction, so report a synthetic event for such a packet.
+            let synthetic_sent_at = now + Duration::from_nanos(1);
+            let synthetic_is_persistent = false;
+            let synthetic_lost_bytes = 0;
+            self.cubic.on_congestion_event(
+                now,
+                synthetic_sent_at,
+                synthetic_is_persistent,
+                synthetic_lost_bytes,
+            );
         }
     }
 
@@ -117,7 +131,12 @@ impl Controller for CorrectedCubic {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window().max(self.floor.bytes()).min(self.ceiling.bytes())
+        let window = self.cubic.window().max(self.floor.bytes());
+        // The ceiling takes precedence over the floor.
+        match self.ceiling.bytes() {
+            Some(ceiling) => window.min(ceiling),
+            None => window,
+        }
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
