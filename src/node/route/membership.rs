@@ -7,11 +7,12 @@ use crate::formation::{self, Addressee, FormationState};
 use crate::node::gate;
 use crate::node::membership::changes::suspend;
 use crate::node::membership::join::{
-    JoinStep, append_listing_if_changed, handle_announcement, next_join_step,
+    AnnouncementOutcome, JoinStep, append_listing_if_changed, handle_announcement, next_join_step,
 };
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::authority::Rank;
+use crate::node::upgrades::versions::Compatibility;
 use crate::node::{CallId, Caller, Event, Halt, Life, Notice, Peer};
 use crate::partition::controller::Heartbeat;
 use crate::raft::{self, Membership, Recovered};
@@ -109,17 +110,15 @@ impl Core<'_> {
         answered_challenge: Option<CallId>,
     ) {
         let Core { cx, state, .. } = self;
-        let is_leader = handle_announcement(cx, from, &listing);
-        if !is_leader {
+        if handle_announcement(cx, from, &listing) == AnnouncementOutcome::Handled {
             return;
         }
         let token = listing.token;
         if let Err(refusal) = state.other_clusters.check_joining(cx, from, token) {
             return cx.send_notice(from, token, Notice::Refused(refusal));
         }
-        // `None` until a joining node has said which state machine it runs.
         let compatibility = if cx.is_member(from) {
-            Some(Ok(()))
+            Compatibility::Compatible
         } else {
             state.binary_versions.check_joiner_binary(cx, from)
         };
@@ -132,7 +131,7 @@ impl Core<'_> {
                 suspend(cx, from, listing.address)
             }
             JoinStep::Suspend => return state.join.send_challenge(cx, from, token),
-            JoinStep::Change(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
+            JoinStep::AddLearner(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
                 let has_begun = state.transfers.begin_first_transfer(cx, from);
                 if !has_begun {

@@ -1,26 +1,28 @@
 //! Changes of the membership: which ones an operator may request, and which ones a leader makes by itself.
 //!
 //! A leader promotes a new learner that is configured to vote as soon as it has caught up, unless the learner replaces a
-//! voter: see [`enrolling`]. It also replaces a voter
-//! that was silent or suspended for `replace_after` by a standby, which is a learner that is not configured to vote. The leader
-//! checks both conditions periodically, from the applied log and from the messages that it receives. So nothing is
-//! lost when a leader fails.
+//! voter: see [`enrolling`]. It also replaces a voter that was silent or suspended for `replace_after` by a *standby*, which is a
+//! learner that is not configured to vote. A *suspended* node has lost its disk, and is out of the membership until it rejoins.
+//! The leader checks these conditions in a periodic *review*, from the applied log and from the messages that it receives. So
+//! nothing is lost when a leader fails.
 //!
 //! No change is made that the reachable members could not commit, or after which they could not continue: the voters
-//! that were active recently, and have their state, must be a majority of the old membership and of the new one. A leader never promotes a
-//! silent learner, which would only add another missing voter.
+//! that were active recently, and have their state, must be a majority of the old membership and of the new one. A leader never
+//! promotes a silent learner, which would only add another missing voter.
 //!
-//! No running member is removed while no other running one has a complete copy of its partitions. An operator may remove a silent one,
-//! which may be lost. The leader itself only takes its vote, because the member may return.
+//! A running member is removed only if other running members have complete copies of its partitions. If a silent member has the
+//! last copy, an operator may remove it, because it may be lost. The leader itself only demotes it, because it may return.
 //!
 //! A new learner has *caught up* when it needed less than an election timeout to receive everything that was in the
 //! log at the start of that time (Raft thesis §4.2.1). A leader that is to be removed or demoted transfers its
 //! leadership first (§4.2.2, §3.10). It selects a voter that stays, because one that is to leave as well would have
-//! to transfer the leadership again.
+//! to transfer the leadership again. In the API, a leadership transfer is called a *hand-over*.
 //!
 //! # Who decides which learner votes
 //!
-//! The first announcement of a node states whether it is configured to vote. After it has become a member, operators
+//! The replicated *directory* has a [`Listing`] for each member: its address, its disk, and whether it is meant to vote.
+//!
+//! The first announcement (request to join) of a node states whether it is configured to vote. After it has become a member, operators
 //! decide, and their decisions are in the directory ([`Listing::votes`]), where every later leader finds them. A
 //! leader lists a demoted member as not voting *before* it appends the demotion. In the opposite order, a leader that
 //! fails in between would leave a learner that the next leader promotes again. Later announcements of a member change
@@ -54,7 +56,7 @@ const ACTIVITY_ELECTION_TIMEOUTS: u32 = 2;
 /// State that a leader keeps about the members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct MemberTracker {
-    /// The members and the suspended nodes, in this leadership.
+    /// What this node has observed about the members and the suspended nodes since it became the leader.
     progress: SortedMap<NodeId, MemberProgress>,
     /// Time of the next review of the learners. `None` unless this node leads, and has learners or an enrollment to review.
     next_review_at: Option<Instant>,
@@ -65,6 +67,7 @@ pub(in crate::node) struct MemberTracker {
 /// A request that waits for the end of a leadership transfer.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct PendingHandOver {
+    /// ID of the operator's request.
     id: RequestId,
     deadline: Instant,
 }
@@ -103,6 +106,18 @@ enum ListedRole {
     Standby,
 }
 
+/// The rank of a voter as the next leader. The fields are compared in order, and the lowest rank is the best.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct SuccessorRank {
+    is_behind: bool,
+    is_unfit: bool,
+    /// Expected latency of a command. It is zero for a fit voter, so that it orders only the unfit ones.
+    delay_if_unfit: Duration,
+    priority: Reverse<u8>,
+    matched: Reverse<LogIndex>,
+    node: Reverse<NodeId>,
+}
+
 impl MemberTracker {
     /// Records that a member has sent a message.
     pub(in crate::node) fn record_message(&mut self, cx: &Context, from: NodeId) {
@@ -126,10 +141,10 @@ impl MemberTracker {
 
     /// Returns the members that have been active throughout the last [`retirement_delay`].
     fn continuously_active_members(&self, cx: &Context) -> BTreeSet<NodeId> {
-        let is_steady = |node: &NodeId| {
+        let has_been_active_long_enough = |node: &NodeId| {
             self.activity(*node).is_some_and(|activity| activity.active_since + retirement_delay() <= cx.now)
         };
-        self.active_members(cx).into_iter().filter(is_steady).collect()
+        self.active_members(cx).into_iter().filter(has_been_active_long_enough).collect()
     }
 
     /// Returns the members that were active recently, including this node.
@@ -139,7 +154,7 @@ impl MemberTracker {
         self.progress.keys().copied().filter(is_active).chain([cx.config.id]).collect()
     }
 
-    /// Returns the active members that can acknowledge entries.
+    /// Returns the active members that can acknowledge entries. A member that is fetching its state cannot.
     pub(in crate::node) fn acknowledging_members(&self, cx: &Context) -> BTreeSet<NodeId> {
         self.active_members(cx).into_iter().filter(|node| !cx.is_fetching_state(*node)).collect()
     }
@@ -150,17 +165,20 @@ impl MemberTracker {
             return None;
         }
         let membership = cx.membership()?;
-        let node =
+        let fetching_voter =
             membership.members().find(|node| membership.is_voter(*node) && cx.is_fetching_state(*node))?;
-        (!membership.is_quorum(&self.acknowledging_members(cx)))
-            .then_some(Problem::QuorumAwaitsState { node })
+        if membership.is_quorum(&self.acknowledging_members(cx)) {
+            return None;
+        }
+        Some(Problem::QuorumAwaitsState { node: fetching_voter })
     }
 
-    /// Schedules the next review, which is needed only while there are learners.
+    /// Schedules the next review, which is needed only while there are learners, valid join tokens or open admissions.
     pub(in crate::node) fn schedule_review(&mut self, cx: &Context) {
         let has_learners = cx.membership().is_some_and(|membership| !membership.learners().is_empty());
         if cx.is_leader() && (has_learners || has_open_enrollment(cx)) {
-            self.next_review_at.get_or_insert(cx.now + cx.config.timing.election_timeout.start);
+            let review_interval = cx.config.timing.election_timeout.start;
+            self.next_review_at.get_or_insert(cx.now + review_interval);
         } else {
             self.next_review_at = None;
         }
@@ -211,35 +229,43 @@ impl MemberTracker {
 
     /// Returns the promotion of a learner that is configured to vote and has caught up.
     fn plan_promotion(&self, cx: &Context) -> Option<Change> {
-        let change = Change::one(Step::Promote(self.promotable_learner(cx, ListedRole::Voter)?));
+        let learner = self.promotable_learner(cx, ListedRole::Voter)?;
+        let change = Change::one(Step::Promote(learner));
         self.preserves_quorum(cx, &change).then_some(change)
     }
 
     /// Returns the replacement of a voter that was silent for too long by a standby, as one joint change.
     fn plan_standby_replacement(&self, cx: &Context) -> Option<Change> {
-        let raft = cx.raft.as_ref()?;
-        let membership = raft.membership();
+        let membership = cx.membership()?;
+        let failed_voter = self.failed_voter(cx, membership)?;
+        let standby = self.promotable_learner(cx, ListedRole::Standby)?;
+        let must_stay_member = membership.is_voter(failed_voter) && has_last_copy(cx, failed_voter);
+        let removal_or_demotion =
+            if must_stay_member { Step::Demote(failed_voter) } else { Step::Remove(failed_voter) };
+        let change = Change::Steps(vec![Step::Promote(standby), removal_or_demotion]);
+        self.preserves_quorum(cx, &change).then_some(change)
+    }
+
+    /// Returns a voter that has been silent, or else suspended, for `replace_after`. A limit of zero disables this.
+    fn failed_voter(&self, cx: &Context, membership: &Membership) -> Option<NodeId> {
         let timeout = cx.config.limits.replace_after;
         if timeout.is_zero() {
             return None;
         }
-        let is_silent = |node: &NodeId| {
-            *node != cx.config.id && self.silent_for(cx, *node).is_some_and(|silence| silence >= timeout)
-        };
-        let long_suspended_voter = || {
-            self.progress.iter().find_map(|(node, progress)| {
-                let has_timed_out = cx.now.saturating_since(progress.suspended_since?) >= timeout;
-                (has_timed_out && is_listed_as(cx, *node, ListedRole::Voter)).then_some(*node)
-            })
-        };
-        let failed_voter =
-            membership.voters().iter().copied().find(is_silent).or_else(long_suspended_voter)?;
-        let standby = self.promotable_learner(cx, ListedRole::Standby)?;
-        let keeps_membership = membership.is_voter(failed_voter) && has_last_copy(cx, failed_voter);
-        let removal_or_demotion =
-            if keeps_membership { Step::Demote(failed_voter) } else { Step::Remove(failed_voter) };
-        let change = Change::Steps(vec![Step::Promote(standby), removal_or_demotion]);
-        self.preserves_quorum(cx, &change).then_some(change)
+        for &voter in membership.voters() {
+            if voter != cx.config.id && self.silent_for(cx, voter).is_some_and(|silence| silence >= timeout) {
+                return Some(voter);
+            }
+        }
+        for (&node, progress) in self.progress.iter() {
+            if let Some(suspended_since) = progress.suspended_since
+                && cx.now.saturating_since(suspended_since) >= timeout
+                && is_listed_as(cx, node, ListedRole::Voter)
+            {
+                return Some(node);
+            }
+        }
+        None
     }
 
     /// Checks that the active members can commit the change, and can continue after it.
@@ -285,7 +311,9 @@ impl MemberTracker {
             return cx.reject_request(request_id, Rejection::Denied(reason));
         }
         let change = Change::one(Step::AddLearner(node));
-
+        if let Err(rejection) = self.check_change(cx, proposals, &change) {
+            return cx.reject_request(request_id, rejection);
+        }
         let listing = match cx.listing_of(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
             Some(recorded_listing) if !is_suspended(cx, node) => {
@@ -294,7 +322,7 @@ impl MemberTracker {
             // The listing of a suspended member is replaced, because it may name the disk that the member has lost.
             Some(_) | None => Listing::unclaimed(address, should_vote),
         };
-        match self.check_change(cx, proposals, &change).and_then(|()| append_listing(cx, node, listing)) {
+        match append_listing(cx, node, listing) {
             Ok(()) => cx.handle_raft(raft::Input::Change { id: Some(request_id), change }),
             Err(rejection) => cx.reject_request(request_id, rejection),
         }
@@ -314,18 +342,20 @@ impl MemberTracker {
             Caller::Node(node) => steps == [Step::Remove(node)],
             Caller::Client => false,
         };
+        // A learner is added only by `add_member`, and only the leader itself suspends a member.
         let may_be_requested = |step: &Step| !matches!(step, Step::AddLearner(_) | Step::Suspend(_));
         if !is_authorized || !steps.iter().all(may_be_requested) {
             return cx.reject_request(request_id, Rejection::Forbidden);
         }
         let change = Change::Steps(steps);
-        let preparation_result = self
-            .check_change(cx, proposals, &change)
-            .and_then(|()| append_listed_roles(cx, change.demoted(), ListedRole::Standby));
-        if let Err(rejection) = preparation_result {
+        if let Err(rejection) = self.check_change(cx, proposals, &change) {
             if rejection == Rejection::HandingOver {
+                // The caller repeats its request at the new leader.
                 self.hand_over_before_change(cx, &change);
             }
+            return cx.reject_request(request_id, rejection);
+        }
+        if let Err(rejection) = append_listed_roles(cx, change.demoted(), ListedRole::Standby) {
             return cx.reject_request(request_id, rejection);
         }
         let promoted: Vec<NodeId> = change.promoted().collect();
@@ -356,11 +386,10 @@ impl MemberTracker {
             return Err(Rejection::NoMajority);
         }
         self.check_no_partition_is_lost(cx, change, &next_membership)?;
-        // If all remaining members are still learners, none of them could take over. Then the leader completes the
-        // change itself, and steps down when it is removed (Raft thesis §4.2.2).
-        if !next_membership.voters().contains(&cx.config.id)
-            && self.best_successor_in(cx, &next_membership).is_some()
-        {
+        // A leader that loses its vote transfers the leadership first. If no remaining voter can take over, the leader completes
+        // the change itself, and steps down when it is removed (Raft thesis §4.2.2).
+        let loses_own_vote = !next_membership.voters().contains(&cx.config.id);
+        if loses_own_vote && self.best_successor_in(cx, &next_membership).is_some() {
             return Err(Rejection::HandingOver);
         }
         Ok(())
@@ -382,24 +411,22 @@ impl MemberTracker {
                 && !next_membership.removed().contains(&node)
         };
         for node in change.leavers().filter(|node| active_members.contains(node)) {
-            if let Some((topic, partition_number)) =
-                metadata.partitions_lost_with(node, is_remaining_member).next()
-            {
-                let partition = metadata
-                    .topic_named(topic)
-                    .and_then(|(_, topic)| topic.partitions.get(to_usize(partition_number)));
-                let inactive_replica = partition.and_then(|partition| {
-                    partition.replicas.iter().find(|replica| !active_members.contains(replica))
-                });
-                let preceding_advice = match inactive_replica {
-                    Some(inactive_replica) => format!("start or remove node {inactive_replica}, and then "),
-                    None => String::new(),
-                };
-                return Err(Rejection::OnlyCopy(format!(
-                    "no running node but node {node} has a complete copy of partition {partition_number} of topic {topic:?}; {preceding_advice}run \
-                     `node drain {node}`, or delete the topic"
-                )));
-            }
+            let mut lost_partitions = metadata.partitions_lost_with(node, is_remaining_member);
+            let Some((topic_name, partition_number)) = lost_partitions.next() else { continue };
+            let partition = metadata
+                .topic_named(topic_name)
+                .and_then(|(_, topic)| topic.partitions.get(to_usize(partition_number)));
+            let inactive_replica = partition.and_then(|partition| {
+                partition.replicas.iter().find(|replica| !active_members.contains(replica))
+            });
+            let preceding_advice = match inactive_replica {
+                Some(inactive_replica) => format!("start or remove node {inactive_replica}, and then "),
+                None => String::new(),
+            };
+            return Err(Rejection::OnlyCopy(format!(
+                "no running node but node {node} has a complete copy of partition {partition_number} of topic {topic_name:?}; {preceding_advice}run \
+                 `node drain {node}`, or delete the topic"
+            )));
         }
         Ok(())
     }
@@ -450,12 +477,12 @@ impl MemberTracker {
         self.best_successor_in(cx, cx.membership()?)
     }
 
-    /// Returns the fittest of the active voters that are still voters in `next_membership`.
+    /// Returns the best successor among the active voters that are still voters in `next_membership`.
     fn best_successor_in(&self, cx: &Context, next_membership: &Membership) -> Option<NodeId> {
         self.ranked_successors(cx, next_membership).first().map(|progress| progress.node)
     }
 
-    /// Returns the active voters whose logs are caught up, the fittest first.
+    /// Returns the active voters whose logs are caught up, the best successor first.
     pub(in crate::node) fn caught_up_successors(&self, cx: &Context) -> Vec<NodeId> {
         let Some(membership) = cx.membership() else { return Vec::new() };
         self.ranked_successors(cx, membership)
@@ -478,28 +505,17 @@ impl MemberTracker {
                 && acknowledging_members.contains(node)
                 && is_eligible_to_lead(cx, *node)
         });
-        successors.sort_by_key(|Progress { node, matched, .. }| {
-            let fitness = cx.fitness_of(*node);
-            let is_behind = *matched < cx.reports.caught_up_index;
-            // Only a leader has commands that wait.
-            let queued_commands = 0;
-            let is_unfit = fitness.unfitness(&cx.config.timing, queued_commands).is_some();
-            let delay_if_unfit = is_unfit.then(|| fitness.delay(queued_commands));
-            let highest_first = Reverse((fitness.priority, *matched, *node));
-            // Voters that are caught up come first. Among them, the fit ones (`None`) precede the unfit ones, which are
-            // ordered by their delay.
-            (is_behind, delay_if_unfit, highest_first)
-        });
+        successors.sort_by_key(|progress| successor_rank(cx, progress));
         successors
     }
 
     /// Transfers the leadership to a voter that keeps its vote after the change.
     fn hand_over_before_change(&self, cx: &mut Context, change: &Change) {
-        let next_membership = cx.raft.as_ref().and_then(|raft| raft.check_change(change).ok());
-        if let Some(to) =
-            next_membership.and_then(|next_membership| self.best_successor_in(cx, &next_membership))
+        if let Some(raft) = &cx.raft
+            && let Ok(next_membership) = raft.check_change(change)
+            && let Some(successor) = self.best_successor_in(cx, &next_membership)
         {
-            cx.handle_raft(raft::Input::HandOver(to));
+            cx.handle_raft(raft::Input::HandOver(successor));
         }
     }
 
@@ -528,9 +544,10 @@ impl MemberTracker {
     pub(in crate::node) fn members(&self, cx: &Context) -> Option<Members> {
         let raft = cx.raft.as_ref()?;
         let membership = raft.membership();
-        let progress = raft.progress();
-        let status = |node: NodeId| MemberStatus {
+        let all_progress = raft.progress();
+        let status_of = |node: NodeId| MemberStatus {
             node,
+            // The role of the member. An outgoing voter votes only until the joint configuration ends.
             part: if membership.voters().contains(&node) {
                 api::Part::Voter
             } else if membership.outgoing().contains(&node) {
@@ -539,13 +556,16 @@ impl MemberTracker {
                 api::Part::Learner
             },
             address: cx.address_of(node),
-            matched: progress.iter().find(|progress| progress.node == node).map(|progress| progress.matched),
+            matched: all_progress
+                .iter()
+                .find(|progress| progress.node == node)
+                .map(|progress| progress.matched),
             silent: if node == cx.config.id { None } else { self.silent_for(cx, node) },
         };
         Some(Members {
             leader: raft.standing().leader,
             is_joint: membership.is_joint(),
-            members: membership.members().map(status).collect(),
+            members: membership.members().map(status_of).collect(),
             suspended: membership.suspended().keys().copied().collect(),
             removed: membership.removed().iter().copied().collect(),
         })
@@ -574,7 +594,7 @@ impl MemberTracker {
         }
     }
 
-    /// Returns the change that retires a member whose successor has caught up.
+    /// Returns the change that retires a member, because the joiner that replaces it has caught up: see [`enrolling`].
     fn plan_retirement(&self, cx: &Context) -> Option<Change> {
         if !cx.has_applied_voting_decisions() {
             return None;
@@ -596,7 +616,7 @@ impl MemberTracker {
         None
     }
 
-    /// Returns the change that retires a silent member, and passes its vote to its successor.
+    /// Returns the change that retires a silent or suspended predecessor. The joiner inherits the vote of a silent one.
     fn plan_retirement_of(&self, cx: &Context, predecessor: NodeId, joiner_id: NodeId) -> Option<Change> {
         let membership = cx.membership()?;
         if self.progress.get(&predecessor).is_some_and(|progress| progress.suspended_since.is_some()) {
@@ -616,6 +636,7 @@ impl MemberTracker {
         } else if membership.is_voter(predecessor) {
             Step::Demote(predecessor)
         } else {
+            // The predecessor must keep its last copy, and has no vote to lose.
             return None;
         };
         let inherits_vote = membership.is_voter(predecessor)
@@ -634,7 +655,7 @@ impl MemberTracker {
 impl Part for MemberTracker {
     fn deadline(&self, _: &Context) -> Option<Instant> {
         let hand_over_deadline = self.hand_over.map(|pending| pending.deadline);
-        self.next_review_at.into_iter().chain(hand_over_deadline).min()
+        [self.next_review_at, hand_over_deadline].into_iter().flatten().min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
@@ -662,7 +683,8 @@ impl Part for MemberTracker {
     /// transfer ends when another node leads.
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         *self = MemberTracker { hand_over: self.hand_over, ..MemberTracker::default() };
-        // Earlier leaders may have written listings that are not applied here yet.
+        // Earlier leaders may have appended listings that are not applied here yet, so a new leader waits for its whole log.
+        // Other nodes wait for nothing, which index 0 expresses.
         cx.last_decision_index = if cx.is_leader() { cx.last_index() } else { LogIndex::default() };
         self.handle_membership(cx);
         if cx.leader().is_some_and(|leader| leader != cx.config.id) {
@@ -689,7 +711,22 @@ fn activity_timeout(cx: &Context) -> Duration {
     cx.election_timeout_max() * ACTIVITY_ELECTION_TIMEOUTS
 }
 
-/// Checks that a node is listed with this role, and has claimed its listing by announcing itself.
+fn successor_rank(cx: &Context, progress: &Progress) -> SuccessorRank {
+    let fitness = cx.fitness_of(progress.node);
+    // Only a leader has commands that wait.
+    let queued_commands = 0;
+    let is_unfit = fitness.unfitness(&cx.config.timing, queued_commands).is_some();
+    SuccessorRank {
+        is_behind: progress.matched < cx.reports.caught_up_index,
+        is_unfit,
+        delay_if_unfit: if is_unfit { fitness.delay(queued_commands) } else { Duration::ZERO },
+        priority: Reverse(fitness.priority),
+        matched: Reverse(progress.matched),
+        node: Reverse(progress.node),
+    }
+}
+
+/// Checks that a node is listed with this role, and has *claimed* its listing: it has announced itself with its disk token.
 fn is_listed_as(cx: &Context, node: NodeId, role: ListedRole) -> bool {
     let votes = role == ListedRole::Voter;
     cx.listing_of(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
@@ -723,14 +760,14 @@ pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName
 /// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
 fn invite_joiners(cx: &mut Context) {
     let listings = cx.cluster_state.directory().iter();
-    let unannounced_nodes =
-        listings.filter(|(_, listing)| listing.claimed_by().is_none()).map(|(node, _)| node);
-    for to in unannounced_nodes.collect::<Vec<NodeId>>() {
-        cx.send_address(to, cx.config.id, cx.config.address.clone());
+    let unannounced_nodes: Vec<NodeId> =
+        listings.filter(|(_, listing)| listing.claimed_by().is_none()).map(|(node, _)| node).collect();
+    for recipient in unannounced_nodes {
+        cx.send_address(recipient, cx.config.id, cx.config.address.clone());
     }
 }
 
-/// Writes to the directory whether these members vote, where it differs. A member that is not listed yet is
+/// Appends a listing with this role for each member whose listing differs. A member that is not listed yet is
 /// listed when it announces itself, according to its role at that time.
 fn append_listed_roles(
     cx: &mut Context,
@@ -754,6 +791,7 @@ fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<()
     }
     let previous_last_index = cx.last_index();
     let entry = seal_listing(cx.cluster_time(), node, listing);
+    // A `Note` is a proposal without a caller. Raft drops it silently if it is busy.
     cx.handle_raft(raft::Input::Note(entry));
     let last_index = cx.last_index();
     if last_index == previous_last_index {

@@ -2,26 +2,25 @@
 //!
 //! SWIM gives hints and decides nothing: no member is removed, no leader deposed and no vote counted because of it.
 //!
-//! ```text
-//!   Dead, Left ───► raft, reads, forwards: stop waiting for answers of that node
-//!   link ─────────► swim: a connected node that gossip does not consider alive gets this node's address,
-//!                        and sends a join request there
-//!   description ──► links: the address of a member, if it differs from the one in the directory;
-//!                          members to ask if this node has lost contact with its cluster
-//! ```
+//! | Event | Effect |
+//! |---|---|
+//! | SWIM reports a member as dead or left | Raft, reads and forwarded commands stop waiting for its answers. |
+//! | A node is connected, but not alive in SWIM | This node *introduces* itself: it sends its gossip address, and the peer joins there. |
+//! | A member gossips its [`Description`] | This node learns an address that may be newer than the directory's, and a member to ask if it loses contact with its cluster. |
 //!
-//! A node begins to gossip when three things are known: its boot number is durable, which distinguishes two starts of
-//! the node; the wall clock, by which others judge its epoch; and the [address](own_address) at which others reach
-//! it. Before that it does not gossip, so a node that cannot write is not considered alive.
+//! A node begins to gossip when it has three things: a durable boot number, which distinguishes two starts of the node; the
+//! wall-clock time, from which SWIM derives its epoch (incarnation number); and the [address](own_address) at which others reach
+//! it. So a node that cannot write to its disk is not considered alive.
 
 mod own_address;
 
 use core::net::SocketAddr;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use self::own_address::OwnAddress;
-use crate::base::id::NodeId;
+use crate::base::id::{BootId, NodeId};
 use crate::base::library_box::LibraryBox;
 use crate::base::machine::Machine;
 use crate::base::time::{Instant, WallSeconds};
@@ -59,7 +58,7 @@ impl GossipState {
         self.start_if_ready(cx);
     }
 
-    /// Records that a batch is durable. The very first one holds the boot number.
+    /// Records that a write batch is durable. The first batch after a start holds the boot number.
     pub(in crate::node) fn on_batch_durable(&mut self, cx: &mut Context) {
         self.is_boot_durable = true;
         self.start_if_ready(cx);
@@ -74,13 +73,18 @@ impl GossipState {
         let Some(address) = self.own_address.address_or_start_search(cx) else { return };
         let gossip = cx.config.gossip.as_ref().expect("only a node that gossips has an address for it");
         let description = Description { address: cx.config.address.clone() };
-        let config = gossip.swim_config(cx.config.id, cx.boot, description.encode());
-        // The seeds of a recovered or restored node may be those of a cluster that still runs, and has a member with its ID.
-        let is_survivor =
+        let mut config = gossip.swim_config(cx.config.id, cx.boot, description.encode());
+        config.address = address;
+        // After a forced recovery or a restore from this node, its seed nodes may belong to the old cluster, which may still run
+        // and have a member with the same ID.
+        let is_recovered_from_this_node =
             cx.cluster_state.forced_recovery().is_some_and(|recovery| recovery.survivor == cx.config.id);
-        let seeds = if is_survivor { Vec::new() } else { config.seeds };
-        let config = swim::Config { address, seeds, ..config };
-        let start = Start { wall: wall_clock, remembered: None, seed: cx.seed.child("gossip", 0) };
+        if is_recovered_from_this_node {
+            config.seeds.clear();
+        }
+        let rng_seed = cx.seed.child("gossip", 0);
+        // The node does not persist its SWIM epoch, so there is none to remember.
+        let start = Start { wall: wall_clock, remembered: None, seed: rng_seed };
         let swim = Swim::start(config, start, cx.now).expect("it was checked when the node started");
         self.swim_deadline = swim.deadline();
         cx.swim = Some(LibraryBox::new(swim));
@@ -110,6 +114,7 @@ impl GossipState {
         }
     }
 
+    /// Advertises the address that the search has found, or begins to gossip with it.
     fn move_to_address(&mut self, cx: &mut Context, address: SocketAddr) {
         match &mut cx.swim {
             Some(swim) => {
@@ -136,8 +141,9 @@ impl Part for GossipState {
             self.swim_deadline = swim.deadline();
         }
         if self.next_introduction_at.is_some_and(|at| at <= cx.now) {
-            let interval = cx.config.gossip.as_ref().map(|gossip| gossip.timing.heal_interval);
-            self.next_introduction_at = interval.map(|interval| cx.now + interval);
+            // SWIM retries dead members at the same interval.
+            self.next_introduction_at =
+                cx.config.gossip.as_ref().map(|gossip| cx.now + gossip.timing.heal_interval);
             for node in cx.links.connected_nodes() {
                 self.introduce_to(cx, node);
             }
@@ -154,19 +160,24 @@ impl Part for GossipState {
 
 /// Returns whether the members know that this node leaves, or no member remains to be notified.
 pub(in crate::node) fn has_left_gossip(cx: &Context) -> bool {
-    let is_done = |swim: &Swim| matches!(swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced);
-    cx.swim.as_deref().is_none_or(is_done)
+    let Some(swim) = cx.swim.as_deref() else { return true };
+    // A fenced member has yielded to another process with the same ID, and sends nothing more.
+    matches!(swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced)
 }
 
 pub(in crate::node) fn gossip_status(cx: &Context) -> Option<GossipStatus> {
     let swim = cx.swim.as_deref()?;
     let now_seconds = cx.now.as_nanos() / NANOS_PER_SECOND;
-    let to_status = |member: swim::Member| GossipMember {
-        node: member.record.id,
-        address: member.record.address,
-        state: member.state,
-        epoch: member.record.epoch,
-        since: core::time::Duration::from_secs(now_seconds.saturating_sub(u64::from(member.since))),
+    let to_status = |member: swim::Member| {
+        let changed_at_seconds = u64::from(member.since);
+        let time_in_state = Duration::from_secs(now_seconds.saturating_sub(changed_at_seconds));
+        GossipMember {
+            node: member.record.id,
+            address: member.record.address,
+            state: member.state,
+            epoch: member.record.epoch,
+            since: time_in_state,
+        }
     };
     let mut members: Vec<GossipMember> = swim.members().map(to_status).collect();
     let member_count = members.len();
@@ -177,22 +188,17 @@ pub(in crate::node) fn gossip_status(cx: &Context) -> Option<GossipStatus> {
 
 impl Gossip {
     /// Builds the SWIM configuration of this node.
-    pub(in crate::node) fn swim_config(
-        &self,
-        id: NodeId,
-        boot: crate::base::id::BootId,
-        metadata: Vec<u8>,
-    ) -> swim::Config {
+    pub(in crate::node) fn swim_config(&self, id: NodeId, boot: BootId, metadata: Vec<u8>) -> swim::Config {
         // SWIM's boot number has 32 bits. The lower half is enough to distinguish two starts: it is a counter, or
         // random.
-        let boot = u32::try_from(boot.value() & u64::from(u32::MAX)).expect("the lower half fits");
+        let swim_boot = u32::try_from(boot.value() & u64::from(u32::MAX)).expect("the lower half fits");
         swim::Config {
             zone: self.zone,
             metadata,
             seeds: self.seeds.iter().cloned().collect(),
             timing: self.timing,
             datagram_max: self.datagram_max,
-            ..swim::Config::new(id, self.cluster.clone(), self.address, boot)
+            ..swim::Config::new(id, self.cluster.clone(), self.address, swim_boot)
         }
     }
 }

@@ -31,10 +31,12 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between checks whether the address has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Address at which others reach this node's gossip.
+/// The search for the address at which others reach this node's gossip.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct OwnAddress {
+    /// `None` until the search has found an address.
     current_address: Option<SocketAddr>,
+    /// `None` unless the search is running.
     next_lookup_at: Option<Instant>,
 }
 
@@ -62,21 +64,24 @@ impl OwnAddress {
     }
 
     pub(super) fn resolve_if_due(&mut self, cx: &mut Context) {
-        if self.next_lookup_at.is_none_or(|at| cx.now < at) {
+        let is_due = self.next_lookup_at.is_some_and(|at| at <= cx.now);
+        if !is_due {
             return;
         }
         let Some(gossip) = &cx.config.gossip else { return };
         let interval = if self.current_address.is_some() { CHECK_INTERVAL } else { SEARCH_INTERVAL };
         self.next_lookup_at = Some(cx.now + interval);
-        let resolve_request = |name| Output::Gossip(swim::Output::Resolve(name));
         if self.current_address.is_none() {
             // The transport has to know a peer to find the address from which this node reaches it.
             cx.outputs.extend(gossip.seeds.iter().cloned().map(resolve_request));
         }
-        cx.outputs.extend(gossip.own_gossip_name(&cx.config.address).map(resolve_request));
+        if let Some(own_name) = gossip.own_gossip_name(&cx.config.address) {
+            cx.outputs.push_back(resolve_request(own_name));
+        }
     }
 
-    /// Handles the addresses of a resolved name, which may be this node's own name. Returns the address to advertise.
+    /// Handles the addresses of a resolved name. Returns the address to advertise, if the name is this node's own or the wildcard,
+    /// and has a usable address.
     pub(super) fn on_resolved(
         &mut self,
         cx: &mut Context,
@@ -87,38 +92,54 @@ impl OwnAddress {
         if !gossip.address.ip().is_unspecified() {
             return None;
         }
-        let wildcard = gossip.wildcard_name();
-        let current_address = self.current_address;
-        let is_wildcard = wildcard.as_ref() == Some(name);
-        if !is_wildcard && gossip.own_gossip_name(&cx.config.address).as_ref() != Some(name) {
+        let wildcard_name = gossip.wildcard_name();
+        let is_wildcard = wildcard_name.as_ref() == Some(name);
+        let is_own_name = gossip.own_gossip_name(&cx.config.address).as_ref() == Some(name);
+        if !is_wildcard && !is_own_name {
             return None;
         }
-        let is_usable = |address: &&SocketAddr| {
-            if is_wildcard { !address.ip().is_unspecified() } else { gossip.is_reachable_at(**address) }
+        let is_usable = |address: &SocketAddr| {
+            if is_wildcard { !address.ip().is_unspecified() } else { gossip.is_reachable_at(*address) }
         };
-        let usable_addresses = addresses.iter().filter(is_usable).copied();
-        // A name with several addresses may list them in any order, so an address that is in use is kept. Otherwise
-        // IPv4 is preferred, because members without IPv6 can reach it.
-        let best_address =
-            usable_addresses.min_by_key(|address| (Some(*address) != current_address, address.is_ipv6()));
-        // A lookup that fails temporarily changes nothing.
-        let needs_transport_lookup = !is_wildcard && (current_address.is_none() || !addresses.is_empty());
-        if best_address.is_none() && needs_transport_lookup {
-            cx.outputs.extend(wildcard.map(|name| Output::Gossip(swim::Output::Resolve(name))));
+        if let Some(address) = self.preferred_address(addresses.iter().copied().filter(is_usable)) {
+            self.current_address = Some(address);
+            return Some(address);
         }
-        self.current_address = best_address.or(current_address);
-        best_address
+        // The node's own name has no usable address, so the transport is asked next. But an empty answer may be a temporary
+        // failure of DNS, which must not replace a known address.
+        let keeps_known_address = addresses.is_empty() && self.current_address.is_some();
+        if !is_wildcard
+            && !keeps_known_address
+            && let Some(wildcard_name) = wildcard_name
+        {
+            cx.outputs.push_back(resolve_request(wildcard_name));
+        }
+        None
+    }
+
+    /// Selects the current address, because DNS may list addresses in any order. Otherwise prefers IPv4, because members without
+    /// IPv6 can reach it.
+    fn preferred_address(&self, candidates: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+        candidates.min_by_key(|address| {
+            let is_change = Some(*address) != self.current_address;
+            // `false` sorts first.
+            (is_change, address.is_ipv6())
+        })
     }
 }
 
+fn resolve_request(name: PeerName) -> Output {
+    Output::Gossip(swim::Output::Resolve(name))
+}
+
 impl Gossip {
-    /// Returns the name of `node_address` with the port of gossip.
+    /// Returns the host of `node_address` with the gossip port.
     fn own_gossip_name(&self, node_address: &PeerName) -> Option<PeerName> {
         let (host, _) = node_address.as_str().rsplit_once(':')?;
         format!("{host}:{}", self.address.port()).parse().ok()
     }
 
-    /// Returns the configured address as a name.
+    /// Returns the configured wildcard address as a name, which the transport resolves to its own address.
     fn wildcard_name(&self) -> Option<PeerName> {
         self.address.to_string().parse().ok()
     }
@@ -127,6 +148,7 @@ impl Gossip {
     /// its family.
     fn is_reachable_at(&self, address: SocketAddr) -> bool {
         let ip = address.ip();
+        // A socket on the IPv6 wildcard also accepts IPv4.
         let is_family_supported = self.address.is_ipv6() || ip.is_ipv4();
         is_family_supported && !ip.is_loopback() && !ip.is_unspecified()
     }

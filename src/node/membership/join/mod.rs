@@ -1,11 +1,14 @@
 //! How a node joins an existing cluster, and how members announce a new address.
 //!
 //! ```text
-//!   new node ──Announce──► any member ──Ask { leader, address }──► new node
-//!   new node ──Announce──► leader: list it │ add it as a learner │ send it a snapshot, one step at a time
+//!   new node ──Announce──► any member ──Ask (redirect to the leader)──► new node
+//!   new node ──Announce──► leader: append its listing │ add it as a learner │ send it a snapshot, one step at a time
 //!   new node: save the snapshot, record that it has Joined, start Raft
 //!   leader: promote it when it has caught up (changes/mod.rs)
 //! ```
+//!
+//! An *announcement* carries the [`Listing`] that the sender wants in the replicated *directory*: its address, the token that
+//! identifies its disk, and whether it is to vote. The response is a [`Notice`].
 //!
 //! A joining node repeats its announcement, and each time the leader performs the next missing step. The progress is
 //! in the log, so a lost message, a failover or a restart costs only a retry.
@@ -15,8 +18,8 @@
 //! that receives such an announcement and knows no leader either passes on the new addresses that it knows, so all
 //! members can change their addresses at the same time.
 //!
-//! A node that has its lineage from `join` ignores the nodes of any other, and they ignore it. So it
-//! enters no other cluster, whichever answers at its configured peers.
+//! A node that has learned its lineage (cluster ID) from the `join` command ignores the nodes of other lineages, and they ignore
+//! it. So it enters no other cluster, even if one answers at its configured peers.
 //!
 //! # A damaged member
 //!
@@ -30,7 +33,6 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{MemberTracker, listing_to_record};
-use crate::application::state_machine::OtherRules;
 use crate::base::id::{LogIndex, NodeId, PeerName, Token};
 use crate::base::machine::Machine;
 use crate::base::sorted_map::SortedMap;
@@ -41,8 +43,9 @@ use crate::formation::{self, FormationState, Refusal};
 use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
+use crate::node::upgrades::versions::Compatibility;
 use crate::node::{CallId, Life, Notice, Peer};
-use crate::raft::{self, Change, ChangeError, SoftState, Step};
+use crate::raft::{self, Change, ChangeError, Raft, SoftState, Step};
 use crate::swim;
 
 /// Number of members that are dialled at a time to find the cluster.
@@ -57,9 +60,9 @@ pub(in crate::node) struct JoinState {
     next_announcement_at: Option<Instant>,
     /// The node accepts a first snapshot only from this source.
     snapshot_source: Option<SnapshotSource>,
-    /// ID from the last [`Notice::Prove`], which the next announcement repeats.
+    /// ID of the last challenge ([`Notice::Prove`]) that this node has received. Its announcements repeat that ID.
     challenge_to_answer: Option<CallId>,
-    /// Number of the last [`Notice::Prove`] that this node sent.
+    /// Sequence number of the last challenge that this node has sent as the leader.
     last_challenge_number: u64,
     /// Members that were asked to confirm that their disks are damaged, with the ID that they must repeat.
     challenges: SortedMap<NodeId, CallId>,
@@ -84,7 +87,7 @@ pub(in crate::node) enum JoinStep {
     /// Write this listing of the node to the directory.
     AppendListing(Listing),
     /// Add the node as a learner.
-    Change(Change),
+    AddLearner(Change),
     /// Suspend the member, whose disk is damaged.
     Suspend,
     SendSnapshot,
@@ -93,8 +96,14 @@ pub(in crate::node) enum JoinStep {
     Refuse(Refusal),
 }
 
-/// Whether the binary of a joining node is compatible with the cluster's state machine, or `None` if that is unknown.
-type Compatibility = Option<Result<(), OtherRules>>;
+/// The result of [`handle_announcement`].
+#[derive(PartialEq)]
+pub(in crate::node) enum AnnouncementOutcome {
+    /// Nothing is left to do.
+    Handled,
+    /// This node leads, and has to take the [next step](next_join_step) for the sender.
+    NeedsJoinStep,
+}
 
 /// The address of `node`, which is to be sent to the member `to`.
 struct AddressUpdate {
@@ -137,7 +146,8 @@ impl JoinState {
     }
 
     fn announce_if_due(&mut self, cx: &mut Context) {
-        if self.next_announcement_at.is_none_or(|at| at > cx.now) {
+        let is_due = self.next_announcement_at.is_some_and(|at| at <= cx.now);
+        if !is_due {
             return;
         }
         let interval = cx.election_timeout_max() * ANNOUNCEMENT_INTERVAL_ELECTION_TIMEOUTS;
@@ -152,7 +162,7 @@ impl JoinState {
             | FormationState::Damaged
             | FormationState::Removed => Life::Member,
         };
-        let message = PeerMessage::Announce {
+        let announcement = PeerMessage::Announce {
             listing: cx.own_listing(),
             life: log_state,
             proves: self.challenge_to_answer,
@@ -160,23 +170,29 @@ impl JoinState {
         let leader = if cx.is_member(cx.config.id) { connected_leader(cx) } else { None };
         match leader {
             Some(leader) if leader == cx.config.id => append_listing_if_changed(cx, leader, cx.own_listing()),
-            Some(leader) => cx.send_to(leader, message),
-            None => {
-                if cx.links.connected().next().is_none() {
-                    self.dial_gossip_members(cx);
-                }
-                let connected_addresses: Vec<PeerName> = cx.links.connected().cloned().collect();
-                for address in connected_addresses {
-                    // Each side must know the other's initial voters: a link can lead to another cluster of the same name.
-                    if log_state != Life::Member {
-                        let greeting = PeerMessage::Formation(cx.formation.greeting());
-                        cx.send_when_durable(Peer::Address(address.clone()), greeting, None);
-                    }
-                    cx.send_when_durable(Peer::Address(address), message.clone(), None);
-                }
-            }
+            Some(leader) => cx.send_to(leader, announcement),
+            None => self.broadcast_announcement(cx, &announcement, log_state),
         }
         self.update_announcement_schedule(cx);
+    }
+
+    /// Sends an announcement over all connections. Without any, dials some members that gossip knows.
+    fn broadcast_announcement(&mut self, cx: &mut Context, announcement: &PeerMessage, log_state: Life) {
+        let has_connection = cx.links.connected().next().is_some();
+        if !has_connection {
+            self.dial_gossip_members(cx);
+        }
+        // These messages wait for no write of Raft.
+        let depends_on = None;
+        let connected_addresses: Vec<PeerName> = cx.links.connected().cloned().collect();
+        for address in connected_addresses {
+            // The greeting names the initial voters, by which the peer detects another cluster of the same name.
+            if log_state != Life::Member {
+                let greeting = PeerMessage::Formation(cx.formation.greeting());
+                cx.send_when_durable(Peer::Address(address.clone()), greeting, depends_on);
+            }
+            cx.send_when_durable(Peer::Address(address), announcement.clone(), depends_on);
+        }
     }
 
     /// Asks a node to confirm its announcement. A message from an earlier start of the node may arrive late, and only
@@ -185,6 +201,7 @@ impl JoinState {
         let next_challenge = cx.call_id(self.last_challenge_number + 1);
         // The same ID is sent until the node answers, because a new ID would invalidate an answer that is on its way.
         let challenge = *self.challenges.entry(node).or_insert(next_challenge);
+        // Only a new challenge has a higher number.
         self.last_challenge_number = self.last_challenge_number.max(challenge.number);
         cx.send_notice(node, token, Notice::Prove(challenge));
     }
@@ -201,20 +218,27 @@ impl JoinState {
     /// Handles the answer to an announcement.
     pub(in crate::node) fn handle_notice(&mut self, cx: &mut Context, from: NodeId, notice: Notice) {
         match notice {
+            // A redirect to the leader, or the new address of another member.
             Notice::Ask { leader, address } => {
                 if leader != cx.config.id {
                     cx.add_temporary_peer(leader, &address);
                 }
             }
-            Notice::Noted { begins: first_index_min } => {
+            // The leader has accepted the announcement. It names an index once this node is a member.
+            Notice::Noted { begins: snapshot_index_min } => {
                 self.snapshot_source =
-                    first_index_min.map(|index_min| SnapshotSource { leader: from, index_min })
+                    snapshot_index_min.map(|index_min| SnapshotSource { leader: from, index_min });
             }
             // The announcements repeat this challenge already.
             Notice::Prove(challenge) if self.challenge_to_answer == Some(challenge) => {}
             Notice::Prove(challenge) => {
                 self.challenge_to_answer = Some(challenge);
-                self.next_announcement_at = self.next_announcement_at.map(|at| at.min(cx.now));
+                // A node that is announcing itself answers at once.
+                if let Some(announce_at) = &mut self.next_announcement_at
+                    && *announce_at > cx.now
+                {
+                    *announce_at = cx.now;
+                }
             }
             Notice::Refused(refusal) => {
                 cx.formation.handle(cx.now, formation::Input::Refused(refusal));
@@ -246,6 +270,7 @@ impl JoinState {
             confirming_voters.insert(own_id);
         }
         if membership.is_quorum(&confirming_voters) {
+            // `PutOut` confirms the removal, after which the node halts.
             cx.formation.handle(cx.now, formation::Input::PutOut);
         }
     }
@@ -274,13 +299,13 @@ impl JoinState {
 
 impl Part for JoinState {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        self.next_announcement_at.into_iter().chain(cx.links.deadline()).min()
+        [self.next_announcement_at, cx.links.deadline()].into_iter().flatten().min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        let has_expired = cx.links.expire(cx.now);
+        let has_any_peer_expired = cx.links.expire(cx.now);
         let has_redialled = cx.links.redial(cx.now, &mut cx.outputs);
-        if has_expired || has_redialled {
+        if has_any_peer_expired || has_redialled {
             cx.update_links();
         }
         self.announce_if_due(cx);
@@ -301,26 +326,36 @@ impl Part for JoinState {
 fn needs_announcement(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let is_member = cx.is_member(cx.config.id);
-    let is_listed = cx.listing_of(cx.config.id) == Some(&cx.own_listing());
-    let is_alone = raft.membership().members().eq([cx.config.id]);
-    !is_member || !is_listed || (connected_leader(cx).is_none() && !is_alone)
+    let is_listing_current = cx.listing_of(cx.config.id) == Some(&cx.own_listing());
+    let is_only_member = raft.membership().members().eq([cx.config.id]);
+    !is_member || !is_listing_current || (connected_leader(cx).is_none() && !is_only_member)
 }
 
-/// Returns the leader, unless this node has no connection to it. A node may hear a leader whose new address it has missed.
+/// Returns the leader, unless this node has no connection to it.
+///
+/// A node can receive messages from a leader whose new address it has missed, and so cannot dial.
 fn connected_leader(cx: &Context) -> Option<NodeId> {
-    cx.leader().filter(|leader| *leader == cx.config.id || cx.links.connected_address_of(*leader).is_some())
+    let leader = cx.leader()?;
+    let is_reachable = leader == cx.config.id || cx.links.connected_address_of(leader).is_some();
+    is_reachable.then_some(leader)
 }
 
-/// Handles the announcement of a node. Returns whether the caller has to take the [next step](next_join_step), which is the
-/// case if this node leads and the sender was not removed. Otherwise this function responds itself.
-pub(in crate::node) fn handle_announcement(cx: &mut Context, from: NodeId, listing: &Listing) -> bool {
-    let Some(raft) = &cx.raft else { return false };
-    let is_removed = cx.was_removed(from);
-    let leader = raft.standing().leader;
+/// Handles the announcement of a node, apart from the steps that only the leader takes.
+pub(in crate::node) fn handle_announcement(
+    cx: &mut Context,
+    from: NodeId,
+    listing: &Listing,
+) -> AnnouncementOutcome {
+    if cx.raft.is_none() {
+        return AnnouncementOutcome::Handled;
+    }
     cx.add_temporary_peer(from, &listing.address);
-    match leader {
-        _ if is_removed => cx.notify_removed(from),
-        Some(leader) if leader == cx.config.id => return true,
+    if cx.was_removed(from) {
+        cx.notify_removed(from);
+        return AnnouncementOutcome::Handled;
+    }
+    match cx.leader() {
+        Some(leader) if leader == cx.config.id => return AnnouncementOutcome::NeedsJoinStep,
         Some(leader) => {
             if let Some(address) = cx.address_of(leader) {
                 cx.send_notice(from, listing.token, Notice::Ask { leader, address });
@@ -328,7 +363,7 @@ pub(in crate::node) fn handle_announcement(cx: &mut Context, from: NodeId, listi
         }
         None => forward_new_addresses(cx, from, listing.address.clone()),
     }
-    false
+    AnnouncementOutcome::Handled
 }
 
 /// Passes on new addresses while there is no leader.
@@ -336,13 +371,13 @@ pub(in crate::node) fn handle_announcement(cx: &mut Context, from: NodeId, listi
 /// Only a leader can write a new address to the directory, and without votes from the new addresses there is no
 /// leader. So the members send each other these addresses in the same notice that otherwise carries the address
 /// of the leader.
-fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
+fn forward_new_addresses(cx: &mut Context, from: NodeId, sender_address: PeerName) {
     let raft = cx.raft.as_ref().expect("only a member handles an announcement");
     let other_members = raft.membership().members().filter(|node| *node != from && *node != cx.config.id);
     let has_moved = |node: NodeId, address: &PeerName| {
         cx.listing_of(node).is_none_or(|listing| listing.address != *address)
     };
-    let has_sender_moved = has_moved(from, &address);
+    let has_sender_moved = has_moved(from, &sender_address);
     let mut updates = Vec::new();
     for node in other_members {
         let Some(connected_address) = cx.links.connected_address_of(node) else { continue };
@@ -350,7 +385,7 @@ fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
             updates.push(AddressUpdate { to: from, node, address: connected_address.clone() });
         }
         if has_sender_moved {
-            updates.push(AddressUpdate { to: node, node: from, address: address.clone() });
+            updates.push(AddressUpdate { to: node, node: from, address: sender_address.clone() });
         }
     }
     for AddressUpdate { to, node, address } in updates {
@@ -358,7 +393,7 @@ fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
     }
 }
 
-/// Checks that a notice is for this node and its current disk.
+/// Checks that a notice is for this node and its current disk. A notice without a disk token is for any disk.
 pub(in crate::node) fn is_addressed_to_this_node(cx: &Context, to: NodeId, token: Option<Token>) -> bool {
     to == cx.config.id && token.is_none_or(|token| token == cx.own_listing().token)
 }
@@ -368,45 +403,20 @@ pub(in crate::node) fn next_join_step(
     cx: &Context,
     tracker: &MemberTracker,
     from: NodeId,
-    listing: &Listing,
+    announced_listing: &Listing,
     log_state: Life,
     compatibility: Compatibility,
 ) -> JoinStep {
+    // The directory is out of date until all listings in the log are applied.
     if !cx.has_applied_voting_decisions() {
         return JoinStep::Nothing;
     }
     let Some(raft) = &cx.raft else { return JoinStep::Nothing };
-    let own_id = cx.config.id;
-    let membership = raft.membership();
-    let recorded_listing = cx.listing_of(from);
-    let listing = listing_to_record(cx, from, listing);
-    if !membership.contains(from) {
-        let is_suspended = membership.suspended().contains_key(&from);
-        if is_suspended && log_state != Life::Damaged {
-            return JoinStep::Refuse(Refusal::OtherDisk { peer: own_id });
-        }
-        if log_state == Life::Member {
-            // The node may belong to this cluster as it was before a forced recovery. Its log is a different one.
-            let reason = "this node has the log of another cluster: empty its data directory".to_owned();
-            return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason });
-        }
-        match compatibility {
-            // The versions of its binary are not known yet. The node will repeat its announcement.
-            None => return JoinStep::Nothing,
-            Some(Err(error)) => {
-                return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() });
-            }
-            Some(Ok(())) => {}
-        }
-        let add_learner = Change::one(Step::AddLearner(from));
-        return match raft.check_change(&add_learner) {
-            Ok(_) if recorded_listing == Some(&listing) => JoinStep::Change(add_learner),
-            Ok(_) => JoinStep::AppendListing(listing),
-            Err(ChangeError::UnderWay) => JoinStep::Nothing,
-            Err(ChangeError::TooSoon(_)) => JoinStep::HandOver,
-            Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() }),
-        };
+    let listing = listing_to_record(cx, from, announced_listing);
+    if !raft.membership().contains(from) {
+        return join_step_for_non_member(cx, raft, from, listing, log_state, compatibility);
     }
+    let recorded_listing = cx.listing_of(from);
     // `None` accepts any disk: an operator has added the node, and no disk has claimed the listing yet.
     let expected_token = match recorded_listing {
         Some(recorded) => recorded.claimed_by(),
@@ -422,46 +432,91 @@ pub(in crate::node) fn next_join_step(
     if log_state == Life::Member { JoinStep::Nothing } else { JoinStep::SendSnapshot }
 }
 
+/// Selects the step for a node that is new or suspended.
+fn join_step_for_non_member(
+    cx: &Context,
+    raft: &Raft,
+    from: NodeId,
+    listing: Listing,
+    log_state: Life,
+    compatibility: Compatibility,
+) -> JoinStep {
+    let is_suspended = raft.membership().suspended().contains_key(&from);
+    if is_suspended && log_state != Life::Damaged {
+        return JoinStep::Refuse(Refusal::OtherDisk { peer: cx.config.id });
+    }
+    if log_state == Life::Member {
+        // The node may belong to this cluster as it was before a forced recovery. Its log is a different one.
+        return refuse_to_admit(
+            cx,
+            "this node has the log of another cluster: empty its data directory".to_owned(),
+        );
+    }
+    match compatibility {
+        Compatibility::Compatible => {}
+        // The node will repeat its announcement.
+        Compatibility::Unknown => return JoinStep::Nothing,
+        Compatibility::Incompatible(error) => return refuse_to_admit(cx, error.to_string()),
+    }
+    let add_learner = Change::one(Step::AddLearner(from));
+    match raft.check_change(&add_learner) {
+        Ok(_) if cx.listing_of(from) == Some(&listing) => JoinStep::AddLearner(add_learner),
+        Ok(_) => JoinStep::AppendListing(listing),
+        // Another membership change is in progress.
+        Err(ChangeError::UnderWay) => JoinStep::Nothing,
+        // The node was suspended in this term.
+        Err(ChangeError::TooSoon(_)) => JoinStep::HandOver,
+        Err(error) => refuse_to_admit(cx, error.to_string()),
+    }
+}
+
 /// Selects the step for a node that has the ID of a member, but another disk.
 fn join_step_for_other_disk(
     cx: &Context,
-    raft: &raft::Raft,
+    raft: &Raft,
     tracker: &MemberTracker,
     from: NodeId,
     log_state: Life,
 ) -> JoinStep {
-    let own_id = cx.config.id;
-    let suspension = Change::one(Step::Suspend(from));
     if log_state != Life::Damaged {
-        return JoinStep::Refuse(Refusal::OtherDisk { peer: own_id });
+        return JoinStep::Refuse(Refusal::OtherDisk { peer: cx.config.id });
     }
-    let mut active_peers = tracker.active_members(cx);
-    active_peers.remove(&from);
-    if !raft.membership().is_quorum(&active_peers) {
-        let reason = "without this node, the live voters do not form a quorum".to_owned();
-        return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason });
+    let mut other_active_members = tracker.active_members(cx);
+    other_active_members.remove(&from);
+    if !raft.membership().is_quorum(&other_active_members) {
+        return refuse_to_admit(cx, "without this node, the live voters do not form a quorum".to_owned());
     }
-    let acknowledging_peers: BTreeSet<NodeId> =
-        active_peers.intersection(&tracker.acknowledging_members(cx)).copied().collect();
-    if !raft.membership().is_quorum(&acknowledging_peers) {
+    let other_acknowledging_members: BTreeSet<NodeId> =
+        other_active_members.intersection(&tracker.acknowledging_members(cx)).copied().collect();
+    if !raft.membership().is_quorum(&other_acknowledging_members) {
+        // The suspension can commit once the other voters have fetched their state.
         return JoinStep::Nothing;
     }
-    match raft.check_change(&suspension) {
+    match raft.check_change(&Change::one(Step::Suspend(from))) {
         Ok(_) => JoinStep::Suspend,
         Err(ChangeError::UnderWay) => JoinStep::Nothing,
-        Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() }),
+        Err(error) => refuse_to_admit(cx, error.to_string()),
     }
+}
+
+fn refuse_to_admit(cx: &Context, reason: String) -> JoinStep {
+    JoinStep::Refuse(Refusal::NotTakenIn { peer: cx.config.id, reason })
 }
 
 /// Writes the address, the disk token and the vote setting of a member to the directory, through the log.
 pub(in crate::node) fn append_listing_if_changed(cx: &mut Context, node: NodeId, listing: Listing) {
-    // Nothing would delete a listing that follows the removal of its member.
-    let is_leaving =
-        |raft: &raft::Raft| raft.has_pending_removal(node) || raft.membership().removed().contains(&node);
-    if cx.listing_of(node) != Some(&listing) && !cx.raft.as_ref().is_some_and(is_leaving) {
-        let entry = seal_listing(cx.cluster_time(), node, listing);
-        cx.handle_raft(raft::Input::Note(entry));
+    if cx.listing_of(node) == Some(&listing) {
+        return;
     }
+    // Nothing would delete a listing that follows the removal of its member.
+    if let Some(raft) = &cx.raft
+        && (raft.has_pending_removal(node) || raft.membership().removed().contains(&node))
+    {
+        return;
+    }
+    let entry = seal_listing(cx.cluster_time(), node, listing);
+    // A `Note` is a proposal without a caller.
+    cx.handle_raft(raft::Input::Note(entry));
 }
 
 #[cfg(test)]

@@ -7,13 +7,15 @@
 //!
 //! # The idea
 //!
-//! Every member measures its [`Fitness`] at each *review*, and reports it to the leader. Three decisions use it:
+//! Every member measures its [`Fitness`] in a periodic *review*, and reports it to the leader: how long a command would take
+//! there, and whether anything keeps it from serving. A voter *outranks* another if it is fit and has a higher configured
+//! priority, or if the other is unfit and far slower. Three decisions use this:
 //!
 //! | Decision | Rule |
 //! |---|---|
-//! | Election | A voter that is unfit, or knows a fit one of higher priority, lets its first timeout pass. |
-//! | Transfer | A leader that has to go selects the fittest voter that is caught up. |
-//! | Resignation | A leader transfers its leadership to a voter that has outranked it in several consecutive reviews. |
+//! | Election | A voter that is unfit, or knows a fit one of higher priority, skips its first election timeout. |
+//! | Transfer | A leader that must step down selects the fittest voter that is caught up. |
+//! | Resignation | A leader transfers its leadership to a *rival*, a voter that outranks it, after several consecutive reviews. |
 //!
 //! None of them withholds a vote or stops a leader without a successor. So Raft's guarantees are unchanged, and a cluster whose
 //! only possible leader is unfit still has one. The controller uses the same reports for the leaders of partitions.
@@ -21,15 +23,15 @@
 //! # Connectivity
 //!
 //! A member that the leader cannot [reach](reach) serves nothing, and loses its partitions. So a voter also outranks the leader
-//! if it reaches the same members and at least one more, and a follower has no priority while it misses a member that its leader
-//! reaches. A member that is down is missed by all, and changes nothing.
+//! if it reaches the same members and at least one more. That leader is *cut off*. A follower has no priority while it cannot
+//! reach a member that its leader reaches. A member that is down is unreachable for all, and changes nothing.
 //!
 //! # No flapping
 //!
 //! A voter outranks a slow leader only by a wide margin, for the leader's own load. Load that no follower can measure would still
-//! pass the leadership around. So a node that restarts, stops leading, or loses an election, is on *probation*: it reports no
-//! priority, at least the delay for which it has resigned, and no reach if it has resigned for that. A probation that soon follows
-//! another one is twice as long.
+//! pass the leadership around. So a node that restarts, stops leading, or loses an election, is on *probation* for a
+//! while, and reports no priority. If it has resigned for being slow, it reports at least the delay that it had then. If it has
+//! resigned for being cut off, it does not report which members it reaches. A probation that soon follows another is twice as long.
 //!
 //! # Measuring fitness
 //!
@@ -61,13 +63,13 @@ use crate::raft::{self, BIRTH, Role, SoftState};
 const REVIEWS_IF_UNABLE_TO_SERVE: u32 = 2;
 /// Consecutive reviews in which a voter must outrank a slow leader.
 const REVIEWS_IF_SLOW: u32 = 4;
-/// Consecutive reviews in which a voter must outrank a leader that misses a member.
+/// Consecutive reviews in which a voter must outrank a leader that is cut off from a member.
 const REVIEWS_IF_CUT_OFF: u32 = 6;
 /// Consecutive reviews in which a voter must outrank a fit leader.
 const REVIEWS_IF_FIT: u32 = 10;
 /// Shortest probation, in longest election timeouts.
 const PROBATION_MIN_ELECTION_TIMEOUTS: u32 = 20;
-/// Number of times that a probation doubles, or the wait after a failed transfer.
+/// Maximum number of times that the length of a probation doubles. It also limits the backoff after failed transfers.
 const DOUBLINGS_MAX: u32 = 5;
 
 /// This node's priority, and what it has observed about its own fitness and that of its rivals.
@@ -91,6 +93,7 @@ pub(in crate::node) struct Leadership {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 struct Probation {
+    /// End of the current or last probation.
     until: Instant,
     /// Time until which the next probation is twice as long.
     remembered_until: Instant,
@@ -98,7 +101,7 @@ struct Probation {
     doublings: u32,
     /// The [delay](Fitness::delay) of this node when it resigned for being slow, or zero. It reports at least this on probation.
     resignation_delay: Duration,
-    /// Whether it has resigned because it missed a member.
+    /// Whether this node has resigned because it could not reach a member.
     was_cut_off: bool,
 }
 
@@ -107,22 +110,24 @@ impl Leadership {
         self.deadline(cx).is_some_and(|due_at| due_at <= cx.now)
     }
 
-    /// Returns whether this node lets its election timeout pass. It then forgets its leader, and campaigns at the next one.
+    /// Returns whether this node skips its election timeout. It then only forgets its leader, and campaigns at the next timeout.
     pub(in crate::node) fn should_defer_campaign(&self, cx: &Context) -> bool {
         self.should_defer && cx.leader().is_some()
     }
 
-    /// Reports a change of the fitness without waiting for the next review.
+    /// Makes the next review due, so that a change of the fitness is reported at once.
     pub(in crate::node) fn schedule_review_now(&mut self, cx: &Context) {
         self.next_review_at = cx.now;
     }
 
-    /// Returns whether this leader is about to resign.
+    /// Returns whether a voter has outranked this leader in the last review, so that a resignation may follow.
     pub(in crate::node) fn has_rival(&self) -> bool {
         !self.outranked_reviews_by_rival.is_empty()
     }
 
-    /// Reports the fitness that the node has measured, or compares it with that of its followers. `queued_commands` commands wait here.
+    /// Reports the measured fitness to the leader, or, on the leader, compares it with that of the followers.
+    ///
+    /// `queued_commands` is the number of commands that wait at this node.
     pub(in crate::node) fn review(
         &mut self,
         cx: &mut Context,
@@ -130,13 +135,14 @@ impl Leadership {
         measured_fitness: Fitness,
         queued_commands: usize,
     ) {
-        self.next_review_at = cx.now.next_period(cx.config.timing.election_timeout.start);
+        let review_interval = cx.config.timing.election_timeout.start;
+        self.next_review_at = cx.now.next_period(review_interval);
         cx.reports.expire_fitness(cx.now);
         let is_on_probation = cx.now < self.probation.until && !cx.is_leader();
         let may_report_reach = !(is_on_probation && self.probation.was_cut_off);
         let has_priority = self.priority > 0;
         self.reach.review(cx, has_priority, may_report_reach);
-        // The priority is reported only in the last case.
+        // `measured_fitness` has no priority, so only the last branch reports one.
         let own_fitness = if is_on_probation {
             Fitness { delay_min: self.probation.resignation_delay, ..measured_fitness }
         } else if self.reach.reaches_fewer_than_leader(cx) {
@@ -150,21 +156,22 @@ impl Leadership {
         } else {
             self.report_fitness(cx, own_fitness);
         }
+        // At the next review, a follower counts as caught up if its log has reached the present commit index.
         cx.reports.caught_up_index = cx.indexes().map(|indexes| indexes.commit).unwrap_or_default();
     }
 
-    /// Tells the leader, and all voters if they have to know of this node's priority.
+    /// Decides whether to defer the next campaign, and sends the fitness to the leader. A node with a priority sends it to all voters.
     fn report_fitness(&mut self, cx: &mut Context, own_fitness: Fitness) {
         let other_voter_ids = other_voters(cx);
         let leader = cx.leader();
         let timing = &cx.config.timing;
         // Only a leader has commands that wait.
         let queued_commands = 0;
-        let should_campaign_first = |node: &NodeId| {
+        let outranks_this_node = |node: &NodeId| {
             Some(*node) != leader && cx.fitness_of(*node).outranks(&own_fitness, timing, queued_commands)
         };
-        self.should_defer = own_fitness.unfitness(timing, queued_commands).is_some()
-            || other_voter_ids.iter().any(should_campaign_first);
+        let is_unfit = own_fitness.unfitness(timing, queued_commands).is_some();
+        self.should_defer = is_unfit || other_voter_ids.iter().any(outranks_this_node);
         for node in other_voter_ids {
             let is_recipient = self.priority > 0 || Some(node) == leader;
             if is_recipient && cx.can_send() && !cx.links.has_lost_connection_to(node) {
@@ -173,6 +180,7 @@ impl Leadership {
         }
     }
 
+    /// Counts the reviews in which each voter has outranked this leader, and transfers the leadership once there are enough.
     fn consider_resigning(
         &mut self,
         cx: &mut Context,
@@ -182,33 +190,37 @@ impl Leadership {
     ) {
         let timing = &cx.config.timing;
         let successors = tracker.caught_up_successors(cx);
-        let reaches_more = |node: NodeId| {
+        // A voter that reaches more members counts only if this node would not take the leadership back for being faster.
+        let is_better_connected = |node: NodeId| {
             self.reach.is_exceeded_by(node)
                 && cx.fitness_of(node).could_keep_leadership_from(&own_fitness, timing, queued_commands)
         };
-        let is_cut_off = successors.iter().any(|node| reaches_more(*node));
-        let is_rival = |node: &&NodeId| {
+        let is_cut_off = successors.iter().any(|node| is_better_connected(*node));
+        let is_rival = |node: NodeId| {
             if is_cut_off {
-                reaches_more(**node)
+                is_better_connected(node)
             } else {
-                cx.fitness_of(**node).outranks(&own_fitness, timing, queued_commands)
+                cx.fitness_of(node).outranks(&own_fitness, timing, queued_commands)
             }
         };
-        let rivals = successors.iter().filter(is_rival);
-        let next_review_count = |node: &NodeId| {
-            self.outranked_reviews_by_rival.get(node).map_or(1, |reviews| reviews.saturating_add(1))
+        let review_count_of = |node: NodeId| self.outranked_reviews_by_rival.get(&node).copied().unwrap_or(0);
+        let rivals = successors.iter().copied().filter(|node| is_rival(*node));
+        self.outranked_reviews_by_rival =
+            rivals.map(|rival| (rival, review_count_of(rival).saturating_add(1))).collect();
+
+        let measured_unfitness = own_fitness.unfitness(timing, queued_commands);
+        let resignation_reason = match measured_unfitness {
+            None if is_cut_off => Some(Unfitness::CutOff),
+            Some(_) | None => measured_unfitness,
         };
-        self.outranked_reviews_by_rival = rivals.map(|node| (*node, next_review_count(node))).collect();
-        let own_unfitness = own_fitness.unfitness(timing, queued_commands);
-        let unfitness = own_unfitness.or(is_cut_off.then_some(Unfitness::CutOff));
-        let base_reviews = match unfitness {
+        let base_reviews = match resignation_reason {
             Some(Unfitness::DiskFull | Unfitness::LacksState | Unfitness::Diverged) => {
                 REVIEWS_IF_UNABLE_TO_SERVE
             }
             Some(Unfitness::Behind | Unfitness::DiskSlow) => REVIEWS_IF_SLOW,
             Some(Unfitness::CutOff) => REVIEWS_IF_CUT_OFF,
             None => REVIEWS_IF_FIT,
-            // The shutdown transfers the leadership at its own time.
+            // The graceful shutdown transfers the leadership itself.
             Some(Unfitness::ShuttingDown) => return,
         };
         // Each failed transfer doubles the wait.
@@ -218,18 +230,19 @@ impl Leadership {
         };
         let Some(successor) = successors.into_iter().find(has_outranked_long_enough) else { return };
         // An old fitness report may be from an earlier process of the successor. A fit leader can wait for the next one.
-        if own_unfitness.is_none() && !cx.has_fresh_fitness_report(successor) {
+        if measured_unfitness.is_none() && !cx.has_fresh_fitness_report(successor) {
             return;
         }
         self.outranked_reviews_by_rival.clear();
         self.transfer_attempts = self.transfer_attempts.saturating_add(1);
-        let is_slow = own_unfitness.is_some() && own_fitness.obstacle.is_none();
+        // An obstacle, such as a full disk, makes a node unfit whatever its speed.
+        let is_slow = measured_unfitness.is_some() && own_fitness.obstacle.is_none();
         self.probation.resignation_delay =
             if is_slow { own_fitness.delay(queued_commands) } else { Duration::ZERO };
         self.probation.was_cut_off = is_cut_off;
         // A fit leader yields only to a higher priority, so no probation follows.
-        self.is_contending = unfitness.is_some();
-        cx.emit_event(Event::Resigning { to: successor, unfitness });
+        self.is_contending = resignation_reason.is_some();
+        cx.emit_event(Event::Resigning { to: successor, unfitness: resignation_reason });
         cx.handle_raft(raft::Input::HandOver(successor));
     }
 }
@@ -242,6 +255,12 @@ impl Probation {
         self.until = cx.now + length;
         self.remembered_until = self.until + length;
     }
+
+    fn end(&mut self, now: Instant) {
+        self.until = now;
+        self.resignation_delay = Duration::ZERO;
+        self.was_cut_off = false;
+    }
 }
 
 impl Part for Leadership {
@@ -251,35 +270,37 @@ impl Part for Leadership {
             return None;
         }
         // Counting the voters is much cheaper than merging all members, and this runs after each step.
-        let has_others = membership.voters().len() > 1 || membership.members().nth(1).is_some();
-        has_others.then_some(self.next_review_at)
+        let has_several_members = membership.voters().len() > 1 || membership.members().nth(1).is_some();
+        has_several_members.then_some(self.next_review_at)
     }
 
     /// Does nothing: the review needs the measurements of other parts, so the node calls it after all parts have run.
     fn handle_timeout(&mut self, _: &mut Context) {}
 
-    /// A process that has a log may have crashed as the leader, and may do so again.
+    /// Begins a probation unless the cluster is new, because this node may have crashed as the leader, and may do so again.
     fn handle_raft_started(&mut self, cx: &mut Context) {
-        if cx.last_index() > BIRTH.index {
+        // The log of a new cluster begins at `BIRTH`.
+        let has_entries = cx.last_index() > BIRTH.index;
+        if has_entries {
             self.probation.begin(cx);
         }
     }
 
-    /// Begins or ends a probation, and tells a new leader at once.
+    /// Begins or ends a probation, and reports the fitness to a new leader at once.
     fn handle_soft_state_change(&mut self, cx: &mut Context, soft_state: SoftState) {
         let is_contending = matches!(soft_state.role, Role::Leader | Role::Candidate);
+        let has_lost = self.is_contending && !is_contending;
+        let is_on_probation = cx.now < self.probation.until;
         if soft_state.role == Role::Leader {
-            self.probation.until = cx.now;
-            self.probation.resignation_delay = Duration::ZERO;
-            self.probation.was_cut_off = false;
-        } else if self.is_contending && !is_contending && self.probation.until <= cx.now {
+            self.probation.end(cx.now);
+        } else if has_lost && !is_on_probation {
             self.probation.begin(cx);
         }
         self.is_contending = is_contending;
         self.outranked_reviews_by_rival.clear();
         self.transfer_attempts = 0;
         if soft_state.leader.is_some() {
-            self.next_review_at = cx.now;
+            self.schedule_review_now(cx);
         }
     }
 
@@ -290,7 +311,7 @@ impl Part for Leadership {
     }
 
     fn handle_leave(&mut self, cx: &mut Context) {
-        self.next_review_at = cx.now;
+        self.schedule_review_now(cx);
     }
 }
 

@@ -132,6 +132,14 @@ fn awaits_first_command(cx: &Context) -> bool {
         || (cx.bootstrapped_at.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
 }
 
+/// Whether the binary of a joining node can run the cluster's state machine.
+pub(in crate::node) enum Compatibility {
+    /// The node has not reported its versions yet.
+    Unknown,
+    Compatible,
+    Incompatible(OtherRules),
+}
+
 impl BinaryVersions {
     pub(in crate::node) fn start(own_rules: Rules) -> BinaryVersions {
         BinaryVersions { own: own_rules, ..BinaryVersions::default() }
@@ -315,30 +323,25 @@ impl BinaryVersions {
         Some(Refusal::NotTakenIn { peer: *peer, reason: reason.to_owned() })
     }
 
-    /// Checks whether the binary of a node allows it to join. Returns `None` if its versions are not known yet.
-    pub(in crate::node) fn check_joiner_binary(
-        &self,
-        cx: &mut Context,
-        node: NodeId,
-    ) -> Option<Result<(), OtherRules>> {
+    /// Checks whether the binary of a node allows it to join.
+    pub(in crate::node) fn check_joiner_binary(&self, cx: &mut Context, node: NodeId) -> Compatibility {
         if self.own.name().is_none() || cx.metadata().feature_level() < MACHINE_VERSIONS {
-            return Some(Ok(()));
+            return Compatibility::Compatible;
         }
         let Some(binary) = self.current_binary(node) else {
             self.request_introduction(cx, node);
-            return None;
+            return Compatibility::Unknown;
         };
         let mut active_and_appended = cx.cluster_state.rules().into_iter().chain(&self.last_appended_rules);
-        let compatibility = if binary.rules.is_same_machine(&self.own) {
+        let check_result = if binary.rules.is_same_machine(&self.own) {
             active_and_appended.try_for_each(|in_force| binary.rules.check(in_force))
         } else {
             Err(OtherRules::between(&self.own, &binary.rules))
         };
-        if compatibility.is_err() {
-            // The node may have been restarted with another binary, whose introduction was lost.
-            self.request_introduction(cx, node);
-        }
-        Some(compatibility)
+        let Err(mismatch) = check_result else { return Compatibility::Compatible };
+        // The node may have been restarted with another binary, whose introduction was lost.
+        self.request_introduction(cx, node);
+        Compatibility::Incompatible(mismatch)
     }
 
     fn next_rules(&self, cx: &Context) -> NextVersion {

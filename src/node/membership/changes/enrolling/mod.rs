@@ -1,14 +1,17 @@
 //! The leader's side of [enrollment](crate::cluster_state::enrollment): it validates requests, assigns IDs and retires old members.
 //!
-//! A cluster cannot know that the disk of an unresponsive member is not in use elsewhere. A host that has lost its disk
-//! therefore gets a new ID, and a mistake costs the former member its membership but not its data. Once the joining
-//! node has caught up and the former member has been silent for [`retirement_delay`], one joint change promotes the joining node
-//! and removes the former member. Promoting it earlier would enlarge the quorum while a voter is down. The controller
-//! then moves the replicas, and the admission stays open until the joining node has them.
+//! A *joiner* is a node that asks to join with a token. Its *admission* is the replicated record of that join, and its
+//! *predecessors* are the members that it replaces.
 //!
-//! A former member with the only complete copy of a partition loses its vote and its other replicas, but stays a
-//! member. A former member that responds again for [`retirement_delay`] is not replaced, and the joining node becomes an
-//! additional member. A replacement stays open until one of these has happened, or until the joining node is removed.
+//! A cluster cannot know that the disk of an unresponsive member is not in use elsewhere. A host that has lost its disk
+//! therefore gets a new ID, and a mistake costs the predecessor its membership but not its data. Once the joiner has caught up
+//! and the predecessor has been silent for [`retirement_delay`], one joint change promotes the joiner and *retires* (removes) the
+//! predecessor. Promoting the joiner earlier would enlarge the quorum while a voter is down. The controller then moves the
+//! replicas, and the admission stays open until the joiner has them.
+//!
+//! A predecessor with the only complete copy of a partition loses its vote and its other replicas, but stays a member. A
+//! predecessor that responds again for [`retirement_delay`] is not replaced, and the joiner becomes an additional member. The
+//! admission stays open until the predecessor is removed or has returned in this way, or until the joiner is removed.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -18,8 +21,8 @@ use crate::base::id::NodeId;
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
 use crate::cluster_state::enrollment::{
-    Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode, PendingJoin,
-    ReplacedMember,
+    Admission, Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode,
+    PendingJoin, ReplacedMember,
 };
 use crate::cluster_state::lineage::highest_id_of_lost_log;
 use crate::cluster_state::session::ControlEntry;
@@ -27,9 +30,9 @@ use crate::node::context::Context;
 use crate::node::protocol::request::NodeReply;
 use crate::node::upgrades::features::is_raising_initial_feature_level;
 use crate::node::{Rejection, Reply};
-use crate::raft::{self, MEMBERS_MAX};
+use crate::raft::{MEMBERS_MAX, Membership};
 
-/// Time for which this leader must not have heard a member that is to be retired, in milliseconds.
+/// The [`retirement_delay`] in milliseconds, unless the simulator lowers it.
 const RETIREMENT_DELAY_MILLIS: usize = 30_000;
 /// Maximum interval at which the leader logs the cluster time while a join token is valid. A restart of all nodes prolongs
 /// the validity of a token by this at most.
@@ -37,34 +40,27 @@ const TICK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum length of a certificate, in bytes.
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
-/// Returns the time for which this leader must not have heard a member that is to be retired.
+/// Returns the time for which a predecessor must be silent before the leader retires it.
 pub(super) fn retirement_delay() -> Duration {
     Duration::from_millis(to_u64(Knob::ReplacementMillis.or(RETIREMENT_DELAY_MILLIS)))
 }
 
-/// Answers a member or an operator. `active_members` has the members that this leader has heard recently.
+/// Answers a member or an operator. `active_members` are the members from which this leader has had a message recently.
 pub(in crate::node) fn answer_enrollment(
     cx: &mut Context,
     active_members: &BTreeSet<NodeId>,
     request: EnrollmentRequest,
 ) -> Reply {
-    let response = match request {
+    let result = match request {
         EnrollmentRequest::Change(Change::Certify(_, certificate))
             if certificate.len() > CERTIFICATE_BYTES_MAX =>
         {
             return cx.rejection_reply(Rejection::Forbidden);
         }
-        EnrollmentRequest::Uncertified => {
-            let admissions = cx.cluster_state.enrollment().admissions.iter();
-            let uncertified = admissions.filter(|(node, admission)| {
-                admission.certificate.is_none() && !cx.is_revoked_non_member(**node)
-            });
-            Ok(EnrollmentResponse::Uncertified(
-                uncertified.map(|(node, admission)| (*node, admission.clone())).collect(),
-            ))
-        }
-        EnrollmentRequest::Preview(joiner) if cx.leader().is_some() => preview(cx, &joiner),
+        EnrollmentRequest::Uncertified => Ok(EnrollmentResponse::Uncertified(uncertified_admissions(cx))),
+        EnrollmentRequest::Preview(joiner) if cx.leader().is_some() => preview_admission(cx, &joiner),
         EnrollmentRequest::Preview(_) => return cx.rejection_reply(cx.not_leader_rejection()),
+        // All other requests need a leader whose applied state is up to date, in a cluster that supports join tokens.
         _ if !cx.is_leader() => return cx.rejection_reply(cx.not_leader_rejection()),
         _ if !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx) => {
             Ok(EnrollmentResponse::Pending)
@@ -83,31 +79,50 @@ pub(in crate::node) fn answer_enrollment(
             admit_joiner(cx, active_members, joiner)
         }
     };
-    cx.encode_node_reply(&NodeReply::Enrollment(&response.unwrap_or_else(EnrollmentResponse::Refused)))
+    let response = result.unwrap_or_else(EnrollmentResponse::Refused);
+    cx.encode_node_reply(&NodeReply::Enrollment(&response))
 }
 
-/// Checks that a joining node may apply. Returns its ID if it has been admitted before.
-fn check_joiner(cx: &Context, joiner: &JoiningNode) -> Result<Option<NodeId>, JoinRefusal> {
-    let enrollment = cx.cluster_state.enrollment();
-    match enrollment.admission_of(joiner) {
+/// Returns the admissions whose joiners wait for a certificate, apart from those that the access policy revokes.
+fn uncertified_admissions(cx: &Context) -> Vec<(NodeId, Admission)> {
+    let mut uncertified = Vec::new();
+    for (&joiner_id, admission) in cx.cluster_state.enrollment().admissions.iter() {
+        if admission.certificate.is_none() && !cx.is_revoked_non_member(joiner_id) {
+            uncertified.push((joiner_id, admission.clone()));
+        }
+    }
+    uncertified
+}
+
+/// Checks that a joiner has a valid token, or else an earlier admission whose ID has never been that of a member.
+fn check_joiner(cx: &Context, joiner: &JoiningNode) -> Result<(), JoinRefusal> {
+    match assigned_id(cx, joiner) {
         None if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
-        None => enrollment.check_token(cx.cluster_time().elapsed(), &joiner.token).map(|()| None),
-        Some((node, _)) if cx.was_ever_member(*node) => Err(JoinRefusal::KeyUsed(*node)),
-        Some((node, _)) => Ok(Some(*node)),
+        None => cx.cluster_state.enrollment().check_token(cx.cluster_time().elapsed(), &joiner.token),
+        Some(joiner_id) if cx.was_ever_member(joiner_id) => Err(JoinRefusal::KeyUsed(joiner_id)),
+        Some(_) => Ok(()),
     }
 }
 
-/// Returns the members that a joining node replaces. One that applies again keeps its predecessor unless it has another.
+/// Returns the ID of a joiner that has been admitted before.
+fn assigned_id(cx: &Context, joiner: &JoiningNode) -> Option<NodeId> {
+    cx.cluster_state.enrollment().admission_of(joiner).map(|(joiner_id, _)| *joiner_id)
+}
+
+/// Returns the node that a joiner asks to replace. A joiner that asks again may name its own ID, which does not count.
+fn requested_predecessor(cx: &Context, joiner: &JoiningNode) -> Option<NodeId> {
+    if joiner.replaces == assigned_id(cx, joiner) { None } else { joiner.replaces }
+}
+
+/// Returns the members, including suspended ones, that a joiner replaces.
 fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
+    let Some(membership) = cx.membership() else { return BTreeSet::new() };
     let enrollment = cx.cluster_state.enrollment();
+    let members_and_suspended = || membership.members().chain(membership.suspended().keys().copied());
     let with_predecessors = |node: NodeId| enrollment.predecessors(node).chain([node]);
-    // The ID that the joiner was given if it has applied before.
-    let assigned_id = enrollment.admission_of(joiner).map(|(node, _)| *node);
-    let requested_members: BTreeSet<NodeId> = match joiner.replaces {
-        Some(requested_predecessor) if Some(requested_predecessor) != assigned_id => {
-            with_predecessors(requested_predecessor).collect()
-        }
-        Some(_) | None => BTreeSet::new(),
+    let requested_members: BTreeSet<NodeId> = match requested_predecessor(cx, joiner) {
+        Some(predecessor) => with_predecessors(predecessor).collect(),
+        None => BTreeSet::new(),
     };
     // An earlier joiner at the same address passes its predecessors on to this one.
     let admissions_at_address =
@@ -116,103 +131,112 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
         admissions_at_address.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
     let is_replaced = |member: &NodeId| match cx.address_of(*member) {
         Some(address) => requested_members.contains(member) || address == joiner.address,
-        // A member that is not listed loses its address when a joining node answers there, and that node may be lost, too.
+        // A member without a directory entry has no address once an earlier joiner has answered at that address. If that joiner
+        // was lost as well, only its admission still names the member.
         None if requested_members.is_empty() => inherited_members.contains(member),
         None => requested_members.contains(member),
     };
-    let Some(membership) = cx.membership() else { return BTreeSet::new() };
-    let members_and_suspended = || membership.members().chain(membership.suspended().keys().copied());
-    // The predecessors of a node have lower IDs.
-    let precedes_joiner = |member: NodeId| assigned_id.is_none_or(|joiner_id| member < joiner_id);
-    let replaced_ids: BTreeSet<NodeId> =
-        members_and_suspended().filter(|member| is_replaced(member) && precedes_joiner(*member)).collect();
-    match assigned_id {
-        Some(joiner_id) if replaced_ids.is_empty() || cx.metadata().feature_level() < ADMISSION_UPDATES => {
-            members_and_suspended()
-                .filter(|member| with_predecessors(joiner_id).any(|predecessor| predecessor == *member))
-                .collect()
-        }
-        Some(_) | None => replaced_ids,
+    let mut replaced_ids: BTreeSet<NodeId> = members_and_suspended().filter(is_replaced).collect();
+    let Some(joiner_id) = assigned_id(cx, joiner) else { return replaced_ids };
+
+    // The joiner asks again. Its predecessors must have lower IDs than its own.
+    replaced_ids.retain(|member| *member < joiner_id);
+    let can_amend_admission = cx.metadata().feature_level() >= ADMISSION_UPDATES;
+    if can_amend_admission && !replaced_ids.is_empty() {
+        return replaced_ids;
     }
+    // The joiner keeps the predecessors that its admission records.
+    let is_recorded = |member: &NodeId| with_predecessors(joiner_id).any(|recorded| recorded == *member);
+    members_and_suspended().filter(is_recorded).collect()
 }
 
-fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, JoinRefusal> {
-    let assigned_id = check_joiner(cx, joiner)?;
+/// Checks a request to join without admitting the joiner, and names the member that it would replace.
+fn preview_admission(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, JoinRefusal> {
+    check_joiner(cx, joiner)?;
     let enrollment = cx.cluster_state.enrollment();
-    let replaced_members = replaced_members(cx, joiner);
-    // A node that applies again may name its own ID.
-    let requested_predecessor = if joiner.replaces == assigned_id { None } else { joiner.replaces };
-    if let Some(requested_predecessor) = requested_predecessor
-        && !cx.was_ever_member(requested_predecessor)
-        && enrollment.last.is_none_or(|last_assigned_id| requested_predecessor > last_assigned_id)
-    {
-        return Err(JoinRefusal::NoSuchNode(requested_predecessor));
+    let replaced_ids = replaced_members(cx, joiner);
+    let requested_id = requested_predecessor(cx, joiner);
+    if let Some(predecessor) = requested_id {
+        let may_have_been_admitted =
+            enrollment.last.is_some_and(|highest_assigned_id| predecessor <= highest_assigned_id);
+        if !cx.was_ever_member(predecessor) && !may_have_been_admitted {
+            return Err(JoinRefusal::NoSuchNode(predecessor));
+        }
     }
-    if let Some((node, admission)) = enrollment.admission_of(joiner)
+    // Below this feature level, a joiner that asks again cannot change its address or its predecessor.
+    if let Some((joiner_id, admission)) = enrollment.admission_of(joiner)
         && cx.metadata().feature_level() < ADMISSION_UPDATES
     {
-        let is_new_predecessor = |member| cx.is_member(member) && !replaced_members.contains(&member);
-        if admission.joiner.address != joiner.address || requested_predecessor.is_some_and(is_new_predecessor)
-        {
-            return Err(JoinRefusal::NotCorrectable(*node));
+        let is_new_predecessor = |member| cx.is_member(member) && !replaced_ids.contains(&member);
+        if admission.joiner.address != joiner.address || requested_id.is_some_and(is_new_predecessor) {
+            return Err(JoinRefusal::NotCorrectable(*joiner_id));
         }
     }
-    // The listing alone does not show who votes: a standby that has replaced a voter is still listed as a standby.
-    let replaced_member = replaced_members.last().map(|node| ReplacedMember {
-        node: *node,
-        votes: cx.is_voter(*node) || cx.listing_of(*node).is_none_or(|listing| listing.votes),
-        rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
-    });
-    Ok(EnrollmentResponse::Preview(replaced_member))
+    // The highest ID is that of the direct predecessor.
+    let Some(&predecessor) = replaced_ids.last() else { return Ok(EnrollmentResponse::Preview(None)) };
+    // The directory alone does not show who votes: a standby that has replaced a voter is still listed as a standby.
+    let is_listed_as_standby = cx.listing_of(predecessor).is_some_and(|listing| !listing.votes);
+    Ok(EnrollmentResponse::Preview(Some(ReplacedMember {
+        node: predecessor,
+        votes: cx.is_voter(predecessor) || !is_listed_as_standby,
+        rack: cx.metadata().node(predecessor).and_then(|record| record.rack.clone()),
+    })))
 }
 
+/// Opens an admission for a joiner. If the joiner has one already, confirms or amends that admission.
 fn admit_joiner(
     cx: &mut Context,
     active_members: &BTreeSet<NodeId>,
     mut joiner: JoiningNode,
 ) -> Result<EnrollmentResponse, JoinRefusal> {
-    let enrollment = cx.cluster_state.enrollment();
-    let directory = cx.cluster_state.directory();
     let membership = cx.membership().expect("only a leader admits a node");
-    let earlier_admission = match check_joiner(cx, &joiner)? {
-        Some(node) => enrollment.admissions.get(&node).map(|admission| (node, admission)),
-        None => None,
-    };
-    let replaced_members = replaced_members(cx, &joiner);
+    check_joiner(cx, &joiner)?;
+    let earlier_admission = cx.cluster_state.enrollment().admission_of(&joiner);
+    let replaced_ids = replaced_members(cx, &joiner);
+    // The admission records only the direct predecessor, which has the highest ID.
     let earlier_predecessor = earlier_admission.and_then(|(_, admission)| admission.joiner.replaces);
-    joiner.replaces = replaced_members.last().copied().or(earlier_predecessor);
-    if let Some((node, admission)) = earlier_admission {
+    joiner.replaces = replaced_ids.last().copied().or(earlier_predecessor);
+    if let Some((&joiner_id, admission)) = earlier_admission {
+        // The admission keeps the token that has opened it.
         joiner.token = admission.joiner.token;
-        if admission.joiner == joiner || cx.metadata().feature_level() < ADMISSION_UPDATES {
-            let addresses = membership.members().filter_map(|member| cx.address_of(member));
+        let can_amend_admission = cx.metadata().feature_level() >= ADMISSION_UPDATES;
+        if admission.joiner == joiner || !can_amend_admission {
+            let member_addresses = membership.members().filter_map(|member| cx.address_of(member)).collect();
             return Ok(EnrollmentResponse::Admitted(
-                node,
+                joiner_id,
                 admission.certificate.clone(),
-                addresses.collect(),
+                member_addresses,
             ));
         }
     }
-    if let Some(active_member) = active_members.intersection(&replaced_members).next() {
-        return Err(JoinRefusal::StillAnswers(*active_member));
+    if let Some(active_predecessor) = active_members.intersection(&replaced_ids).next() {
+        return Err(JoinRefusal::StillAnswers(*active_predecessor));
     }
-    if let Some((node, _)) = earlier_admission {
-        return append_enrollment_change(cx, Change::Amend(node, joiner));
+    if let Some((&joiner_id, _)) = earlier_admission {
+        return append_enrollment_change(cx, Change::Amend(joiner_id, joiner));
     }
-    let departed_ids = membership.removed().iter().chain(membership.suspended().keys()).copied();
-    let known_ids = membership
-        .members()
-        .chain(departed_ids)
-        .chain(directory.iter().map(|(node, _)| node))
-        .chain(enrollment.last);
-    let highest_id_in_lost_log = highest_id_of_lost_log(cx.applied);
-    let highest_used_id = known_ids.chain(highest_id_in_lost_log).max();
-    let next_id = |node: &NodeId| NodeId::new(node.value().checked_add(1)?);
-    let mut unused_ids = core::iter::successors(highest_used_id, next_id).skip(1);
     if membership.members().count() >= MEMBERS_MAX {
         return Err(JoinRefusal::Full);
     }
-    let node = unused_ids.find(|node| !cx.is_revoked_non_member(*node)).ok_or(JoinRefusal::Full)?;
-    append_enrollment_change(cx, Change::Admit(node, joiner))
+    let joiner_id = next_unused_id(cx, membership).ok_or(JoinRefusal::Full)?;
+    append_enrollment_change(cx, Change::Admit(joiner_id, joiner))
+}
+
+/// Returns the lowest ID that is not revoked, and is above all IDs that the cluster may have used. `None` if the IDs are exhausted.
+fn next_unused_id(cx: &Context, membership: &Membership) -> Option<NodeId> {
+    let departed_ids = membership.removed().iter().chain(membership.suspended().keys()).copied();
+    let listed_ids = cx.cluster_state.directory().iter().map(|(node, _)| node);
+    let highest_assigned_id = cx.cluster_state.enrollment().last;
+    let known_ids = membership.members().chain(departed_ids).chain(listed_ids).chain(highest_assigned_id);
+    // A forced recovery or a restore may have lost the entries that assigned further IDs.
+    let highest_id_in_lost_log = highest_id_of_lost_log(cx.applied);
+    let mut candidate = known_ids.chain(highest_id_in_lost_log).max()?;
+    loop {
+        candidate = NodeId::new(candidate.value().checked_add(1)?)?;
+        if !cx.is_revoked_non_member(candidate) {
+            return Some(candidate);
+        }
+    }
 }
 
 /// Returns the open admissions that are neither complete nor cancelled.
@@ -220,79 +244,53 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
     let Some(membership) = cx.membership() else { return Vec::new() };
     let enrollment = cx.cluster_state.enrollment();
     let mut joins = Vec::new();
-    for (node, admission) in enrollment.admissions.iter() {
-        if membership.removed().contains(node) {
+    for (&joiner_id, admission) in enrollment.admissions.iter() {
+        if membership.removed().contains(&joiner_id) {
             continue;
         }
-        let replaces: Vec<NodeId> = enrollment.predecessors(*node).collect();
-        let stage = if !membership.has_known(*node) {
-            if admission.certificate.is_none() { JoinStage::Certificate } else { JoinStage::Start }
-        } else if replaces.is_empty() {
+        let predecessors: Vec<NodeId> = enrollment.predecessors(joiner_id).collect();
+        let has_joined = membership.has_known(joiner_id);
+        if has_joined && predecessors.is_empty() {
             continue;
-        } else if replaces.iter().any(|predecessor| membership.is_member_or_suspended(*predecessor)) {
+        }
+        let stage = if !has_joined {
+            if admission.certificate.is_none() { JoinStage::Certificate } else { JoinStage::Start }
+        } else if predecessors.iter().any(|predecessor| membership.is_member_or_suspended(*predecessor)) {
             JoinStage::Retirement
         } else {
             JoinStage::Replicas
         };
-        joins.push(PendingJoin { node: *node, address: admission.joiner.address.clone(), replaces, stage });
+        let address = admission.joiner.address.clone();
+        joins.push(PendingJoin { node: joiner_id, address, replaces: predecessors, stage });
     }
     joins
 }
 
-/// Appends a change, unless the applied log has its effect already.
+/// Appends a change to the log, unless the applied state has its effect already.
 fn append_enrollment_change(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRefusal> {
-    let now = cx.cluster_time();
-    if !cx.cluster_state.enrollment().would_have_effect(now.elapsed(), &change)? {
+    let now = cx.cluster_time().elapsed();
+    if !cx.cluster_state.enrollment().would_have_effect(now, &change)? {
         return Ok(EnrollmentResponse::Done);
     }
-    cx.handle_raft(raft::Input::Note(ControlEntry::Enroll(Box::new(change)).seal(now)));
+    cx.propose_control_entry(ControlEntry::Enroll(Box::new(change)));
+    // `has_applied_voting_decisions` is now false until this entry is applied, so the next change waits for it.
     cx.last_decision_index = cx.last_index();
     Ok(EnrollmentResponse::Pending)
 }
 
-/// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time.
+/// Closes an admission that is complete, prolongs one whose predecessor is still missing, or logs the cluster time.
 ///
-/// `continuously_active_members` has the members that have answered throughout the last [`retirement_delay`].
+/// `continuously_active_members` are the members that have been active throughout the last [`retirement_delay`].
 pub(super) fn review_enrollment(cx: &mut Context, continuously_active_members: &BTreeSet<NodeId>) {
     if !has_open_enrollment(cx) || !cx.has_applied_voting_decisions() {
         return;
     }
-    let now = cx.cluster_time().elapsed();
-    let logged_time = cx.cluster_state.time().elapsed();
     let membership = cx.membership().expect("only a leader plans a review");
-    let enrollment = cx.cluster_state.enrollment();
-    let is_replacement_settled = |node: NodeId, predecessor: NodeId| {
-        if membership.is_member_or_suspended(predecessor) {
-            continuously_active_members.contains(&predecessor)
-        } else {
-            !has_replicas_to_move(cx, predecessor, node)
-        }
-    };
-    let completed_node = enrollment.admissions.keys().find(|node| {
-        membership.has_known(**node)
-            && enrollment.predecessors(**node).all(|predecessor| is_replacement_settled(**node, predecessor))
-    });
-    // The time is logged at the first expiry, and at least once in each interval.
-    let next_tick_at = enrollment
-        .valid_token_expiries(logged_time)
-        .fold(logged_time.saturating_add(TICK_INTERVAL), Duration::min);
-    let is_unresponsive_member = |predecessor: NodeId| {
-        membership.is_member_or_suspended(predecessor) && !continuously_active_members.contains(&predecessor)
-    };
-    // The admission of a removed node still links its successor to its predecessors.
-    let joining_nodes = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
-    let linked_nodes: BTreeSet<NodeId> =
-        joining_nodes.flat_map(|node| enrollment.predecessors(*node).chain([*node])).collect();
-    let expiring_admission = enrollment.admissions.iter().find(|(node, admission)| {
-        let is_awaited =
-            linked_nodes.contains(node) && enrollment.predecessors(**node).any(is_unresponsive_member);
-        is_awaited && admission.expires_soon(now) && cx.metadata().feature_level() >= ADMISSION_UPDATES
-    });
-    let change = if let Some(node) = completed_node {
-        Change::Close(*node)
-    } else if let Some((node, admission)) = expiring_admission {
-        Change::Amend(*node, admission.joiner.clone())
-    } else if next_tick_at <= now {
+    let change = if let Some(joiner_id) = completed_joiner(cx, membership, continuously_active_members) {
+        Change::Close(joiner_id)
+    } else if let Some(prolongation) = plan_prolongation(cx, membership, continuously_active_members) {
+        prolongation
+    } else if is_tick_due(cx) {
         Change::Tick
     } else {
         return;
@@ -301,27 +299,83 @@ pub(super) fn review_enrollment(cx: &mut Context, continuously_active_members: &
     let _ = append_enrollment_change(cx, change);
 }
 
-/// Returns whether a node has a partition of which no other one is in sync.
+/// Returns a joiner that has become a member, and whose predecessors have all returned, or have left it their replicas.
+fn completed_joiner(
+    cx: &Context,
+    membership: &Membership,
+    continuously_active_members: &BTreeSet<NodeId>,
+) -> Option<NodeId> {
+    let enrollment = cx.cluster_state.enrollment();
+    enrollment.admissions.keys().copied().find(|&joiner_id| {
+        let is_settled = |predecessor: NodeId| {
+            if membership.is_member_or_suspended(predecessor) {
+                continuously_active_members.contains(&predecessor)
+            } else {
+                !has_replicas_to_move(cx, predecessor, joiner_id)
+            }
+        };
+        let has_joined = membership.has_known(joiner_id);
+        has_joined && enrollment.predecessors(joiner_id).all(is_settled)
+    })
+}
+
+/// Returns the change that prolongs an admission that expires soon, although a predecessor has neither left nor returned.
+fn plan_prolongation(
+    cx: &Context,
+    membership: &Membership,
+    continuously_active_members: &BTreeSet<NodeId>,
+) -> Option<Change> {
+    if cx.metadata().feature_level() < ADMISSION_UPDATES {
+        return None;
+    }
+    let now = cx.cluster_time().elapsed();
+    let enrollment = cx.cluster_state.enrollment();
+    let is_unresponsive_member = |predecessor: NodeId| {
+        membership.is_member_or_suspended(predecessor) && !continuously_active_members.contains(&predecessor)
+    };
+    // The admission of a removed joiner is still needed if it links a later joiner to earlier predecessors.
+    let remaining_joiners = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
+    let needed_ids: BTreeSet<NodeId> =
+        remaining_joiners.flat_map(|node| enrollment.predecessors(*node).chain([*node])).collect();
+    for (&joiner_id, admission) in enrollment.admissions.iter() {
+        let awaits_retirement = enrollment.predecessors(joiner_id).any(is_unresponsive_member);
+        if needed_ids.contains(&joiner_id) && awaits_retirement && admission.expires_soon(now) {
+            // An amendment restarts the lifetime, even if it changes nothing else.
+            return Some(Change::Amend(joiner_id, admission.joiner.clone()));
+        }
+    }
+    None
+}
+
+/// Returns whether a token has expired, or [`TICK_INTERVAL`] has passed, since the log last recorded the cluster time.
+fn is_tick_due(cx: &Context) -> bool {
+    let now = cx.cluster_time().elapsed();
+    let logged_time = cx.cluster_state.time().elapsed();
+    let mut token_expiries = cx.cluster_state.enrollment().valid_token_expiries(logged_time);
+    token_expiries.any(|expires_at| expires_at <= now) || logged_time.saturating_add(TICK_INTERVAL) <= now
+}
+
+/// Returns whether a node hosts a partition that has no in-sync replica on any other node.
 pub(super) fn has_last_copy(cx: &Context, node: NodeId) -> bool {
     let mut hosted_partitions =
         cx.metadata().partitions_of(node).filter_map(|id| cx.metadata().partition(id));
     hosted_partitions.any(|partition| partition.in_sync.iter().all(|replica| *replica == node))
 }
 
-/// Returns whether a former member has a replica that its successor can still take over.
+/// Returns whether a predecessor hosts a partition that has a leader to copy from, and of which the joiner has no in-sync replica.
 pub(in crate::node) fn has_replicas_to_move(cx: &Context, predecessor: NodeId, joiner_id: NodeId) -> bool {
     let mut hosted_partitions =
         cx.metadata().partitions_of(predecessor).filter_map(|id| cx.metadata().partition(id));
     hosted_partitions.any(|partition| partition.leader.is_some() && !partition.in_sync.contains(&joiner_id))
 }
 
-/// Returns the members without a vote whose successors are members. Their replicas need not wait for their removal.
+/// Returns the learners that a member replaces. The controller can move their replicas before they are removed.
 pub(in crate::node) fn superseded_learners(cx: &Context) -> BTreeSet<NodeId> {
     let Some(membership) = cx.membership() else { return BTreeSet::new() };
     let enrollment = cx.cluster_state.enrollment();
     let joined_nodes = enrollment.admissions.keys().filter(|node| membership.contains(**node));
-    let replaced_members = joined_nodes.flat_map(|node| enrollment.predecessors(*node));
-    replaced_members.filter(|predecessor| membership.learners().contains(predecessor)).collect()
+    let predecessors = joined_nodes.flat_map(|node| enrollment.predecessors(*node));
+    predecessors.filter(|predecessor| membership.learners().contains(predecessor)).collect()
 }
 
 /// Returns whether the log has a valid token or an open admission.

@@ -21,7 +21,7 @@ use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::Acks;
 use crate::partition::replicas::io::{PartitionRequest, Produce};
 use crate::partition::retention::Retention;
-use crate::raft::Step;
+use crate::raft::{self, Step};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -446,9 +446,12 @@ fn admission_with_a_missing_predecessor_is_prolonged_if_the_feature_level_allows
 fn admission_that_cannot_be_amended_is_repeated_only_with_the_same_predecessor() {
     let node = leader_with_admission(JOIN_TOKENS);
     let former = ReplacedMember { node: id(2), votes: true, rack: None };
-    assert_eq!(preview(&node.core.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
+    assert_eq!(
+        preview_admission(&node.core.cx, &successor_of(2)),
+        Ok(EnrollmentResponse::Preview(Some(former)))
+    );
     let corrected = JoiningNode { replaces: Some(id(1)), ..successor_of(2) };
-    assert_eq!(preview(&node.core.cx, &corrected), Err(JoinRefusal::NotCorrectable(id(3))));
+    assert_eq!(preview_admission(&node.core.cx, &corrected), Err(JoinRefusal::NotCorrectable(id(3))));
 }
 
 #[test]
@@ -477,5 +480,8 @@ fn successor_inherits_the_vote_of_a_promoted_standby() {
     crate::node::membership::join::append_listing_if_changed(&mut node.core.cx, id(2), listing);
     commit(&mut node);
     let former = ReplacedMember { node: id(2), votes: true, rack: None };
-    assert_eq!(preview(&node.core.cx, &successor_of(2)), Ok(EnrollmentResponse::Preview(Some(former))));
+    assert_eq!(
+        preview_admission(&node.core.cx, &successor_of(2)),
+        Ok(EnrollmentResponse::Preview(Some(former)))
+    );
 }
