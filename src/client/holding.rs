@@ -1,15 +1,15 @@
 //! Detects that the key of a lock holder was deleted.
 //!
 //! The key normally lasts as long as its session. However, a client can delete it by mistake, or the cluster
-//! can be restored from a backup that lacks it. Below feature level [`INDEXES`](crate::kv::INDEXES), a plain write also
-//! detaches the key from its session, and the other participants then ignore it.
+//! can be restored from a backup that lacks it. In a cluster below feature level [5](crate::kv::INDEXES), overwriting the key with a
+//! non-ephemeral write also detaches it from its session. The waiters then ignore the key, so it counts as deleted.
 
 use bytes::Bytes;
 
 use super::outcome::{ClientError, decode};
 use super::place::is_queue_entry;
 use super::watch::WatchPosition;
-use crate::application::kv::{Changes, Entry, Page, Query, Range, Refusal, Scan};
+use crate::application::kv::{Changes, Page, Query, Range, Refusal, Scan};
 use crate::base::id::LogIndex;
 
 /// Watches the key of a lock holder, and detects its deletion.
@@ -19,8 +19,9 @@ use crate::base::id::LogIndex;
 #[doc(alias = "LockWatcher")]
 pub struct Holding {
     key: Bytes,
+    /// Fencing token: the log index at which the key was created.
     token: LogIndex,
-    /// `None` if the key has to be read.
+    /// `None` if the changes to watch were compacted, so that the key must be read before the watch can restart.
     watch: Option<WatchPosition>,
 }
 
@@ -41,8 +42,8 @@ impl Holding {
         }
     }
 
-    /// Handles the answer of a node that had applied the log up to `applied`, and returns whether it contained anything
-    /// new.
+    /// Handles the answer of a node that had applied the log up to the index `applied`. Returns `false` if the watch has timed out
+    /// without a change, and `true` otherwise.
     ///
     /// # Errors
     ///
@@ -50,19 +51,18 @@ impl Holding {
     /// decoded.
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
         let Some(watch) = &mut self.watch else {
-            let page: Page = decode(answer)?;
-            let is_own_entry = |entry: &Entry| entry.created == self.token && is_queue_entry(entry);
-            if !page.entries.iter().any(|(_, entry)| is_own_entry(entry)) {
-                return Err(ClientError::LeaseLost);
-            }
-            self.watch = Some(WatchPosition::new(Range::key(self.key.clone()), page.at));
+            self.restart_watch(&decode(answer)?)?;
             return Ok(true);
         };
         match watch.answered(applied, answer) {
             Ok(Changes { changes, .. }) => {
-                let is_still_held =
-                    changes.iter().all(|change| change.after.as_ref().is_some_and(is_queue_entry));
-                if is_still_held { Ok(!changes.is_empty()) } else { Err(ClientError::LeaseLost) }
+                for change in &changes {
+                    let is_still_held = change.after.as_ref().is_some_and(is_queue_entry);
+                    if !is_still_held {
+                        return Err(ClientError::LeaseLost);
+                    }
+                }
+                Ok(!changes.is_empty())
             }
             Err(ClientError::Refused(Refusal::Compacted(_))) => {
                 self.watch = None;
@@ -70,6 +70,17 @@ impl Holding {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Restarts the watch after the key was read into `page`, unless the key is gone or was created again.
+    fn restart_watch(&mut self, page: &Page) -> Result<(), ClientError> {
+        let is_still_held =
+            page.entries.iter().any(|(_, entry)| entry.created == self.token && is_queue_entry(entry));
+        if !is_still_held {
+            return Err(ClientError::LeaseLost);
+        }
+        self.watch = Some(WatchPosition::new(Range::key(self.key.clone()), page.at));
+        Ok(())
     }
 }
 

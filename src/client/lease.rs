@@ -14,6 +14,8 @@ use core::time::Duration;
 use crate::base::time::Instant;
 use crate::cluster_state::session::LIFETIMES;
 
+/// Number of lifetimes without a renewal after which a session has certainly expired.
+const LIFETIMES_UNTIL_CERTAIN_EXPIRY: u32 = 2;
 /// Number of renewals in one lifetime. A renewal without an answer is sent again after the same interval.
 const RENEWALS_PER_LIFETIME: u32 = 4;
 
@@ -25,7 +27,7 @@ const RENEWALS_PER_LIFETIME: u32 = 4;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LeaseTime {
     lifetime: Duration,
-    /// Time at which the last command was sent that was answered.
+    /// Time at which the last acknowledged command was sent. Every command renews the session.
     renewed_at: Instant,
     is_lost: bool,
 }
@@ -45,7 +47,7 @@ impl LeaseTime {
         if self.is_lost {
             return None;
         }
-        // The last 10% of the lifetime allow for clock drift.
+        // Only 90% of the lifetime count. The rest is a margin for clock drift.
         Some(self.renewed_at + self.lifetime / 10 * 9)
     }
 
@@ -64,15 +66,18 @@ impl LeaseTime {
     /// Records that a command that was sent at `sent_at` was acknowledged at `now`. A lease that was lost in the meantime
     /// stays lost, because the application has stopped its work.
     pub(super) fn record_renewal(&mut self, sent_at: Instant, now: Instant) {
-        if self.until().is_none_or(|until| until <= now) {
+        if let Some(valid_until) = self.until()
+            && valid_until <= now
+        {
             self.is_lost = true;
         }
+        // Commands can be acknowledged out of order.
         self.renewed_at = self.renewed_at.max(sent_at);
     }
 
-    /// Returns whether the session was not used for so long that it has certainly ended.
+    /// Returns whether the session was not renewed for so long that the cluster has certainly expired it.
     pub(crate) fn has_certainly_expired(&self, now: Instant) -> bool {
-        now >= self.renewed_at + self.lifetime * 2
+        now >= self.renewed_at + self.lifetime * LIFETIMES_UNTIL_CERTAIN_EXPIRY
     }
 
     /// Records that the session has ended.

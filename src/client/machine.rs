@@ -18,8 +18,8 @@ use crate::base::time::Instant;
 use crate::cluster_state::session::{Proposal, Ticket};
 use crate::node::{Reply, Request};
 
-/// Time without an answer after which a request is also sent to another node. It exceeds the 5 s for which a node holds a
-/// query, and doubles with each silent attempt.
+/// Time without an answer after which a request is also sent to another node. It exceeds the 5 s for which a node may
+/// delay its answer to a watch, and doubles with each attempt that times out.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// An input of a [`ClientMachine`]: a request from the application, or a result from the transport.
@@ -111,7 +111,7 @@ pub enum ClientOutput {
 /// `examples/own_loop.rs` is a complete example.
 ///
 /// For each `Send` output, send the request and report the outcome of the attempt with `Answered`. `OpaqueRequest` and
-/// `OpaqueReply` convert from and to its types.
+/// `OpaqueReply` are the node's forms of [`Request`] and [`Reply`], and convert from and to them.
 ///
 /// | Outcome | When to report it |
 /// |---|---|
@@ -124,7 +124,7 @@ pub enum ClientOutput {
 /// If in doubt, report `Lost`. Reporting `NotSent` for a request that did arrive can apply a command twice.
 ///
 /// If a node is silent for 6 s, or during a renewal for a quarter of the session's lifetime, the client also tries another one,
-/// and takes the first answer. That time doubles with each silent attempt. This applies to reads and to sessions. Any other
+/// and takes the first answer. That time doubles with each timeout. This applies to reads and to the requests of sessions. Any other
 /// request waits until its deadline, or until the transport reports a broken connection, because a late copy of it could undo a
 /// later change.
 #[derive(Clone, Debug)]
@@ -136,17 +136,18 @@ pub struct ClientMachine {
     requests: SortedMap<u64, PendingRequest>,
     /// The timer of each request, with its ID: its next retry, the timeout of its attempt, or its deadline.
     timers: BTreeSet<(Instant, u64)>,
-    /// Sessions that this client has opened and that may be open.
+    /// Sessions that this client has opened and that may still be open, by session ID.
     sessions: SortedMap<LogIndex, SessionState>,
-    /// Sessions in which a waiting command may get a sequence number now.
+    /// Sessions that have changed, so that a waiting command may now get a sequence number, or the session may be removed.
     sessions_to_check: BTreeSet<LogIndex>,
     outputs: VecDeque<ClientOutput>,
 }
 
 #[derive(Clone, Debug)]
 struct SessionState {
+    /// The sequence numbers of the session's commands, and the timing of its lease.
     numbers: Numbers,
-    /// Commands that wait for a number, in the order in which they came.
+    /// Requests whose commands wait for a sequence number, in the order of their arrival.
     waiting_request_ids: VecDeque<u64>,
 }
 
@@ -154,10 +155,10 @@ struct SessionState {
 #[derive(Clone, Debug)]
 struct PendingRequest {
     kind: RequestKind,
-    /// Retry state.
+    /// Retry state, which chooses the node for each attempt.
     call: Call,
-    /// Number of the last attempt, or 0 before the first.
-    attempt: u64,
+    /// Number of attempts so far. Attempts are numbered from 1, so it also identifies the last one.
+    attempt_count: u64,
     /// Address of the node that got the last attempt, while that attempt may still be answered.
     sent_to: Option<PeerName>,
     /// Earlier attempts that may still be answered.
@@ -170,18 +171,20 @@ struct PendingRequest {
 #[derive(Clone, Debug)]
 struct TimedOutAttempt {
     /// Number of the attempt within its request.
-    number: u64,
-    to: PeerName,
-    attempt_started_at: Instant,
+    attempt: u64,
+    sent_to: PeerName,
+    started_at: Instant,
 }
 
 #[derive(Clone, Debug)]
 enum RequestKind {
+    /// A request that is sent as it is.
     Standalone(Request),
+    /// A command that is applied exactly once, under a sequence number of its session.
     InSession {
         session: LogIndex,
         command: Bytes,
-        /// Sequence number, or `None` while the command waits for one.
+        /// `None` while the command waits for one.
         sequence_number: Option<u64>,
         /// Whether the command is retried under a new sequence number.
         is_retry: bool,
@@ -207,7 +210,7 @@ impl ClientMachine {
     /// Returns the state of a session that this client has opened, or `None` if it has ended.
     #[must_use]
     pub fn session(&self, session: LogIndex) -> Option<&Numbers> {
-        self.sessions.get(&session).map(|session| &session.numbers)
+        self.sessions.get(&session).map(|session_state| &session_state.numbers)
     }
 
     fn add_request(&mut self, id: u64, kind: RequestKind, request: &Request, deadline: Instant) {
@@ -215,7 +218,7 @@ impl ClientMachine {
         let pending = PendingRequest {
             kind,
             call,
-            attempt: 0,
+            attempt_count: 0,
             sent_to: None,
             timed_out_attempts: Vec::new(),
             timer_at: deadline,
@@ -224,8 +227,10 @@ impl ClientMachine {
         self.requests.insert(id, pending);
     }
 
-    /// Begins a command in a session. `sequence_number` is the reserved sequence number of a renewal or of the session's end. With `None`,
-    /// the command waits until it is assigned one.
+    /// Begins a command in a session.
+    ///
+    /// A renewal and the end of a session have a reserved `sequence_number`, and are sent immediately. Any other command passes
+    /// `None`, and waits until it is assigned one.
     fn begin_command(
         &mut self,
         id: u64,
@@ -235,20 +240,18 @@ impl ClientMachine {
         deadline: Instant,
     ) {
         if let Err(length_error) = check_length(&command) {
-            return self.outputs.push_back(ClientOutput::Done { id, result: Err(length_error) });
+            return self.complete(id, Err(length_error));
         }
         let Some(session_state) = self.sessions.get_mut(&session) else {
-            return self
-                .outputs
-                .push_back(ClientOutput::Done { id, result: Err(ClientError::SessionExpired) });
+            return self.complete(id, Err(ClientError::SessionExpired));
         };
         // This request only initializes the retry state, and is never sent. `send` builds the real one for each attempt.
         let placeholder_request = Request::Propose(Proposal::Once {
             ticket: session_state.numbers.ticket(Numbers::RENEWAL),
             command: Bytes::new(),
         });
-        let has_number = sequence_number.is_some();
-        if !has_number {
+        let must_wait = sequence_number.is_none();
+        if must_wait {
             session_state.waiting_request_ids.push_back(id);
             self.sessions_to_check.insert(session);
         }
@@ -258,12 +261,12 @@ impl ClientMachine {
             &placeholder_request,
             deadline,
         );
-        if has_number {
+        if !must_wait {
             self.send(id);
         }
     }
 
-    /// Sends the commands that can get a number now.
+    /// Sends the waiting commands that can get a sequence number now, and removes the sessions that have ended and are idle.
     fn assign_sequence_numbers(&mut self) {
         while let Some(session) = self.sessions_to_check.pop_first() {
             let Some(session_state) = self.sessions.get_mut(&session) else { continue };
@@ -282,18 +285,19 @@ impl ClientMachine {
             match session_state.numbers.begin(*is_retry) {
                 // The command must wait until another one has ended.
                 Ok(None) => continue,
-                Ok(assigned_number) => {
-                    *sequence_number = assigned_number;
+                Ok(Some(assigned_number)) => {
+                    *sequence_number = Some(assigned_number);
                     session_state.waiting_request_ids.pop_front();
                     self.send(id);
                 }
                 Err(error) => self.complete(id, Err(error)),
             }
+            // The next waiting command may get a sequence number, too.
             self.sessions_to_check.insert(session);
         }
     }
 
-    /// Sends a request, or ends it if its time is over.
+    /// Begins the next attempt of a request, or fails the request if its deadline has passed.
     fn send(&mut self, id: u64) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
         let to = match pending.call.begin(self.now, &mut self.nodes) {
@@ -306,24 +310,24 @@ impl ClientMachine {
                 let Some(session_state) = self.sessions.get(session) else {
                     return self.complete(id, Err(ClientError::SessionExpired));
                 };
-                let ticket = session_state.numbers.ticket(sequence_number.unwrap_or(Numbers::RENEWAL));
+                let sequence_number = sequence_number.expect("only a command with a sequence number is sent");
+                let ticket = session_state.numbers.ticket(sequence_number);
                 Request::Propose(Proposal::Once { ticket, command: command.clone() })
             }
         };
-        pending.attempt += 1;
+        pending.attempt_count += 1;
         pending.sent_to = Some(to.clone());
-        let attempt = pending.attempt;
+        let attempt = pending.attempt_count;
         let deadline = pending.call.deadline();
+        let mut timeout = ATTEMPT_TIMEOUT;
         // A renewal times out sooner, so that another node can still be tried before the lease expires.
-        let first_timeout = match &pending.kind {
-            RequestKind::InSession { session, sequence_number: Some(Numbers::RENEWAL), .. } => {
-                self.sessions.get(session).map_or(ATTEMPT_TIMEOUT, |session_state| {
-                    session_state.numbers.time().patience().min(ATTEMPT_TIMEOUT)
-                })
-            }
-            RequestKind::InSession { .. } | RequestKind::Standalone(_) => ATTEMPT_TIMEOUT,
-        };
-        let mut timeout = first_timeout;
+        if let RequestKind::InSession { session, sequence_number: Some(Numbers::RENEWAL), .. } = &pending.kind
+            && let Some(session_state) = self.sessions.get(session)
+        {
+            let renewal_timeout = session_state.numbers.time().patience();
+            timeout = timeout.min(renewal_timeout);
+        }
+        // The timeout doubles for each earlier attempt that has timed out.
         for _ in &pending.timed_out_attempts {
             timeout = timeout.saturating_mul(2);
         }
@@ -332,7 +336,8 @@ impl ClientMachine {
         let may_hedge = pending.call.is_read()
             || matches!(request, Request::Propose(Proposal::Once { .. } | Proposal::Open { .. }));
         let hedges_before_deadline = may_hedge && timeout < deadline.saturating_since(self.now);
-        self.set_timer(id, if hedges_before_deadline { self.now + timeout } else { deadline });
+        let timer_at = if hedges_before_deadline { self.now + timeout } else { deadline };
+        self.set_timer(id, timer_at);
         self.outputs.push_back(ClientOutput::Send { id, attempt, to, request });
     }
 
@@ -345,19 +350,21 @@ impl ClientMachine {
 
     fn on_attempt_outcome(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
         let Some(pending) = self.requests.get_mut(&id) else { return };
-        // The address of the attempt, or `None` if its outcome is to be ignored.
-        let address = match pending.timed_out_attempts.iter().find(|silent| silent.number == attempt) {
-            // A silent attempt was counted as failed when it timed out, so only a late success matters.
-            Some(_) if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) => None,
-            Some(silent) => {
-                pending.sent_to = None;
-                pending.call.resume_attempt(silent.attempt_started_at);
-                Some(silent.to.clone())
+        if let Some(timed_out) =
+            pending.timed_out_attempts.iter().find(|timed_out| timed_out.attempt == attempt)
+        {
+            // The attempt was counted as failed when it timed out, so only a late success matters.
+            if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) {
+                return;
             }
-            None if pending.attempt == attempt => pending.sent_to.take(),
-            None => None,
-        };
-        if let Some(address) = address {
+            // The late reply takes the place of the attempt in flight.
+            pending.sent_to = None;
+            pending.call.resume_attempt(timed_out.started_at);
+            let address = timed_out.sent_to.clone();
+            self.end_attempt(id, &address, outcome);
+        } else if attempt == pending.attempt_count
+            && let Some(address) = pending.sent_to.take()
+        {
             self.end_attempt(id, &address, outcome);
         }
     }
@@ -368,13 +375,14 @@ impl ClientMachine {
             Next::Done(result) => self.on_result(id, result),
             Next::AtOnce => self.send(id),
             Next::Pause => {
-                let retry_at = self.now + Call::pause(&mut self.backoff_rng);
-                let at = retry_at.min(pending.call.deadline());
-                self.set_timer(id, at);
+                let backoff = Call::pause(&mut self.backoff_rng);
+                let timer_at = pending.call.deadline().min(self.now + backoff);
+                self.set_timer(id, timer_at);
             }
         }
     }
 
+    /// Handles the result of a request's last attempt, and updates the session that the request opens or belongs to.
     fn on_result(&mut self, id: u64, result: Result<Reply, ClientError>) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
         // If the command is retried under a new sequence number, late answers for the old number must not count.
@@ -385,23 +393,26 @@ impl ClientMachine {
                 Ok(Reply::Opened { session }),
             ) => {
                 let lease_time = LeaseTime::new(*lifetime, pending.call.attempt_started_at());
-                let session_state = SessionState {
+                let new_session_state = SessionState {
                     numbers: Numbers::new(session, lease_time),
                     waiting_request_ids: VecDeque::new(),
                 };
+                // Forget the sessions that the application has abandoned, so that the map stays bounded.
                 self.sessions
                     .retain(|_, session_state| !session_state.numbers.time().has_certainly_expired(self.now));
-                self.sessions.insert(session, session_state);
+                self.sessions.insert(session, new_session_state);
                 self.complete(id, Ok(Reply::Opened { session }));
             }
             (RequestKind::Standalone(Request::Propose(Proposal::Open { .. })), Ok(Reply::Expired)) => {
+                // The cluster replies with `Expired` if it has no room for another session.
                 self.complete(id, Err(ClientError::TooManySessions));
             }
             (RequestKind::InSession { session, sequence_number, is_retry, .. }, Ok(reply)) => {
                 let Some(session_state) = self.sessions.get_mut(session) else {
                     return self.complete(id, Err(ClientError::SessionExpired));
                 };
-                let used_sequence_number = sequence_number.unwrap_or(Numbers::RENEWAL);
+                let used_sequence_number =
+                    sequence_number.expect("a command that was sent has a sequence number");
                 match session_state.numbers.answered(self.now, used_sequence_number, reply, &pending.call) {
                     Ok(Some(reply)) => self.complete(id, Ok(reply)),
                     Err(error) => self.complete(id, Err(error)),
@@ -412,6 +423,7 @@ impl ClientMachine {
                         self.sessions_to_check.insert(*session);
                         *sequence_number = None;
                         *is_retry = true;
+                        // While the command waits, only its deadline needs a timer.
                         let deadline = pending.call.deadline();
                         self.set_timer(id, deadline);
                     }
@@ -465,10 +477,12 @@ impl Machine for ClientMachine {
                 self.send(id);
             }
             ClientInput::Execute { id, session, command, until } => {
+                // An empty command renews the session.
                 let sequence_number = command.is_empty().then_some(Numbers::RENEWAL);
                 self.begin_command(id, session, command, sequence_number, until);
             }
             ClientInput::End { id, session, until } => {
+                // A session is ended by an empty command with a reserved sequence number.
                 self.begin_command(id, session, Bytes::new(), Some(Ticket::END), until);
             }
             ClientInput::Cancel { id } => self.remove_request(id),
@@ -483,14 +497,14 @@ impl Machine for ClientMachine {
             && at <= now
         {
             let pending = self.requests.get_mut(&id).expect("a timer is removed with its request");
-            if let Some(to) = pending.sent_to.take() {
+            if let Some(address) = pending.sent_to.take() {
                 // The attempt in flight has timed out.
                 pending.timed_out_attempts.push(TimedOutAttempt {
-                    number: pending.attempt,
-                    to: to.clone(),
-                    attempt_started_at: pending.call.attempt_started_at(),
+                    attempt: pending.attempt_count,
+                    sent_to: address.clone(),
+                    started_at: pending.call.attempt_started_at(),
                 });
-                self.end_attempt(id, &to, Err(Failure::Lost("no answer in time".to_owned())));
+                self.end_attempt(id, &address, Err(Failure::Lost("no answer in time".to_owned())));
             } else {
                 // The backoff has ended, or the deadline has passed, in which case `send` fails the request.
                 self.send(id);

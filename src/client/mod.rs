@@ -53,7 +53,7 @@ pub use self::place::RECIPE_PREFIX;
 pub use self::position::{Discontinuity, RecordPosition};
 pub use self::reader::{Consumed, StartAt};
 
-// These are documented in `proto::client`.
+// The sans-IO types are hidden here, because `proto::client` re-exports and documents them.
 #[cfg_attr(doc, doc(hidden))]
 pub use self::{
     call::{Call, Failure, Next},

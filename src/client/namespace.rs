@@ -15,28 +15,34 @@ impl Namespace {
         Namespace(prefix.into())
     }
 
-    /// Returns a nested namespace, whose prefix is this one followed by `prefix`.
+    fn prefix(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns a nested namespace, whose prefix is that of this namespace followed by `prefix`.
     #[must_use]
     pub fn within(&self, prefix: &str) -> Namespace {
-        Namespace(format!("{}{prefix}", self.0))
+        Namespace(format!("{}{prefix}", self.prefix()))
     }
 
     /// Adds the prefix to the name of a lock, an election, a service or a consumer group.
     #[must_use]
     pub fn name(&self, name: &str) -> String {
-        format!("{}{name}", self.0)
+        format!("{}{name}", self.prefix())
     }
 
     /// Adds the prefix to a key.
     #[must_use]
     pub fn key(&self, key: Bytes) -> Bytes {
-        if self.0.is_empty() { key } else { [self.0.as_bytes(), &key[..]].concat().into() }
+        let prefix = self.prefix().as_bytes();
+        if prefix.is_empty() { key } else { [prefix, &key[..]].concat().into() }
     }
 
     /// Adds the prefix to a range.
     #[must_use]
     pub fn range(&self, range: Range) -> Range {
-        if self.0.is_empty() { range } else { range.within(self.0.as_bytes()) }
+        let prefix = self.prefix().as_bytes();
+        if prefix.is_empty() { range } else { range.within(prefix) }
     }
 
     /// Adds the prefix to the range of a scan.
@@ -48,7 +54,7 @@ impl Namespace {
     /// Adds the prefix to all keys and ranges of a transaction.
     #[must_use]
     pub fn transaction(&self, transaction: Transaction) -> Transaction {
-        let operation = |operation| match operation {
+        let prefix_operation = |operation| match operation {
             Operation::Put { key, value, is_held } => Operation::Put { key: self.key(key), value, is_held },
             Operation::Delete(range) => Operation::Delete(self.range(range)),
             Operation::Scan(scan) => Operation::Scan(self.scan(scan)),
@@ -56,21 +62,15 @@ impl Namespace {
         let Transaction { conditions, then, otherwise } = transaction;
         Transaction {
             conditions: conditions.into_iter().map(|(key, test)| (self.key(key), test)).collect(),
-            then: then.into_iter().map(operation).collect(),
-            otherwise: otherwise.into_iter().map(operation).collect(),
+            then: then.into_iter().map(prefix_operation).collect(),
+            otherwise: otherwise.into_iter().map(prefix_operation).collect(),
         }
-    }
-
-    fn strip_prefix(&self, key: &mut Bytes) {
-        *key = key.slice(self.0.len().min(key.len())..);
     }
 
     /// Removes the prefix from the keys of a page.
     #[must_use]
     pub fn page(&self, mut page: Page) -> Page {
-        for key in page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next) {
-            self.strip_prefix(key);
-        }
+        self.strip_prefix_in_page(&mut page);
         page
     }
 
@@ -79,9 +79,7 @@ impl Namespace {
     pub fn transacted(&self, mut transacted: Transacted) -> Transacted {
         for outcome in &mut transacted.outcomes {
             if let Outcome::Scanned(page) = outcome {
-                for key in page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next) {
-                    self.strip_prefix(key);
-                }
+                self.strip_prefix_in_page(page);
             }
         }
         transacted
@@ -94,6 +92,21 @@ impl Namespace {
             self.strip_prefix(&mut change.key);
         }
         changes
+    }
+
+    fn strip_prefix_in_page(&self, page: &mut Page) {
+        for (key, _) in &mut page.entries {
+            self.strip_prefix(key);
+        }
+        if let Some(next_key) = &mut page.next {
+            self.strip_prefix(next_key);
+        }
+    }
+
+    fn strip_prefix(&self, key: &mut Bytes) {
+        // Every key in an answer should start with the prefix, but a shorter one must not cause a panic.
+        let prefix_length = self.prefix().len().min(key.len());
+        *key = key.slice(prefix_length..);
     }
 }
 

@@ -11,10 +11,10 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::{Members, Rejection};
 
-/// Time for which the node in the process of the client gets no queries after it could not answer one.
+/// Time for which the *local* node, which runs in the client's process, gets no queries after it has failed to answer one.
 const LOCAL_BACKOFF: Duration = Duration::from_secs(5);
 
-/// Time for which a node that could not be reached is tried only after all others.
+/// Time for which a node that could not be reached is *avoided*: it is tried only if no other node is usable.
 const AVOID_TIME: Duration = Duration::from_secs(5);
 
 /// Time for which redirects to a node that could not be reached are ignored. The redirecting node has not noticed yet
@@ -31,11 +31,11 @@ const REDIRECT_IGNORE_TIME: Duration = Duration::from_secs(1);
 pub struct Nodes {
     /// The configured addresses, followed by those of the other members.
     addresses: Vec<PeerName>,
-    /// Number of configured addresses.
+    /// Number of configured addresses at the start of `addresses`.
     configured_count: usize,
-    /// Addresses of the members, once they are known.
-    members: Vec<PeerName>,
-    /// Node in the process of the client.
+    /// Addresses of the cluster's members. Empty until they are known.
+    member_addresses: Vec<PeerName>,
+    /// Address of the local node, if there is one.
     local_address: Option<PeerName>,
     /// Time from which the local node gets queries again, after it could not answer one.
     local_retry_at: Instant,
@@ -43,11 +43,11 @@ pub struct Nodes {
     preferred: Option<PeerName>,
     /// Index of the next address to try while no node is preferred.
     next_index: usize,
-    /// Time until which each node that could not be reached is avoided.
-    avoided_until: SortedMap<PeerName, Instant>,
-    /// Nodes that were last avoided because they refused the client's certificate. Only those that are still avoided count.
+    /// Time of the last failure of each avoided node. Entries older than [`AVOID_TIME`] are removed lazily.
+    avoided_since: SortedMap<PeerName, Instant>,
+    /// Nodes whose last failure was a refusal of the client's certificate. Those that are no longer avoided are removed lazily.
     refusing_certificate: BTreeSet<PeerName>,
-    /// Nodes whose last answer was that they have halted or have no cluster.
+    /// Nodes whose last answer was that they have halted or have not joined a cluster yet.
     out_of_service: BTreeSet<PeerName>,
 }
 
@@ -58,12 +58,12 @@ impl Nodes {
         Nodes {
             configured_count: addresses.len(),
             addresses,
-            members: Vec::new(),
+            member_addresses: Vec::new(),
             local_address: None,
             local_retry_at: Instant::ORIGIN,
             preferred: None,
             next_index: 0,
-            avoided_until: SortedMap::new(),
+            avoided_since: SortedMap::new(),
             refusing_certificate: BTreeSet::new(),
             out_of_service: BTreeSet::new(),
         }
@@ -74,8 +74,8 @@ impl Nodes {
     /// [`Call`](super::Call) does this with each answer to [`Request::Members`](crate::node::Request::Members).
     pub fn set_members(&mut self, members: &Members) {
         self.addresses.truncate(self.configured_count);
-        self.members = members.members.iter().filter_map(|member| member.address.clone()).collect();
-        for address in &self.members {
+        self.member_addresses = members.members.iter().filter_map(|member| member.address.clone()).collect();
+        for address in &self.member_addresses {
             if !self.addresses.contains(address) {
                 self.addresses.push(address.clone());
             }
@@ -83,19 +83,19 @@ impl Nodes {
         self.out_of_service.retain(|address| self.addresses.contains(address));
     }
 
-    /// Sets the node that runs in the client's process.
+    /// Sets the local node, which runs in the client's process.
     ///
     /// It gets the first attempt of each query, because any node can answer queries.
     pub fn set_own(&mut self, address: PeerName) {
         self.local_address = Some(address);
     }
 
-    /// Returns the node in the process of the client, unless it could not answer a short time ago.
+    /// Returns the address of the local node, unless there is none or it has failed within [`LOCAL_BACKOFF`].
     pub(super) fn local_address(&self, now: Instant) -> Option<PeerName> {
         if now >= self.local_retry_at { self.local_address.clone() } else { None }
     }
 
-    /// Sends queries elsewhere for some time: the node in the process of the client has lost the cluster.
+    /// Sends queries to other nodes for [`LOCAL_BACKOFF`], because the local node has failed to answer one.
     pub(super) fn avoid_local(&mut self, now: Instant) {
         self.local_retry_at = now + LOCAL_BACKOFF;
     }
@@ -105,7 +105,7 @@ impl Nodes {
         self.preferred = address;
     }
 
-    /// Returns the number of addresses.
+    /// Returns the number of known addresses, configured and learned.
     pub(super) fn address_count(&self) -> usize {
         self.addresses.len()
     }
@@ -113,69 +113,77 @@ impl Nodes {
     /// Returns whether `predicate` holds for a majority of all addresses, or of the members' addresses. The second case
     /// allows for configured addresses that are out of date.
     pub(crate) fn is_majority(&self, predicate: impl Fn(&PeerName) -> bool) -> bool {
-        let holds_for_most = |addresses: &[PeerName]| {
-            addresses.iter().filter(|address| predicate(address)).count() * 2 > addresses.len()
+        let holds_for_majority = |addresses: &[PeerName]| {
+            let matching_count = addresses.iter().filter(|address| predicate(address)).count();
+            matching_count > addresses.len() / 2
         };
-        holds_for_most(&self.addresses) || holds_for_most(&self.members)
+        holds_for_majority(&self.addresses) || holds_for_majority(&self.member_addresses)
     }
 
-    /// Returns the preferred node, or the next one that did not fail a short time ago, or else the next one.
+    /// Returns the preferred node, or else the next node in round-robin order. Returns `None` if there are no addresses.
     ///
-    /// No node is avoided while all others are out of service.
+    /// Avoided nodes are skipped, unless every node is avoided or out of service.
     pub(super) fn choose(&mut self, now: Instant) -> Option<PeerName> {
         if let Some(preferred) = &self.preferred {
             return Some(preferred.clone());
         }
-        self.avoided_until.retain(|_, until| *until > now);
-        let address_count = self.addresses.len();
-        let mut indexes = (0..address_count).map(|step| self.next_index.wrapping_add(step) % address_count);
-        let may_serve =
-            |address| !self.avoided_until.contains_key(address) && !self.out_of_service.contains(address);
-        let has_alternative = self.addresses.iter().any(may_serve);
-        let is_avoided =
-            |index: &usize| has_alternative && self.avoided_until.contains_key(&self.addresses[*index]);
-        let index = indexes.find(|index| !is_avoided(index))?;
-        self.next_index = index + 1;
-        Some(self.addresses[index].clone())
+        self.avoided_since.retain(|_, failed_at| now < *failed_at + AVOID_TIME);
+        let is_avoided = |address: &PeerName| self.avoided_since.contains_key(address);
+        let has_usable_node = self
+            .addresses
+            .iter()
+            .any(|address| !is_avoided(address) && !self.out_of_service.contains(address));
+        for skipped_count in 0..self.addresses.len() {
+            let index = (self.next_index + skipped_count) % self.addresses.len();
+            let address = &self.addresses[index];
+            if has_usable_node && is_avoided(address) {
+                continue;
+            }
+            self.next_index = index + 1;
+            return Some(address.clone());
+        }
+        None
     }
 
     /// Avoids a node that could not be reached.
     pub(super) fn avoid(&mut self, now: Instant, address: &PeerName) {
         self.preferred = None;
-        self.avoided_until.insert(address.clone(), now + AVOID_TIME);
+        self.avoided_since.insert(address.clone(), now);
         self.refusing_certificate.remove(address);
     }
 
-    /// Avoids a node that has refused the client's certificate. Once most nodes have, none of them is avoided.
+    /// Avoids a node that has refused the client's certificate, unless a majority of the nodes has refused it.
     ///
-    /// Concurrent requests skip the nodes that have refused one of them, so no single request may see that majority.
+    /// A request fails with a denial only once it has itself been refused by a majority. That might never happen if it skipped the
+    /// nodes that have refused concurrent requests.
     pub(super) fn avoid_refusing(&mut self, now: Instant, address: &PeerName) {
         self.avoid(now, address);
         self.refusing_certificate.insert(address.clone());
-        self.refusing_certificate
-            .retain(|address| self.avoided_until.get(address).is_some_and(|until| *until > now));
-        if self.is_majority(|address| self.refusing_certificate.contains(address)) {
-            self.avoided_until.retain(|address, _| !self.refusing_certificate.contains(address));
+        let is_still_avoided = |node: &PeerName| {
+            self.avoided_since.get(node).is_some_and(|failed_at| now < *failed_at + AVOID_TIME)
+        };
+        self.refusing_certificate.retain(is_still_avoided);
+        if self.is_majority(|node| self.refusing_certificate.contains(node)) {
+            self.avoided_since.retain(|node, _| !self.refusing_certificate.contains(node));
         }
     }
 
-    /// Stops avoiding a node.
     pub(super) fn stop_avoiding(&mut self, address: &PeerName) {
-        self.avoided_until.remove(address);
+        self.avoided_since.remove(address);
     }
 
-    /// Sticks to a node that has answered.
+    /// Prefers a node that has answered, and forgets its failures.
     pub(super) fn stick_to(&mut self, address: &PeerName) {
-        if !self.avoided_until.is_empty() {
-            self.avoided_until.remove(address);
-        }
+        self.avoided_since.remove(address);
         self.out_of_service.remove(address);
         if self.preferred.as_ref() != Some(address) {
             self.preferred = Some(address.clone());
         }
     }
 
-    /// Follows the hint of a rejection by the node at `sent_to`. Returns whether another attempt can succeed.
+    /// Updates the preferred node after the node at `sent_to` has rejected a request. Returns whether another attempt can succeed.
+    ///
+    /// `is_proposal` says whether the request is a proposal, which only the leader accepts.
     pub(super) fn follow_rejection(
         &mut self,
         now: Instant,
@@ -189,24 +197,24 @@ impl Nodes {
             self.out_of_service.remove(sent_to);
         }
         match rejection {
-            Rejection::NotLeader { address, .. } => {
+            Rejection::NotLeader { address: leader_address, .. } => {
                 let has_just_failed = |leader: &PeerName| {
-                    // The node failed at `until - AVOID_TIME`. This tests `failed_at + REDIRECT_IGNORE_TIME > now`.
-                    self.avoided_until
+                    self.avoided_since
                         .get(leader)
-                        .is_some_and(|until| *until + REDIRECT_IGNORE_TIME > now + AVOID_TIME)
+                        .is_some_and(|failed_at| now < *failed_at + REDIRECT_IGNORE_TIME)
                 };
                 // A redirect to the address that has just rejected the request does not help.
-                self.preferred = match address {
+                self.preferred = match leader_address {
                     Some(leader) if leader != sent_to && !has_just_failed(leader) => Some(leader.clone()),
                     Some(_) | None => None,
                 };
             }
-            // A node that is cut off from the others cannot confirm reads, and another one can.
+            // This node cannot serve, but another one may. `Unconfirmed` comes from a node that is cut off and cannot confirm reads.
             Rejection::NotFormed | Rejection::Halted | Rejection::Unconfirmed => self.preferred = None,
-            // All nodes answer reads, and only the leader takes commands.
+            // Another node can answer a read, but a proposal has to be retried at the same leader.
             Rejection::Busy if !is_proposal => self.preferred = None,
             Rejection::Busy | Rejection::HandingOver => {}
+            // These rejections are final.
             Rejection::TooLarge { .. }
             | Rejection::Empty
             | Rejection::Forbidden

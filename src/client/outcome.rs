@@ -11,13 +11,15 @@ use crate::node::Rejection;
 use crate::raft::Position;
 use crate::wire::REQUEST_BYTES_MAX;
 
+/// Bytes of a request that are reserved for the fields around its command.
+const REQUEST_OVERHEAD_BYTES: usize = 1024;
 /// Maximum length of a command that fits into a request, in bytes. Nodes may have a lower limit.
-const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX - 1024;
+const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX - REQUEST_OVERHEAD_BYTES;
 
 /// A command that was committed and applied, with its answer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Committed {
-    /// Position of the command in the log.
+    /// Position of the command in the Raft log.
     pub at: Position,
     /// Answer of the state machine.
     pub answer: Bytes,
@@ -106,7 +108,9 @@ pub enum ClientError {
     #[error("timed out waiting for the lock, election, permit or barrier")]
     #[doc(alias = "LockTimeout")]
     NotFree,
-    /// The cluster's session table is full, or this client has its quota. Share one lease among many locks, and end unused sessions.
+    /// The cluster's session table is full, or this client has reached its quota of sessions.
+    ///
+    /// Share one lease among many locks, and end unused sessions.
     #[error(
         "the cluster or this client has too many sessions to open another one; share leases, or end those that are not needed: see `session list`"
     )]
@@ -135,29 +139,35 @@ impl ClientError {
     /// `docs/operate/access.md#when-access-changes`.
     ///
     /// One node may have a wrong clock or an outdated policy. A client therefore reports a refused certificate only if
-    /// most nodes refuse it, or if all that it asks know of its revocation, apart from nodes that have halted or not
-    /// joined yet. Until it has learned the members, each address in its file counts as a node. It dials each refusing
-    /// node once a second.
+    /// a majority of the nodes refuses it, or if every node that it asks reports it as revoked, apart from nodes that have
+    /// halted or not joined yet. Until the client has learned the members, each configured address counts as a node. The
+    /// client reconnects to each refusing node once a second.
     ///
-    /// | Part of the client | Without access | When the access returns, or the file is renewed |
+    /// | Part of the client | Without access | When the access returns, or the certificate is renewed |
     /// |---|---|---|
-    /// | a call | It is denied. A write that was in flight can end with an unknown outcome. | The next call succeeds, unless its timeout ends before the next dial. |
+    /// | a call | It is denied. A write that was in flight can end with an unknown outcome. | The next call succeeds, unless its timeout ends before the client reconnects. |
     /// | a watch or a consumer | `next` is denied. `kv watch` and `consume --follow` say so, and wait. | It continues where it stopped. |
     /// | a held lock | Its guard reports it as lost, and `lock` stops its command. A holder that may still read the lock keeps it, but cannot release it. | A lost lock stays lost. |
     /// | a dropped guard or lease | Its release is retried until the session expires. | It is released. |
     ///
-    /// A change that leaves a client the permissions that it uses does not disturb it. An idle watch learns of a change
-    /// within 5 s. Handshakes with an unknown CA count against a limit for each host, so stop or renew such clients:
-    /// more than ten delay new connections of the others there.
+    /// A change of the access policy does not disturb a client that keeps the permissions that it uses. An idle watch learns
+    /// of a change within 5 s.
+    ///
+    /// Handshakes with an unknown CA count against a limit for each host, so stop such clients or renew their certificates:
+    /// more than ten of them delay new connections of the other clients on their host.
     #[must_use]
     pub fn denial(&self) -> Option<DenialKind> {
         if let ClientError::Rejected(Rejection::Denied(reason)) = self {
-            return Some(DenialKind::of(reason));
+            Some(DenialKind::of(reason))
+        } else if let ClientError::Rejected(Rejection::Forbidden) = self {
+            Some(DenialKind::Permission)
+        } else {
+            None
         }
-        matches!(self, ClientError::Rejected(Rejection::Forbidden)).then_some(DenialKind::Permission)
     }
 
-    /// Returns the error for a connection that has failed because of its certificates.
+    /// Returns the error for a connection that was refused because of its certificates. It is a [`Rejected`](Self::Rejected)
+    /// error with a [denial](Self::denial).
     pub(crate) fn refused(reason: &str) -> ClientError {
         Rejection::from(Denial::refused(reason)).into()
     }
@@ -168,6 +178,7 @@ impl ClientError {
     }
 }
 
+/// Fails if the command does not fit into a request.
 pub(crate) fn check_length(command: &[u8]) -> Result<(), ClientError> {
     if command.len() > COMMAND_BYTES_MAX {
         return Err(too_large_error(command.len(), COMMAND_BYTES_MAX));
@@ -175,12 +186,15 @@ pub(crate) fn check_length(command: &[u8]) -> Result<(), ClientError> {
     Ok(())
 }
 
-pub(super) fn too_large_error(length: usize, limit: usize) -> ClientError {
-    Rejection::TooLarge { length: to_u64(length), limit: to_u64(limit) }.into()
+pub(super) fn too_large_error(length_bytes: usize, limit_bytes: usize) -> ClientError {
+    Rejection::TooLarge { length: to_u64(length_bytes), limit: to_u64(limit_bytes) }.into()
 }
 
 /// Decodes the key-value store's answer to a query.
 pub(crate) fn decode<T: DeserializeOwned>(answer: &[u8]) -> Result<T, ClientError> {
-    let answer = kv::decode_answer(answer).map_err(|error| ClientError::Answer(error.to_string()))?;
-    answer.map_err(ClientError::Refused)
+    match kv::decode_answer(answer) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(refusal)) => Err(ClientError::Refused(refusal)),
+        Err(decode_error) => Err(ClientError::Answer(decode_error.to_string())),
+    }
 }

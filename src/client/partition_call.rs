@@ -6,7 +6,7 @@
 
 use core::time::Duration;
 
-use super::call::{Attempts, Failure};
+use super::call::{Attempts, Failure, reason_at};
 use super::outcome::ClientError;
 use crate::application::access::DenialKind;
 use crate::base::id::{NodeId, PartitionId, PeerName};
@@ -48,14 +48,13 @@ pub enum Unanswered {
 pub struct PartitionCall {
     attempts: Attempts,
     is_write: bool,
-    /// Time that the node may hold the request while it has no records to return.
+    /// Time for which the leader may delay its answer to a read while it has no records (long polling). Zero for other requests.
     poll_wait: Duration,
-    /// Time during which the request may be sent again once a node may have carried it out.
+    /// Time for which a write may be retried, from the start of its first attempt with an unknown outcome.
     retry_window: Duration,
     deadline: Instant,
-    /// Time that must be left before the deadline for an attempt to begin: zero for the first, then [`RETRY_TIME_MIN`].
-    attempt_time_min: Duration,
-    /// Time at which the last attempt began. It has no meaning before the first one.
+    has_begun_attempt: bool,
+    /// Time at which the last attempt began. It has no meaning until `has_begun_attempt` is set.
     attempt_started_at: Instant,
 }
 
@@ -66,44 +65,46 @@ impl PartitionCall {
     /// `retry_window`.
     #[must_use]
     pub fn new(request: &PartitionRequest, until: Instant, retry_window: Duration) -> PartitionCall {
-        let (may_retry, poll_wait, retry_window) = match request {
-            PartitionRequest::Produce(produce) => (produce.stamp.is_some(), Duration::ZERO, retry_window),
-            // Reads are safe to repeat, whatever happened to the earlier attempt.
-            PartitionRequest::Consume(consume) => (true, consume.wait, Duration::MAX),
-            PartitionRequest::Offsets => (true, Duration::ZERO, Duration::MAX),
+        let is_safe_to_repeat = match request {
+            // The stamp is the producer ID and the sequence number, by which the leader detects a duplicate.
+            PartitionRequest::Produce(produce) => produce.stamp.is_some(),
+            PartitionRequest::Consume(_) | PartitionRequest::Offsets => true,
         };
-        let attempts = Attempts::new(may_retry);
-        let is_write = matches!(request, PartitionRequest::Produce(_));
+        let poll_wait = match request {
+            PartitionRequest::Consume(consume) => consume.wait,
+            PartitionRequest::Produce(_) | PartitionRequest::Offsets => Duration::ZERO,
+        };
         PartitionCall {
-            attempts,
-            is_write,
+            attempts: Attempts::new(is_safe_to_repeat),
+            is_write: matches!(request, PartitionRequest::Produce(_)),
             poll_wait,
             retry_window,
             deadline: until,
-            attempt_time_min: Duration::ZERO,
+            has_begun_attempt: false,
             attempt_started_at: Instant::ORIGIN,
         }
     }
 
-    /// Starts an attempt, and returns the time after which it is late.
+    /// Starts an attempt, and returns the duration after which it counts as late.
     ///
-    /// End a late attempt only if the leader has changed or the [deadline](Self::deadline) has passed. On a slow link, a retry
-    /// would wait behind it.
+    /// Abandon a late attempt only if the leader has changed or the [deadline](Self::deadline) has passed. On a slow link, a
+    /// retry would only queue behind it.
     ///
     /// # Errors
     ///
     /// Returns the final error of the request if too little time remains before its deadline.
     pub fn begin(&mut self, now: Instant) -> Result<Duration, Unanswered> {
-        let remaining = self.deadline.saturating_since(now);
-        if remaining <= self.attempt_time_min {
+        let time_left = self.deadline.saturating_since(now);
+        let time_needed = if self.has_begun_attempt { RETRY_TIME_MIN } else { Duration::ZERO };
+        if time_left <= time_needed {
             return Err(self.timeout_error(self.attempts.describe_failure()));
         }
-        self.attempt_time_min = RETRY_TIME_MIN;
+        self.has_begun_attempt = true;
         self.attempt_started_at = now;
-        Ok(remaining.min(ATTEMPT_TIMEOUT + self.poll_wait))
+        Ok(time_left.min(ATTEMPT_TIMEOUT + self.poll_wait))
     }
 
-    /// Returns the outcome at the deadline.
+    /// Returns the final error of a request whose deadline has passed.
     pub(crate) fn timeout_error(&self, reason: String) -> Unanswered {
         if self.attempts.may_have_happened {
             Unanswered::Unknown(reason)
@@ -123,7 +124,7 @@ impl PartitionCall {
         self.deadline = self.deadline.max(until);
     }
 
-    /// Returns the last failure, unless an attempt may have been carried out.
+    /// Returns the reason for the last failure, or `None` if an attempt may have taken effect.
     #[cfg(feature = "quic-base")]
     pub(crate) fn failure_without_effect(&self) -> Option<String> {
         if self.attempts.may_have_happened { None } else { Some(self.attempts.describe_failure()) }
@@ -132,7 +133,12 @@ impl PartitionCall {
     /// Handles an attempt that was not made, because the leader would have rejected it.
     #[cfg(feature = "quic-base")]
     pub(crate) fn record_not_attempted(&mut self, error: &PartitionRequestError) {
-        self.attempts.record_failure(error.to_string(), false);
+        self.record_unsent_attempt(error.to_string());
+    }
+
+    fn record_unsent_attempt(&mut self, reason: String) {
+        let may_have_happened = false;
+        self.attempts.record_failure(reason, may_have_happened);
     }
 
     /// Returns the outcome after a final error of the client, such as a refused certificate.
@@ -146,7 +152,7 @@ impl PartitionCall {
     /// Returns the final error, or `None` if the client should retry after a backoff.
     pub fn not_sent(&mut self, error: PartitionError) -> Option<Unanswered> {
         if let PartitionError::Leaderless(_) | PartitionError::NodeUnknown(_) = error {
-            self.attempts.record_failure(error.to_string(), false);
+            self.record_unsent_attempt(error.to_string());
             return None;
         }
         Some(self.final_error(Unanswered::Failed(error)))
@@ -160,56 +166,54 @@ impl PartitionCall {
         address: &PeerName,
         outcome: Result<Reply, Failure>,
     ) -> Option<Result<Answer, Unanswered>> {
-        let client_failure = |error: ClientError| Unanswered::Failed(error.into());
-        let (reason, may_have_happened) = match outcome {
+        let error_class = match outcome {
+            // `Told` is the reply to a partition request.
             Ok(Reply::Told(Ok(answer))) => return Some(Ok(answer)),
-            Ok(Reply::Told(Err(PartitionRequestError::Denied(reason)))) => {
-                return Some(Err(self.final_error(client_failure(Rejection::Denied(reason).into()))));
-            }
-            Ok(Reply::Told(Err(error))) => match classify(&error) {
-                ErrorClass::NotWritten => (error.to_string(), false),
-                ErrorClass::MaybeWritten => (error.to_string(), true),
-                ErrorClass::Permanent => return Some(Err(self.final_error(Unanswered::Refused(error)))),
-            },
+            Ok(Reply::Told(Err(error))) => classify(error),
             Ok(Reply::Rejected(rejection @ (Rejection::NotFormed | Rejection::Halted | Rejection::Busy))) => {
-                (rejection.to_string(), false)
+                ErrorClass::NotWritten(rejection.to_string())
             }
-            Ok(Reply::Rejected(rejection)) => {
-                return Some(Err(self.final_error(client_failure(rejection.into()))));
+            Ok(Reply::Rejected(rejection)) => ErrorClass::of_client_error(rejection.into()),
+            Ok(Reply::Unknown) => {
+                ErrorClass::MaybeWritten("the node had no memory for the response".to_owned())
             }
-            Ok(Reply::Unknown) => ("the node had no memory for the response".to_owned(), true),
-            Ok(unexpected_reply) => {
-                return Some(Err(
-                    self.final_error(client_failure(ClientError::unexpected(&unexpected_reply)))
-                ));
-            }
-            Err(Failure::NotSent(reason)) => (reason, false),
-            Err(Failure::Refused(reason)) => {
-                let refusal =
-                    self.attempts.certificate_refusal.insert(super::call::reason_at(address, &reason));
-                let error = ClientError::refused(refusal);
-                // Only a revocation is final. Any other refusal may be the leader's own fault, and another one takes over.
-                if error.denial() == Some(DenialKind::Revoked) {
-                    return Some(Err(self.final_error(client_failure(error))));
-                }
-                (reason, false)
-            }
-            Err(Failure::Lost(reason)) => (reason, true),
+            Ok(unexpected_reply) => ErrorClass::of_client_error(ClientError::unexpected(&unexpected_reply)),
+            Err(Failure::NotSent(reason)) => ErrorClass::NotWritten(reason),
+            Err(Failure::Refused(reason)) => self.on_certificate_refused(address, reason),
+            Err(Failure::Lost(reason)) => ErrorClass::MaybeWritten(reason),
             // The request is too large for any node, and was not sent.
             Err(Failure::TooLarge(length)) => {
-                let length = to_u64(length);
-                let limit = to_u64(REQUEST_BYTES_MAX);
-                let error = PartitionRequestError::TooLarge { length, limit };
-                return Some(Err(self.final_error(Unanswered::Refused(error))));
+                let error = PartitionRequestError::TooLarge {
+                    length: to_u64(length),
+                    limit: to_u64(REQUEST_BYTES_MAX),
+                };
+                ErrorClass::Permanent(Unanswered::Refused(error))
             }
         };
+        let may_have_happened = matches!(error_class, ErrorClass::MaybeWritten(_));
+        let reason = match error_class {
+            ErrorClass::NotWritten(reason) | ErrorClass::MaybeWritten(reason) => reason,
+            ErrorClass::Permanent(unanswered) => return Some(Err(self.final_error(unanswered))),
+        };
         let is_first_unknown_outcome = may_have_happened && !self.attempts.may_have_happened;
-        if is_first_unknown_outcome {
+        if self.is_write && is_first_unknown_outcome {
             self.deadline = self.deadline.min(self.attempt_started_at + self.retry_window);
         }
-        let may_retry =
-            self.attempts.record_failure(super::call::reason_at(address, &reason), may_have_happened);
+        let may_retry = self.attempts.record_failure(reason_at(address, &reason), may_have_happened);
         if may_retry { None } else { Some(Err(Unanswered::Unknown(self.attempts.describe_failure()))) }
+    }
+
+    /// Records that the node at `address` has refused the client's certificate.
+    fn on_certificate_refused(&mut self, address: &PeerName, reason: String) -> ErrorClass {
+        let refusal = reason_at(address, &reason);
+        let error = ClientError::refused(&refusal);
+        self.attempts.certificate_refusal = Some(refusal);
+        // Only a revocation is final. Any other refusal may be the leader's own fault, and another leader may take over.
+        if error.denial() == Some(DenialKind::Revoked) {
+            ErrorClass::of_client_error(error)
+        } else {
+            ErrorClass::NotWritten(reason)
+        }
     }
 
     /// Returns the final error after an attempt that changed nothing: `unanswered`, or [`Unanswered::Unknown`] if an earlier
@@ -232,17 +236,24 @@ impl PartitionCall {
     }
 }
 
-/// What a leader's error means for a retry.
+/// What the failure of one attempt means for a retry. The strings describe the failure.
 enum ErrorClass {
-    /// The leader has certainly not written the records, and a retry can succeed.
-    NotWritten,
-    /// The leader may have written the records.
-    MaybeWritten,
-    /// No leader ever accepts the request.
-    Permanent,
+    /// The attempt certainly had no effect, and a retry can succeed.
+    NotWritten(String),
+    /// The leader may have carried out the request.
+    MaybeWritten(String),
+    /// A retry cannot succeed.
+    Permanent(Unanswered),
 }
 
-fn classify(error: &PartitionRequestError) -> ErrorClass {
+impl ErrorClass {
+    fn of_client_error(error: ClientError) -> ErrorClass {
+        ErrorClass::Permanent(Unanswered::Failed(PartitionError::Client(error)))
+    }
+}
+
+/// Classifies the error with which a partition's leader has answered.
+fn classify(error: PartitionRequestError) -> ErrorClass {
     match error {
         PartitionRequestError::NotLeader { .. }
         | PartitionRequestError::PartitionUnknown(_)
@@ -250,16 +261,18 @@ fn classify(error: &PartitionRequestError) -> ErrorClass {
         | PartitionRequestError::Busy
         | PartitionRequestError::EpochFenced { .. }
         | PartitionRequestError::EpochUnknown { .. }
-        | PartitionRequestError::NotAvailable => ErrorClass::NotWritten,
+        | PartitionRequestError::NotAvailable => ErrorClass::NotWritten(error.to_string()),
         PartitionRequestError::NotEnoughReplicasAfterAppend
         | PartitionRequestError::Deposed
-        | PartitionRequestError::TimedOut => ErrorClass::MaybeWritten,
+        | PartitionRequestError::TimedOut => ErrorClass::MaybeWritten(error.to_string()),
+        PartitionRequestError::Denied(reason) => {
+            ErrorClass::of_client_error(Rejection::Denied(reason).into())
+        }
         PartitionRequestError::OutOfSequence { .. }
         | PartitionRequestError::StampWithoutAll
         | PartitionRequestError::TooLarge { .. }
         | PartitionRequestError::Malformed(_)
-        | PartitionRequestError::Denied(_)
-        | PartitionRequestError::OutOfRange { .. } => ErrorClass::Permanent,
+        | PartitionRequestError::OutOfRange { .. } => ErrorClass::Permanent(Unanswered::Refused(error)),
     }
 }
 

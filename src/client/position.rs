@@ -1,8 +1,8 @@
 //! The position of a consumer, with the leader epochs that let it detect a diverged log (KIP-320).
 //!
 //! Two logs that have a record of the same leader epoch at the same offset are equal up to that offset. The last epoch
-//! is enough to detect a divergence. Locating it takes the earlier epochs, because the other log may have longer epochs
-//! of its own.
+//! is enough to detect a divergence. Locating it takes the earlier epochs too, because the logs may have diverged before the
+//! last epoch began.
 
 use core::fmt;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
 
-/// Maximum number of leader epochs in a position. The oldest one is forgotten.
+/// Maximum number of leader epochs in a position. Beyond it, the oldest epoch is forgotten.
 const EPOCHS_MAX: usize = 8;
 /// A stored position encodes its cluster ID as the offset `CLUSTER_ID_BASE + ID`. No log reaches that offset, and it is below
 /// 2^53, so that JSON keeps it exactly.
@@ -28,18 +28,20 @@ const CLUSTER_ID_BASE: u64 = 1 << 52;
 pub struct RecordPosition {
     partition: PartitionId,
     offset: Offset,
-    /// Leader epochs of the last records that were read, each with the first offset that was read in it.
+    /// Leader epochs of the last records that were read, oldest first, each with the first offset that was read in it.
     epochs: Vec<(LeaderEpoch, Offset)>,
-    /// Leader epoch in which the consumer chose to skip all earlier records. `None` if nothing is known about them.
+    /// Leader epoch that was current when the consumer started, so that no record before those in `epochs` has a higher one. `None`
+    /// if that is unknown, or once an epoch was forgotten.
     begun_in: Option<LeaderEpoch>,
     /// Cluster in which the position was validated, if that is known.
     cluster: Option<ClusterId>,
 }
 
-/// The stored form of a position. Its fields are frozen, because a format without field names could not read older positions
-/// otherwise.
+/// The stored form of a position. No field can be added, because older positions in a format without field names would
+/// become unreadable.
 ///
-/// The cluster ID is stored as an additional first element of `epochs`, with an offset beyond every log. Earlier releases ignore it.
+/// The cluster ID is stored as an additional first element of `epochs`: epoch 0, with an offset from [`CLUSTER_ID_BASE`] up.
+/// Earlier releases ignore that element.
 #[derive(Deserialize, Serialize)]
 #[serde(rename = "RecordPosition")]
 struct StoredPosition {
@@ -51,15 +53,12 @@ struct StoredPosition {
 
 impl From<RecordPosition> for StoredPosition {
     fn from(position: RecordPosition) -> StoredPosition {
-        let RecordPosition { partition, offset, epochs, begun_in, cluster } = position;
-        let cluster_as_epoch =
-            cluster.map(|id| (LeaderEpoch::default(), Offset::new(CLUSTER_ID_BASE).plus(id.value())));
-        StoredPosition {
-            partition,
-            offset,
-            epochs: cluster_as_epoch.into_iter().chain(epochs).collect(),
-            begun_in,
+        let RecordPosition { partition, offset, mut epochs, begun_in, cluster } = position;
+        if let Some(cluster_id) = cluster {
+            let encoded_cluster_id = Offset::new(CLUSTER_ID_BASE).plus(cluster_id.value());
+            epochs.insert(0, (LeaderEpoch::new(0), encoded_cluster_id));
         }
+        StoredPosition { partition, offset, epochs, begun_in }
     }
 }
 
@@ -68,7 +67,7 @@ impl From<StoredPosition> for RecordPosition {
         let StoredPosition { partition, offset, mut epochs, begun_in } = stored;
         let mut cluster = None;
         if let Some((first_epoch, first_offset)) = epochs.first()
-            && *first_epoch == LeaderEpoch::default()
+            && *first_epoch == LeaderEpoch::new(0)
             && first_offset.value() >= CLUSTER_ID_BASE
         {
             cluster = Some(ClusterId::new(first_offset.value() - CLUSTER_ID_BASE));
@@ -114,27 +113,30 @@ impl RecordPosition {
         RecordPosition { offset: offset.min(self.offset), epochs, ..*self }
     }
 
-    /// Creates the position of a consumer that leaves out what the leader of `epoch` has before `offset`.
+    /// Creates the position of a consumer that starts at `offset` in the log of the leader of `epoch`, and skips the earlier records.
     pub(super) fn starting_at(partition: PartitionId, offset: Offset, epoch: LeaderEpoch) -> RecordPosition {
         RecordPosition { begun_in: Some(epoch), ..RecordPosition::new(partition, offset) }
     }
 
-    /// Ties the position to the cluster in which it was validated.
+    /// Ties the position to the cluster in which it was validated, if the ID of that cluster is known.
     pub(super) fn bind_to_cluster(&mut self, cluster: Option<ClusterId>) {
-        self.cluster = cluster.or(self.cluster);
+        if cluster.is_some() {
+            self.cluster = cluster;
+        }
     }
 
-    /// Returns whether nothing is known of the records before it.
+    /// Returns whether the position knows no leader epoch, so that it cannot be validated against a log.
     pub(crate) fn has_no_epochs(&self) -> bool {
         self.epochs.is_empty() && self.begun_in.is_none()
     }
 
-    /// Moves over records of one epoch, up to `end_offset`.
+    /// Advances the position to `end_offset`, past records that all have this leader epoch.
     pub(super) fn advance(&mut self, epoch: LeaderEpoch, end_offset: Offset) {
         if end_offset <= self.offset {
             return;
         }
-        if self.epochs.last().is_none_or(|(last_epoch, _)| *last_epoch != epoch) {
+        let is_new_epoch = self.epochs.last().is_none_or(|(last_epoch, _)| *last_epoch != epoch);
+        if is_new_epoch {
             self.epochs.push((epoch, self.offset));
         }
         if self.epochs.len() > EPOCHS_MAX {
@@ -144,11 +146,13 @@ impl RecordPosition {
         self.offset = end_offset;
     }
 
-    /// Returns whether a record before this position is certainly not the one that was read or left out there.
+    /// Returns whether a record with this offset and leader epoch proves that its log has diverged from the log that was read.
+    /// `offset` must be before the position.
     pub(super) fn contradicts(&self, offset: Offset, epoch: LeaderEpoch) -> bool {
         match self.epochs.iter().rfind(|(_, first_offset)| *first_offset <= offset) {
-            Some((epoch_read, _)) => *epoch_read != epoch,
-            None => self.begun_in.is_some_and(|begun_in| begun_in < epoch),
+            Some((expected_epoch, _)) => epoch != *expected_epoch,
+            // A record that the consumer has skipped cannot have been written after the consumer started.
+            None => self.begun_in.is_some_and(|start_epoch| epoch > start_epoch),
         }
     }
 }

@@ -2,18 +2,19 @@
 //!
 //! A new leader may have another log, after an unclean election or a restore. So the first read in each leader epoch
 //! begins one record *before* the [position](RecordPosition). If that record has the expected epoch, the log is the
-//! same. Otherwise a bisection finds the first record that differs.
+//! same. Otherwise a bisection finds the first record that differs. Each such read before the position is a *probe*.
 //!
 //! ```text
-//!   Unchecked ── same record ──► Checked ── answer of another leader ──► Unchecked
+//!   Unvalidated ── same record ──► Validated ── answer of another leader ──► Unvalidated
 //!     │  ▲
-//!     │  └─ no record there yet ─► Shorter?  ── the log ends before the position ─┐
-//!     └──── another record ───────────────────────────────────────────────────────┴─► Search ─► Discontinuity
+//!     │  └─ no record there yet ─► MayBeShorter ── the log ends before the position ─┐
+//!     └──── another record ──────────────────────────────────────────────────────────┴─► Bisecting ─► Discontinuity
 //! ```
 //!
 //! Differs from KIP-320: there is no request for the end of an epoch, so this works with nodes of every version. The probes need
 //! only the epoch of a record, which a node at feature level 5 reports even if the record is damaged.
 
+use core::ops::RangeInclusive;
 use core::time::Duration;
 
 use super::position::{Discontinuity, RecordPosition};
@@ -58,11 +59,8 @@ impl Consumed {
     pub fn decode(batches: &[Batch], start_offset: Offset) -> Result<Vec<Consumed>, RecordsError> {
         let mut consumed = Vec::new();
         for batch in batches.iter().filter(|batch| start_offset < batch.end()) {
-            consumed.extend(Consumed::with_offsets(
-                batch,
-                records::decode(&batch.records, batch.count)?,
-                start_offset,
-            ));
+            let decoded_records = records::decode(&batch.records, batch.count)?;
+            consumed.extend(Consumed::with_offsets(batch, decoded_records, start_offset));
         }
         Ok(consumed)
     }
@@ -73,9 +71,17 @@ impl Consumed {
         records: Vec<Record>,
         start_offset: Offset,
     ) -> impl Iterator<Item = Consumed> {
+        // The public API reports an unknown time as zero.
         let time = if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
-        let with_offset = move |(record, index)| Consumed { offset: batch.first.plus(index), record, time };
-        records.into_iter().zip(0..).map(with_offset).filter(move |consumed| consumed.offset >= start_offset)
+        records
+            .into_iter()
+            .zip(0..)
+            .map(move |(record, index_in_batch)| Consumed {
+                offset: batch.first.plus(index_in_batch),
+                record,
+                time,
+            })
+            .filter(move |consumed| consumed.offset >= start_offset)
     }
 }
 
@@ -118,7 +124,7 @@ enum Validation {
     /// The leader did not return the record before the position, so its log may be shorter. If it is, the next read, at the
     /// position itself, fails as out of range.
     MayBeShorter,
-    /// The first record that differs in the log of this leader has an offset from `low` to `high`.
+    /// In the log of the leader of `epoch`, the first record that differs has an offset in `low..=high`.
     Bisecting { epoch: LeaderEpoch, low: u64, high: u64 },
     /// The position matches the log of the leader of this epoch.
     Validated(LeaderEpoch),
@@ -126,6 +132,7 @@ enum Validation {
 
 /// What the first record of an answer shows about the leader's log.
 enum FirstRecord {
+    /// The answer has no records.
     Missing,
     /// The record does not contradict the position.
     Matches,
@@ -164,37 +171,44 @@ impl Reader {
         if let Validation::Validated(epoch) = self.validation { Some(epoch) } else { None }
     }
 
-    /// Returns the next request, for up to `bytes_max` of records. Send it with the leader epoch of its route.
+    /// Returns the next request, for up to `bytes_max` bytes of records. The leader waits up to `wait` for new records.
+    ///
+    /// Send it with the leader epoch that the metadata shows for the partition.
     #[must_use]
     pub fn request(&self, bytes_max: u32, wait: Duration) -> PartitionRequest {
-        let fetch_offset = match self.fetch_offset() {
-            Some(fetch_offset) => fetch_offset,
-            None if self.start == Some(StartAt::Latest) => return PartitionRequest::Offsets,
-            None => return PartitionRequest::Consume(Consume::LOG_START_PROBE),
+        let Some(fetch_offset) = self.fetch_offset() else {
+            // The first request finds the end or the start of the log.
+            return if self.start == Some(StartAt::Latest) {
+                PartitionRequest::Offsets
+            } else {
+                PartitionRequest::Consume(Consume::LOG_START_PROBE)
+            };
         };
-        // A probe of the bisection needs only one batch, and the leader always returns the first.
+        // A probe of the bisection needs only one batch, and the leader returns the first batch even if it exceeds the limit.
         let bytes_max = if matches!(self.validation, Validation::Bisecting { .. }) { 1 } else { bytes_max };
+        // Without `from_anybody`, only the leader answers.
         PartitionRequest::Consume(Consume { from: fetch_offset, bytes: bytes_max, wait, from_anybody: false })
     }
 
     /// Returns the offset of the next record to return, if it is known.
     pub(crate) fn offset(&self) -> Option<Offset> {
-        self.position.as_ref().map(RecordPosition::offset).or_else(|| self.fetch_offset())
+        match (&self.position, self.start) {
+            (Some(position), _) => Some(position.offset()),
+            (None, Some(StartAt::Offset(start_offset))) => Some(start_offset),
+            (None, Some(StartAt::Earliest | StartAt::Latest) | None) => None,
+        }
     }
 
-    /// Returns the offset of the next request, which is before the position while the log is being validated.
+    /// Returns the offset of the next request, which is before the position while the log is being validated. `None` if
+    /// the start or the end of the log has to be found first.
     fn fetch_offset(&self) -> Option<Offset> {
-        let Some(position) = &self.position else {
-            return if let Some(StartAt::Offset(offset)) = self.start { Some(offset) } else { None };
-        };
+        let Some(position) = &self.position else { return self.offset() };
         Some(match self.validation {
-            Validation::Unvalidated if !position.has_no_epochs() => {
-                Offset::new(position.offset().value().saturating_sub(1))
-            }
+            // There is no epoch to compare.
+            Validation::Unvalidated if position.has_no_epochs() => position.offset(),
+            Validation::Unvalidated => Offset::new(position.offset().value().saturating_sub(1)),
             Validation::Bisecting { low, high, .. } => Offset::new(low.midpoint(high)),
-            Validation::Unvalidated | Validation::MayBeShorter | Validation::Validated(_) => {
-                position.offset()
-            }
+            Validation::MayBeShorter | Validation::Validated(_) => position.offset(),
         })
     }
 
@@ -205,9 +219,11 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
+        // A copy advances, so that this reader stays unchanged if the records cannot be decoded.
         let mut next_reader = self.clone();
-        let cluster = self.position.as_ref().and_then(RecordPosition::cluster);
-        let mut step = next_reader.advance(cluster, partition, epoch, &answer);
+        // The caller does not say which cluster has answered, so assume that it is the position's own.
+        let assumed_cluster = self.position.as_ref().and_then(RecordPosition::cluster);
+        let mut step = next_reader.advance(assumed_cluster, partition, epoch, &answer);
         if let ReaderStep::Records(records) = &mut step
             && let Ok(Answer::Consumed { batches, .. }) = &answer
             && let Some(next_offset) = self.offset()
@@ -221,8 +237,10 @@ impl Reader {
         step
     }
 
-    /// Works as [`answered`](Reader::answered), but also compares the cluster, and leaves decoding to the caller: after
-    /// [`ReaderStep::Records`], which is empty, the position is at the end of the answer.
+    /// Works as [`answered`](Reader::answered), but also checks that the position belongs to the answering `cluster`.
+    ///
+    /// It leaves decoding to the caller: [`ReaderStep::Records`] is always empty, and the position is then after the
+    /// answer's batches.
     pub(crate) fn advance(
         &mut self,
         cluster: Option<ClusterId>,
@@ -243,6 +261,7 @@ impl Reader {
         step
     }
 
+    /// Validates the position against the answer, and advances it past the answer's batches if they continue it.
     fn compare_with_log(
         &mut self,
         partition: PartitionId,
@@ -250,8 +269,9 @@ impl Reader {
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
         let Some(fetch_offset) = self.fetch_offset() else {
-            return self.take_first_position(partition, epoch, answer);
+            return self.set_first_position(partition, epoch, answer);
         };
+        // A reader that starts at a given offset gets its position with the first answer.
         let position =
             self.position.get_or_insert_with(|| RecordPosition::new(partition, fetch_offset)).clone();
         if position.partition() != partition {
@@ -270,37 +290,40 @@ impl Reader {
         match answer {
             Ok(Answer::Consumed { batches, .. }) => self.on_batches(position, epoch, fetch_offset, batches),
             Ok(Answer::Offsets { .. } | Answer::Produced { .. }) => ReaderStep::Records(Vec::new()),
-            Err(PartitionRequestError::OutOfRange { start, .. }) if fetch_offset < *start => {
-                self.on_deleted(&position, epoch, *start)
+            Err(PartitionRequestError::OutOfRange { start: log_start, .. }) if fetch_offset < *log_start => {
+                self.on_deleted(&position, epoch, *log_start)
             }
-            Err(PartitionRequestError::OutOfRange { end, .. }) if !position.has_no_epochs() => {
-                self.bisect(&position, epoch, 0, end.value())
+            // The log ends before records that were read, so it has diverged.
+            Err(PartitionRequestError::OutOfRange { end: log_end, .. }) if !position.has_no_epochs() => {
+                self.bisect(&position, epoch, 0..=log_end.value())
             }
             Err(error) => ReaderStep::Refused(error.clone()),
         }
     }
 
-    /// Takes the first position from the answer, which shows the start or the end of the log.
-    fn take_first_position(
+    /// Sets the first position from the answer, which shows the start or the end of the log.
+    fn set_first_position(
         &mut self,
         partition: PartitionId,
         epoch: LeaderEpoch,
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        let offset = match (self.start, answer) {
-            (Some(StartAt::Latest), Ok(Answer::Offsets { high_watermark, .. })) => Some(*high_watermark),
-            (Some(StartAt::Latest), _) => None,
-            (_, answer) => log_start_in(answer),
+        let start_offset = if self.start != Some(StartAt::Latest) {
+            log_start_in(answer)
+        } else if let Ok(Answer::Offsets { high_watermark, .. }) = answer {
+            Some(*high_watermark)
+        } else {
+            None
         };
-        match (offset, answer) {
-            (Some(offset), _) => {
-                self.position = Some(RecordPosition::starting_at(partition, offset, epoch));
-                self.validation = Validation::Validated(epoch);
-                ReaderStep::Again
-            }
-            (None, Ok(_)) => ReaderStep::Records(Vec::new()),
-            (None, Err(error)) => ReaderStep::Refused(error.clone()),
-        }
+        let Some(start_offset) = start_offset else {
+            return match answer {
+                Ok(_) => ReaderStep::Records(Vec::new()),
+                Err(error) => ReaderStep::Refused(error.clone()),
+            };
+        };
+        self.position = Some(RecordPosition::starting_at(partition, start_offset, epoch));
+        self.validation = Validation::Validated(epoch);
+        ReaderStep::Again
     }
 
     fn on_batches(
@@ -321,29 +344,31 @@ impl Reader {
         match (self.validation, first_record) {
             (Validation::Bisecting { .. }, FirstRecord::Missing) => return ReaderStep::Records(Vec::new()),
             (Validation::Bisecting { high, .. }, FirstRecord::Matches) => {
-                return self.bisect(&position, epoch, fetch_offset.value() + 1, high);
+                return self.bisect(&position, epoch, fetch_offset.value() + 1..=high);
             }
             (Validation::Bisecting { low, .. }, FirstRecord::Diverges) => {
-                return self.bisect(&position, epoch, low, fetch_offset.value());
+                return self.bisect(&position, epoch, low..=fetch_offset.value());
             }
             (Validation::Unvalidated, FirstRecord::Diverges) => {
-                return self.bisect(&position, epoch, 0, fetch_offset.value());
+                return self.bisect(&position, epoch, 0..=fetch_offset.value());
             }
             (Validation::Unvalidated, FirstRecord::Missing) if is_probe => {
                 self.validation = Validation::MayBeShorter;
                 return ReaderStep::Again;
             }
             (Validation::MayBeShorter, _) => {
+                // The position is in range, so the log is not shorter. The probe still has to be repeated.
                 self.validation = Validation::Unvalidated;
                 return if batches.is_empty() { ReaderStep::Records(Vec::new()) } else { ReaderStep::Again };
             }
             (Validation::Unvalidated | Validation::Validated(_), _) => {}
         }
-        let has_new_records = batches.last().is_some_and(|last| position.offset() < last.end());
+        let has_new_records = batches.last().is_some_and(|last_batch| position.offset() < last_batch.end());
         if position.has_no_epochs() {
+            // Remember this leader's epoch, so that the position can be validated against later leaders.
             position = RecordPosition::starting_at(position.partition(), position.offset(), epoch);
         }
-        for batch in batches.iter() {
+        for batch in batches {
             position.advance(batch.epoch, batch.end());
         }
         self.position = Some(position);
@@ -362,11 +387,13 @@ impl Reader {
         log_start_offset: Offset,
     ) -> ReaderStep {
         if let Validation::Bisecting { high, .. } = self.validation {
-            return self.bisect(position, epoch, log_start_offset.value(), high);
+            return self.bisect(position, epoch, log_start_offset.value()..=high);
         }
         let read_until = position.offset();
         let log_start_position = RecordPosition::starting_at(position.partition(), log_start_offset, epoch);
-        if read_until < log_start_offset && self.start != Some(StartAt::Earliest) {
+        let is_unread_record_deleted = read_until < log_start_offset;
+        // A reader that starts at the earliest record, and has returned none yet, accepts any start of the log.
+        if is_unread_record_deleted && self.start != Some(StartAt::Earliest) {
             return ReaderStep::Stopped(
                 Discontinuity::Deleted { had: read_until, start: log_start_offset },
                 Reader::resume(log_start_position),
@@ -378,24 +405,31 @@ impl Reader {
         ReaderStep::Again
     }
 
-    /// Continues the search for the first diverging record, whose offset is in `low..=high`, or reports it.
-    fn bisect(&mut self, position: &RecordPosition, epoch: LeaderEpoch, low: u64, high: u64) -> ReaderStep {
+    /// Continues the search for the first diverging record, whose offset is in `candidate_offsets`, or reports it.
+    fn bisect(
+        &mut self,
+        position: &RecordPosition,
+        epoch: LeaderEpoch,
+        candidate_offsets: RangeInclusive<u64>,
+    ) -> ReaderStep {
+        let (low, high) = candidate_offsets.into_inner();
         if low < high {
             self.validation = Validation::Bisecting { epoch, low, high };
             return ReaderStep::Again;
         }
         self.validation = Validation::Unvalidated;
         let read_until = position.offset();
-        let common_prefix = position.before(Offset::new(high));
-        if common_prefix.has_no_epochs() {
+        let divergence_position = position.before(Offset::new(high));
+        if divergence_position.has_no_epochs() {
+            // The position's epochs do not reach back this far, so earlier records may differ, too.
             return ReaderStep::Stopped(
                 Discontinuity::Differs { had: read_until, from: None },
                 Reader::new(StartAt::Earliest),
             );
         }
         ReaderStep::Stopped(
-            Discontinuity::Differs { had: read_until, from: Some(common_prefix.offset()) },
-            Reader::resume(common_prefix),
+            Discontinuity::Differs { had: read_until, from: Some(divergence_position.offset()) },
+            Reader::resume(divergence_position),
         )
     }
 }

@@ -1,7 +1,7 @@
 //! The records of a batch before they are encoded.
 //!
-//! A batch is encoded each time that it enters the window of its channel. So a producer copies only what is in flight, however
-//! many of its partitions wait.
+//! A batch is encoded anew each time that it is sent, and only once the flow control window has room for it. A producer therefore
+//! holds encoded copies only of the batches in flight, however many of its partitions are waiting.
 
 use std::sync::Arc;
 
@@ -12,28 +12,31 @@ use crate::partition::records::{self, OpaqueBatch, Record};
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::PartitionRequest;
 
-/// The records of a batch, as their senders have passed them.
+/// The records of a batch, in the form in which the application has passed them to the producer.
 #[derive(Clone, Debug)]
 pub(crate) enum Payload {
     Records {
+        /// All records that the batch was created with. Clones of the payload share them.
         original_records: Arc<[Record]>,
-        /// Number of records at the start that have left the batch.
+        /// Number of records at the start of `original_records` that [`Payload::keep_last`] has dropped.
         dropped_count: usize,
         /// Encoded size of the records that are not dropped.
-        bytes: usize,
+        encoded_bytes: usize,
     },
+    /// Records that the application has encoded in its own format.
     Opaque(OpaqueBatch),
 }
 
 impl Payload {
     pub(crate) fn of(original_records: Vec<Record>) -> Payload {
         Payload::Records {
-            bytes: original_records.iter().map(records::length).sum(),
+            encoded_bytes: original_records.iter().map(records::length).sum(),
             original_records: original_records.into(),
             dropped_count: 0,
         }
     }
 
+    /// Returns the number of records that are not dropped.
     pub(crate) fn count(&self) -> u32 {
         match self {
             Payload::Records { original_records, dropped_count, .. } => {
@@ -43,21 +46,22 @@ impl Payload {
         }
     }
 
-    /// Returns the encoded size, without the header.
+    /// Returns the encoded size of the records, without the header of the batch.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Payload::Records { bytes, .. } => *bytes,
+            Payload::Records { encoded_bytes, .. } => *encoded_bytes,
             Payload::Opaque(batch) => batch.bytes.len(),
         }
     }
 
     /// Drops all but the last `kept_count` records. An opaque batch stays whole.
     pub(crate) fn keep_last(&mut self, kept_count: usize) {
-        if let Payload::Records { original_records, dropped_count, bytes } = self {
-            let first_kept = original_records.len().saturating_sub(kept_count).max(*dropped_count);
-            *bytes -= original_records[*dropped_count..first_kept].iter().map(records::length).sum::<usize>();
-            *dropped_count = first_kept;
-        }
+        let Payload::Records { original_records, dropped_count, encoded_bytes } = self else { return };
+        let remaining_records = &original_records[*dropped_count..];
+        let excess_count = remaining_records.len().saturating_sub(kept_count);
+        let excess_bytes: usize = remaining_records[..excess_count].iter().map(records::length).sum();
+        *encoded_bytes -= excess_bytes;
+        *dropped_count += excess_count;
     }
 
     fn encode(&self) -> Bytes {
@@ -69,7 +73,8 @@ impl Payload {
         }
     }
 
-    /// Puts the encoded records into the question that appends them.
+    /// Encodes the records into the produce request in `question`, which is a request to one partition. Does nothing if it is
+    /// another kind of request.
     pub(crate) fn fill(&self, question: &mut Question) {
         if let Question::Plain(PartitionRequest::Produce(produce))
         | Question::After(_, produce)

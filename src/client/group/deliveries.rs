@@ -1,4 +1,10 @@
 //! The records of a group member on their way to the application, which takes and finishes them in batches.
+//!
+//! ```text
+//!   reader ── push ──► ready ── take ──► in progress ── finish ──► position to commit
+//!                        ▲                    │
+//!                        └───── put back ─────┘   the rest of a partly finished batch
+//! ```
 
 use std::collections::VecDeque;
 
@@ -17,6 +23,13 @@ pub struct GroupRecords {
     pub token: LogIndex,
 }
 
+/// The result of [`Deliveries::take`].
+pub(super) struct TakenBatch {
+    pub(super) batch: GroupRecords,
+    /// Whether the partition's reader was waiting for these records to be taken, and may now read more.
+    pub(super) may_reader_continue: bool,
+}
+
 /// Records that were read and are not processed yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deliveries {
@@ -33,28 +46,41 @@ pub(super) struct Deliveries {
 struct RecordRun {
     records: VecDeque<Consumed>,
     /// Position after the last record.
-    position: RecordPosition,
+    end_position: RecordPosition,
     /// Fencing token under which the records were read.
     token: LogIndex,
-    /// Whether the partition's reader waits until these are taken.
+    /// Whether the partition's reader waits until these records are taken, which it does unless they were taken before.
     blocks_reader: bool,
 }
 
 impl RecordRun {
     fn partition_number(&self) -> u32 {
-        self.position.partition().number
+        self.end_position.partition().number
     }
 
-    /// Returns the position before the first record.
+    /// Returns whether this run in the `ready` queue is the rest of a batch that the application has taken before.
+    fn was_put_back(&self) -> bool {
+        !self.blocks_reader
+    }
+
+    /// Returns the position before the first record, or the end position if no record is left.
     fn start_position(&self) -> RecordPosition {
-        self.records.front().map_or_else(|| self.position.clone(), |first| self.position.before(first.offset))
+        match self.records.front() {
+            Some(first_record) => self.end_position.before(first_record.offset),
+            None => self.end_position.clone(),
+        }
     }
 }
 
 impl Deliveries {
     pub(super) fn push(&mut self, batch: GroupRecords) {
         let GroupRecords { records, position, token } = batch;
-        self.ready.push_back(RecordRun { records: records.into(), position, token, blocks_reader: true });
+        self.ready.push_back(RecordRun {
+            records: records.into(),
+            end_position: position,
+            token,
+            blocks_reader: true,
+        });
     }
 
     /// Queues the rest of a partly finished batch before all other records, if its partition `is_wanted`.
@@ -68,77 +94,91 @@ impl Deliveries {
         }
     }
 
-    /// Returns up to `records_max` records, and whether their reader may continue.
-    pub(super) fn take(&mut self, records_max: usize) -> Option<(GroupRecords, bool)> {
+    /// Takes the next batch, of at least one record and otherwise at most `records_max`. Returns `None` if no records are ready, or
+    /// if the previous batch is still in progress.
+    pub(super) fn take(&mut self, records_max: usize) -> Option<TakenBatch> {
         if self.in_progress.is_some() {
             return None;
         }
         let mut run = self.ready.pop_front()?;
         let taken_count = run.records.len().min(records_max.max(1));
         let records: Vec<Consumed> = run.records.drain(..taken_count).collect();
-        let position = run.start_position();
+        // The batch ends where the rest of the run starts.
+        let end_position = run.start_position();
         let token = run.token;
         let may_reader_continue = run.blocks_reader && run.records.is_empty();
         if !run.records.is_empty() {
-            // Only a run that was put back does not block its reader. It stays ahead of all other partitions.
-            if run.blocks_reader {
-                self.ready.push_back(run);
-            } else {
+            // A run that was put back stays ahead of all other partitions.
+            if run.was_put_back() {
                 self.ready.push_front(run);
+            } else {
+                self.ready.push_back(run);
             }
         }
-        let taken_run = RecordRun {
+        self.in_progress = Some(RecordRun {
             records: records.clone().into(),
-            position: position.clone(),
+            end_position: end_position.clone(),
             token,
             blocks_reader: false,
-        };
-        self.in_progress = Some(taken_run);
+        });
         self.is_partly_finished = false;
-        Some((GroupRecords { records, position, token }, may_reader_continue))
+        Some(TakenBatch {
+            batch: GroupRecords { records, position: end_position, token },
+            may_reader_continue,
+        })
     }
 
     /// Returns the position after the taken records.
     pub(super) fn position_after_taken(&self) -> Option<&RecordPosition> {
-        self.in_progress.as_ref().map(|run| &run.position)
+        self.in_progress.as_ref().map(|run| &run.end_position)
     }
 
-    /// Returns the partition of the taken records, unless the application has finished all of them one by one.
+    /// Returns the number of the partition on whose records the application is still working.
     pub(super) fn busy_partition(&self) -> Option<u32> {
         let run = self.in_progress.as_ref()?;
-        let is_all_finished = self.is_partly_finished && run.records.is_empty();
-        if is_all_finished { None } else { Some(run.partition_number()) }
+        // A batch that is finished part by part stays in progress after its last part, until it is put back.
+        let is_last_part_finished = self.is_partly_finished && run.records.is_empty();
+        if is_last_part_finished { None } else { Some(run.partition_number()) }
     }
 
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Marks the taken records as partly finished. Returns the position before the record at `offset`, but not before a
-    /// finished one.
+    /// Marks the taken records as partly finished. Returns the position before the record at `offset`, or before the first
+    /// unfinished record if that is later.
     pub(super) fn mark_partly_finished(&mut self, offset: Offset) -> Option<RecordPosition> {
         let run = self.in_progress.as_ref()?;
         self.is_partly_finished = true;
-        Some(run.position.before(offset.max(run.start_position().offset())))
+        let first_unfinished_offset = run.start_position().offset();
+        Some(run.end_position.before(offset.max(first_unfinished_offset)))
     }
 
     /// Drops the taken records that precede `position`, even if they were put back since. Returns whether there were any.
     pub(super) fn drop_before(&mut self, position: &RecordPosition) -> bool {
-        let put_back_run = self.ready.front_mut().filter(|run| !run.blocks_reader);
-        let Some(run) = self.in_progress.as_mut().or(put_back_run) else { return false };
+        let run = if let Some(run) = &mut self.in_progress {
+            run
+        } else if let Some(run) = self.ready.front_mut()
+            && run.was_put_back()
+        {
+            run
+        } else {
+            return false;
+        };
         if run.partition_number() != position.partition().number {
             return false;
         }
         let dropped_count = run.records.partition_point(|record| record.offset < position.offset());
         run.records.drain(..dropped_count);
-        self.ready.pop_front_if(|run| run.records.is_empty());
+        // A run that was put back may be empty now.
+        self.ready.pop_front_if(|front_run| front_run.records.is_empty());
         dropped_count > 0
     }
 
-    /// Ends the work on the taken records. Returns the position after them, unless it is finished or committed already.
+    /// Marks the taken records as finished. Returns the position after them, unless all of them were finished or committed before.
     pub(super) fn finish(&mut self) -> Option<RecordPosition> {
         let run = self.in_progress.take()?;
-        if run.records.is_empty() { None } else { Some(run.position) }
+        if run.records.is_empty() { None } else { Some(run.end_position) }
     }
 
     /// Drops the waiting records of the partitions that are not wanted.
@@ -146,8 +186,17 @@ impl Deliveries {
         self.ready.retain(|run| is_wanted(run.partition_number()));
     }
 
+    /// Drops all waiting records.
+    pub(super) fn clear_ready(&mut self) {
+        self.ready.clear();
+    }
+
     /// Forgets the taken records if they belong to this partition.
     pub(super) fn forget_taken(&mut self, partition_number: u32) {
-        self.in_progress.take_if(|run| run.partition_number() == partition_number);
+        if let Some(run) = &self.in_progress
+            && run.partition_number() == partition_number
+        {
+            self.in_progress = None;
+        }
     }
 }

@@ -5,8 +5,8 @@
 //!   rivven/position/billing/orders/00003    the position in partition 3; empty before the first commit
 //! ```
 //!
-//! Members watch only the first prefix, so a commit wakes none of them. Each value begins with the number of its
-//! format.
+//! Members watch only the first prefix, so a commit wakes none of them. Each value begins with
+//! [`FORMAT_VERSION`].
 
 use std::collections::BTreeSet;
 
@@ -34,16 +34,18 @@ pub struct GroupMember {
 
 /// The keys under which a consumer group stores its members and positions for one topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct GroupKeys(
-    /// The part that all keys share after their kind: `group/topic/`, with both names escaped.
-    String,
-);
+pub struct GroupKeys(String);
 
 impl GroupKeys {
     /// Creates the keys for a group and a topic. Any string is a valid name.
     #[must_use]
     pub fn new(group: &str, topic: &str) -> GroupKeys {
         GroupKeys(format!("{}/{}/", escape(group), escape(topic)))
+    }
+
+    /// Returns the part that all keys of the group share, such as `billing/orders/`. Both names are escaped.
+    fn group_and_topic(&self) -> &str {
+        &self.0
     }
 
     /// Returns the range that contains the positions of all groups.
@@ -67,23 +69,25 @@ impl GroupKeys {
     /// Returns the range that contains the group's members.
     #[must_use]
     pub fn members(&self) -> Range {
-        Range::prefix(format!("{SYSTEM_PREFIX}group/{}", self.0))
+        Range::prefix(format!("{SYSTEM_PREFIX}group/{}", self.group_and_topic()))
     }
 
     /// Returns the range that contains the group's positions.
     #[must_use]
     pub fn positions(&self) -> Range {
-        Range::prefix(format!("{SYSTEM_PREFIX}position/{}", self.0))
+        Range::prefix(format!("{SYSTEM_PREFIX}position/{}", self.group_and_topic()))
     }
 
     /// Returns the key of the position in one partition.
     #[must_use]
     pub fn position(&self, partition_number: u32) -> Bytes {
-        format!("{SYSTEM_PREFIX}position/{}{partition_number:05}", self.0).into()
+        // The padding makes the keys sort by partition number.
+        format!("{SYSTEM_PREFIX}position/{}{partition_number:05}", self.group_and_topic()).into()
     }
 
+    /// Returns the key of the member with this session ID.
     pub(super) fn member_key(&self, session: LogIndex) -> Bytes {
-        format!("{SYSTEM_PREFIX}group/{}{session}", self.0).into()
+        format!("{SYSTEM_PREFIX}group/{}{session}", self.group_and_topic()).into()
     }
 
     /// Returns the operation that stores a position.
@@ -94,7 +98,7 @@ impl GroupKeys {
 
     /// Returns a transaction that evicts all members, so that they cannot overwrite the changes that you add to it.
     ///
-    /// The members then rejoin.
+    /// It deletes the members' keys, which fences the members because each of their transactions requires its key. They then rejoin.
     #[must_use]
     pub fn fence(&self) -> Transaction {
         Transaction::new().then(Operation::Delete(self.members()))
@@ -119,15 +123,19 @@ impl GroupKeys {
     }
 
     fn decode<T: DeserializeOwned>(&self, value: &[u8]) -> Result<T, ClientError> {
-        value.strip_prefix(&[FORMAT_VERSION]).and_then(|rest| codec::decode(rest).ok()).ok_or_else(|| {
-            let group = &self.0;
-            ClientError::Answer(format!(
-                "a key of group {group} has an unknown format: upgrade this client, or reset the group"
-            ))
-        })
+        if let Some(body) = value.strip_prefix(&[FORMAT_VERSION])
+            && let Ok(decoded) = codec::decode(body)
+        {
+            return Ok(decoded);
+        }
+        let group = self.group_and_topic();
+        Err(ClientError::Answer(format!(
+            "a key of group {group} has an unknown format: upgrade this client, or reset the group"
+        )))
     }
 }
 
+/// Encodes a member or a position, after the byte of the format version.
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
     codec::encode(&(FORMAT_VERSION, value)).into()
 }

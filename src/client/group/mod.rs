@@ -3,7 +3,7 @@
 //! # The problem
 //!
 //! The members of a group share the partitions of a topic. Each partition needs one owner at a time, and the next owner
-//! must continue where the previous one stopped, even though that one may only be paused.
+//! must continue where the previous one stopped, even if the previous owner is only paused.
 //!
 //! # The idea
 //!
@@ -18,9 +18,9 @@
 //!   revoke    stop reading ─► the application finishes its records ─► commit and update the member's key
 //! ```
 //!
-//! Each owner writes the position when it acquires a partition. If that happened before the first read, the second read
-//! shows the owner. If it happened later, the condition fails. A partition therefore has at most one owner, and a
-//! member that has lost its key cannot change anything.
+//! A member writes a partition's position when it acquires the partition. If a rival did so before this member read the positions,
+//! the read of the members shows the rival as the owner. If the rival did so later, this member's condition fails. A partition
+//! therefore has at most one owner, and a member that has lost its key cannot change anything.
 //!
 //! A member has at most one transaction in flight. If its outcome is unknown, the driver drops the machine and the
 //! session, and rejoins. The stored positions then show whether it was applied.
@@ -34,7 +34,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use self::deliveries::Deliveries;
+use self::deliveries::{Deliveries, TakenBatch};
 use self::share::{Rebalance, plan_rebalance};
 use super::outcome::ClientError;
 use super::position::RecordPosition;
@@ -50,7 +50,8 @@ use crate::base::time::Instant;
 pub use self::deliveries::GroupRecords;
 pub use self::keys::{GroupKeys, GroupMember};
 
-/// Returns the maximum number of positions in one transaction, beside the key of the member.
+/// Returns the maximum number of positions in one transaction, which leaves one operation for the key of the member. The
+/// simulator can lower the limit.
 fn positions_max() -> usize {
     Knob::GroupPositions.or(OPERATIONS_MAX - 1)
 }
@@ -63,8 +64,9 @@ pub struct GroupSettings {
     pub member: String,
     /// Whether a new group starts at the end of each partition instead of its start. Defaults to `false`.
     ///
-    /// Partitions that are added later are always read from their start. The ends are stored for 128 partitions at a time. If the
-    /// first member crashes between two such steps, or another one joins then, the rest may be read from their start, too.
+    /// Partitions that are added later are always read from their start. The first member stores the end positions in
+    /// transactions of 128 partitions each. If it crashes between two of them, or another member joins between them, the
+    /// remaining partitions may be read from their start, too.
     pub begins_at_end: bool,
     /// Whether a diverged log or a recreated topic is an error. Defaults to `false`.
     ///
@@ -163,34 +165,34 @@ pub struct Group {
     settings: GroupSettings,
     now: Instant,
     partition_count: u32,
-    /// All members by their keys, as of the log index `watched_until`.
+    /// All members of the group, by their keys.
     members: SortedMap<Bytes, KnownMember>,
+    /// Log index up to which `members` reflects all changes, inclusive.
     watched_until: LogIndex,
     watch_state: WatchState,
     /// What this member has to acquire and revoke. `None` if that must be computed again.
     rebalance: Option<Rebalance>,
-    /// Partitions that this member owns, by partition number, which is also the key of the maps below.
+    /// Partitions that this member owns, by partition number. A revoked partition stays owned until it is released.
     owned: SortedMap<u32, OwnedPartition>,
-    /// Revoked partitions, each with the deadline for the application to finish its records.
+    /// For each revoked partition, which is no longer read, the deadline for the application to finish its records.
     revocation_deadlines: SortedMap<u32, Instant>,
     deliveries: Deliveries,
-    /// Positions after processed records that are not committed yet. They are committed at `next_commit_at`.
+    /// For each partition, the position after processed records that are not committed yet. It is committed at `next_commit_at`.
     uncommitted_positions: SortedMap<u32, RecordPosition>,
     next_commit_at: Instant,
     /// Whether the transaction in flight stores positions of processed records.
     is_storing_positions: bool,
-    /// Partition at which the next transaction begins, if the positions do not fit into one. Otherwise 0.
+    /// Lowest partition number that the next commit covers. It is above 0 only while a commit spans several transactions.
     next_partition_to_commit: u32,
     requested_commit: Option<RequestedCommit>,
     is_leaving: bool,
-    /// The scan or transaction in flight.
     request_state: RequestState,
     outputs: VecDeque<GroupOutput>,
 }
 
 #[derive(Clone, Debug)]
 struct KnownMember {
-    /// Log index at which the member's key was created. It determines the member's rank.
+    /// Log index at which the member's key was created. It orders the members by age.
     joined_at: LogIndex,
     member: GroupMember,
 }
@@ -198,9 +200,26 @@ struct KnownMember {
 /// A commit that the application waits for.
 #[derive(Clone, Debug)]
 struct RequestedCommit {
-    changes: Transaction,
-    /// Position after the records that it commits. `None` if the application has taken no records.
+    /// The application's own conditions and operations.
+    transaction: Transaction,
+    /// Position after the records to commit. `None` if the application has taken no records.
     position: Option<RecordPosition>,
+}
+
+/// A partition that this member wants to acquire.
+#[derive(Clone, Debug)]
+struct Candidate {
+    partition_number: u32,
+    /// The stored position, as it was read before the members. `None` if the partition never had an owner.
+    position_entry: Option<Entry>,
+}
+
+/// A partition that the transaction in flight acquires.
+#[derive(Clone, Debug)]
+struct Acquisition {
+    partition_number: u32,
+    /// `None` if no position was committed yet.
+    committed_position: Option<RecordPosition>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -211,6 +230,7 @@ struct OwnedPartition {
     is_at_end: bool,
 }
 
+/// The state of the watch on the members' keys.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum WatchState {
     /// The members must be read before their changes can be watched.
@@ -227,14 +247,13 @@ enum RequestState {
     Idle,
     /// Reads the committed positions of the partitions with these numbers, in order to acquire them.
     ReadingPositions(Vec<u32>),
+    /// Reads the members, in order to start the watch or to check that the candidates have no owner.
     ReadingMembers {
-        /// Each partition to acquire, with the entry of its position as it was read before the members.
-        position_entries: Vec<(u32, Option<Entry>)>,
-        /// The members that were read so far.
+        candidates: Vec<Candidate>,
+        /// The pages that were read so far, merged into one.
         earlier_pages: Option<Page>,
     },
-    /// Acquires these partitions, each with its committed position.
-    Acquiring(Vec<(u32, Option<RecordPosition>)>),
+    Acquiring(Vec<Acquisition>),
     /// Joins the group, stores positions or releases partitions. The result needs no further handling.
     Writing,
     /// Applies the application's transaction, together with positions.
@@ -243,7 +262,9 @@ enum RequestState {
         operation_count: usize,
         positions: Vec<RecordPosition>,
     },
+    /// Deletes this member's key.
     Leaving,
+    /// The machine has produced its last output.
     Ended,
 }
 
@@ -279,9 +300,9 @@ impl Group {
             request_state: RequestState::Writing,
             outputs: VecDeque::new(),
         };
-        group
-            .outputs
-            .push_back(GroupOutput::Transact(Transaction::new().then(group.put_member_operation([]))));
+        // This is the only transaction that does not require the member's key, because it creates the key.
+        let create_member_key = Transaction::new().then(group.put_member_operation(BTreeSet::new()));
+        group.outputs.push_back(GroupOutput::Transact(create_member_key));
         group
     }
 
@@ -297,7 +318,7 @@ impl Group {
         if self.is_committing() {
             return None;
         }
-        let (batch, may_reader_continue) = self.deliveries.take(records_max)?;
+        let TakenBatch { batch, may_reader_continue } = self.deliveries.take(records_max)?;
         if may_reader_continue {
             self.outputs.push_back(GroupOutput::Continue(batch.position.partition().number));
         }
@@ -318,8 +339,10 @@ impl Group {
 
     /// Works as [`GroupInput::Commit`] for the taken records before `offset`. Poll the machine afterwards.
     pub fn commit_before(&mut self, now: Instant, offset: Offset, changes: Transaction) {
-        self.requested_commit =
-            Some(RequestedCommit { changes, position: self.deliveries.mark_partly_finished(offset) });
+        self.requested_commit = Some(RequestedCommit {
+            transaction: changes,
+            position: self.deliveries.mark_partly_finished(offset),
+        });
         self.handle_timeout(now);
     }
 
@@ -382,11 +405,13 @@ impl Group {
             GroupInput::Scanned(page) => self.on_page(page)?,
             GroupInput::Watched(None) => self.watch_state = WatchState::NeedsScan,
             GroupInput::Watched(Some(Changes { changes, until })) => {
-                let watched_until = self.watched_until;
-                for change in changes.into_iter().filter(|change| watched_until < change.at) {
-                    self.update_member(change.key, change.after)?;
+                for change in changes {
+                    // A scan may have overtaken the watch.
+                    if change.at > self.watched_until {
+                        self.update_member(change.key, change.after)?;
+                    }
                 }
-                self.watched_until = watched_until.max(until);
+                self.watched_until = self.watched_until.max(until);
                 self.watch_state = WatchState::Idle;
             }
             GroupInput::Transacted(transacted) => self.on_transacted(transacted)?,
@@ -407,15 +432,13 @@ impl Group {
                     self.mark_processed(position);
                 }
             }
-            GroupInput::Commit(changes) => {
-                self.requested_commit = Some(RequestedCommit {
-                    changes,
-                    position: self.deliveries.position_after_taken().cloned(),
-                })
+            GroupInput::Commit(transaction) => {
+                let position = self.deliveries.position_after_taken().cloned();
+                self.requested_commit = Some(RequestedCommit { transaction, position });
             }
             GroupInput::Leave => {
                 self.is_leaving = true;
-                self.deliveries.retain_ready(|_| false);
+                self.deliveries.clear_ready();
             }
         }
         Ok(())
@@ -428,6 +451,7 @@ impl Group {
         self.uncommitted_positions.insert(position.partition().number, position);
     }
 
+    /// Records the new entry of a member's key, or the deletion of the key if `entry` is `None`.
     fn update_member(&mut self, key: Bytes, entry: Option<Entry>) -> Result<(), ClientError> {
         self.rebalance = None;
         if let Some(entry) = entry {
@@ -439,78 +463,89 @@ impl Group {
         Ok(())
     }
 
-    fn on_page(&mut self, mut page: Page) -> Result<(), ClientError> {
-        if let RequestState::ReadingPositions(partition_numbers) = &self.request_state {
-            let mut entries: SortedMap<Bytes, Entry> = page.entries.into_iter().collect();
-            let keys = partition_numbers
-                .iter()
-                .map(|partition_number| (*partition_number, self.keys.position(*partition_number)));
-            let is_within_page = |key: &Bytes| page.next.as_ref().is_none_or(|next_key| key < next_key);
-            let keys_in_page = keys.filter(|(_, key)| is_within_page(key));
-            let position_entries = keys_in_page
-                .map(|(partition_number, key)| (partition_number, entries.remove(&key)))
-                .collect();
-            self.scan(
-                self.keys.members(),
-                RequestState::ReadingMembers { position_entries, earlier_pages: None },
-            );
-            return Ok(());
-        }
+    fn on_page(&mut self, page: Page) -> Result<(), ClientError> {
         let request_state = core::mem::replace(&mut self.request_state, RequestState::Idle);
-        if let RequestState::ReadingMembers { position_entries, earlier_pages } = request_state {
-            if let Some(earlier_pages) = earlier_pages {
-                // The watch continues after the first page, so it also reports what has changed between the pages.
-                page.at = earlier_pages.at;
-                page.entries.extend(earlier_pages.entries);
-            }
-            if let Some(next_key) = page.next.take() {
-                self.scan(
-                    self.keys.members().starting_at(next_key),
-                    RequestState::ReadingMembers { position_entries, earlier_pages: Some(page) },
-                );
-                return Ok(());
-            }
-            if self.watched_until <= page.at {
-                self.members = SortedMap::new();
-                self.watched_until = page.at;
-                self.rebalance = None;
-                for (key, entry) in page.entries {
-                    self.update_member(key, Some(entry))?;
-                }
-            }
-            if self.watch_state == WatchState::NeedsScan {
-                self.watch_state = WatchState::Idle;
-            }
-            self.acquire_unowned(position_entries)?;
+        if let RequestState::ReadingPositions(partition_numbers) = request_state {
+            self.on_positions_page(page, &partition_numbers);
+        } else if let RequestState::ReadingMembers { candidates, earlier_pages } = request_state {
+            self.on_members_page(page, earlier_pages, candidates)?;
         }
         Ok(())
     }
 
-    /// Acquires those partitions that still have no owner, now that the members were read after their positions.
-    fn acquire_unowned(
+    /// Remembers the positions of the partitions to acquire, and then reads the members.
+    fn on_positions_page(&mut self, page: Page, partition_numbers: &[u32]) {
+        let mut entries: SortedMap<Bytes, Entry> = page.entries.into_iter().collect();
+        let mut candidates = Vec::new();
+        for &partition_number in partition_numbers {
+            let key = self.keys.position(partition_number);
+            // Partitions beyond this page are left for a later attempt.
+            let is_within_page = page.next.as_ref().is_none_or(|next_key| key < *next_key);
+            if is_within_page {
+                candidates.push(Candidate { partition_number, position_entry: entries.remove(&key) });
+            }
+        }
+        self.scan(self.keys.members(), RequestState::ReadingMembers { candidates, earlier_pages: None });
+    }
+
+    /// Reads the next page of members. After the last page, updates the members and tries to acquire the candidates.
+    fn on_members_page(
         &mut self,
-        mut position_entries: Vec<(u32, Option<Entry>)>,
+        mut page: Page,
+        earlier_pages: Option<Page>,
+        candidates: Vec<Candidate>,
     ) -> Result<(), ClientError> {
-        let to_acquire = &self.update_rebalance()?.to_acquire;
-        position_entries.retain(|(partition_number, _)| to_acquire.binary_search(partition_number).is_ok());
-        if position_entries.is_empty() {
+        if let Some(earlier_pages) = earlier_pages {
+            // The watch continues after the log index of the first page, so it also reports what has changed between the pages.
+            page.at = earlier_pages.at;
+            page.entries.extend(earlier_pages.entries);
+        }
+        if let Some(next_key) = page.next.take() {
+            self.scan(
+                self.keys.members().starting_at(next_key),
+                RequestState::ReadingMembers { candidates, earlier_pages: Some(page) },
+            );
             return Ok(());
         }
-        let mut transaction = Transaction::new().then(
-            self.put_member_operation(position_entries.iter().map(|(partition_number, _)| *partition_number)),
-        );
-        let mut acquired = Vec::new();
-        for (partition_number, entry) in position_entries {
+        let is_watch_ahead = self.watched_until > page.at;
+        if !is_watch_ahead {
+            self.members = SortedMap::new();
+            self.watched_until = page.at;
+            self.rebalance = None;
+            for (key, entry) in page.entries {
+                self.update_member(key, Some(entry))?;
+            }
+        }
+        if self.watch_state == WatchState::NeedsScan {
+            self.watch_state = WatchState::Idle;
+        }
+        self.acquire_unowned(candidates)
+    }
+
+    /// Acquires the candidates that still have no owner, now that the members were read after the positions.
+    fn acquire_unowned(&mut self, mut candidates: Vec<Candidate>) -> Result<(), ClientError> {
+        let to_acquire = &self.update_rebalance()?.to_acquire;
+        candidates.retain(|candidate| to_acquire.binary_search(&candidate.partition_number).is_ok());
+        if candidates.is_empty() {
+            return Ok(());
+        }
+        let new_partitions = candidates.iter().map(|candidate| candidate.partition_number);
+        let all_partitions = self.partitions().chain(new_partitions).collect();
+        let mut transaction = Transaction::new().then(self.put_member_operation(all_partitions));
+        let mut acquisitions = Vec::new();
+        for Candidate { partition_number, position_entry } in candidates {
             let key = self.keys.position(partition_number);
-            let unchanged_test =
-                entry.as_ref().map_or(Test::Absent, |entry| Test::ModifiedAt(entry.modified));
-            // An empty value means that no position was committed yet. Writing the value back makes the condition of a
-            // concurrent acquisition fail.
-            let value = entry.map(|entry| entry.value).unwrap_or_default();
-            acquired.push((partition_number, self.keys.decode_position(&value)?));
+            let (unchanged_test, value) = match position_entry {
+                Some(entry) => (Test::ModifiedAt(entry.modified), entry.value),
+                // An empty value means that no position was committed yet.
+                None => (Test::Absent, Bytes::new()),
+            };
+            let committed_position = self.keys.decode_position(&value)?;
+            acquisitions.push(Acquisition { partition_number, committed_position });
+            // Writing the value back makes the condition of a concurrent acquisition fail.
             transaction = transaction.when(key.clone(), unchanged_test).then(Operation::put(key, value));
         }
-        self.transact(transaction, RequestState::Acquiring(acquired));
+        self.transact(transaction, RequestState::Acquiring(acquisitions));
         Ok(())
     }
 
@@ -523,19 +558,20 @@ impl Group {
         }
         self.is_storing_positions = false;
         match core::mem::replace(&mut self.request_state, RequestState::Idle) {
-            RequestState::Acquiring(acquired) if transacted.is_met => {
+            RequestState::Acquiring(acquisitions) if transacted.is_met => {
                 self.rebalance = None;
-                for (partition_number, position) in acquired {
-                    self.owned
-                        .insert(partition_number, OwnedPartition { token: transacted.at, is_at_end: false });
+                let token = transacted.at;
+                for Acquisition { partition_number, committed_position } in acquisitions {
+                    self.owned.insert(partition_number, OwnedPartition { token, is_at_end: false });
                     self.outputs.push_back(GroupOutput::Start {
                         number: partition_number,
-                        token: transacted.at,
-                        position,
+                        token,
+                        position: committed_position,
                     });
                 }
             }
             RequestState::Committing { operation_count, positions } => {
+                // The application gets only the outcomes of its own operations.
                 if transacted.is_met {
                     for position in &positions {
                         self.uncommitted_positions.remove(&position.partition().number);
@@ -558,7 +594,7 @@ impl Group {
         Ok(())
     }
 
-    /// Returns the share of this member, and stops reading what is beyond it.
+    /// Returns what this member has to acquire and revoke. If that has to be computed again, also revokes its surplus partitions.
     fn update_rebalance(&mut self) -> Result<&Rebalance, ClientError> {
         if self.rebalance.is_none() {
             let this_member = self.members.get_mut(&self.member_key).ok_or(ClientError::LeaseLost)?;
@@ -569,13 +605,15 @@ impl Group {
                 self.members.values().map(|known| (known.joined_at, &known.member.partitions)).collect();
             let partitions_by_rank: Vec<&BTreeSet<u32>> =
                 partitions_by_join_index.values().copied().collect();
+            // A member's rank is the number of older members.
             let rank = partitions_by_join_index.range(..joined_at).count();
             let rebalance = plan_rebalance(self.partition_count, &partitions_by_rank, rank);
-            for partition_number in &rebalance.to_revoke {
-                self.revocation_deadlines.entry(*partition_number).or_insert_with(|| {
-                    self.outputs.push_back(GroupOutput::Stop(*partition_number));
-                    self.now + self.settings.hand_over_within
-                });
+            for &partition_number in &rebalance.to_revoke {
+                if !self.revocation_deadlines.contains_key(&partition_number) {
+                    self.outputs.push_back(GroupOutput::Stop(partition_number));
+                    self.revocation_deadlines
+                        .insert(partition_number, self.now + self.settings.hand_over_within);
+                }
             }
             self.deliveries
                 .retain_ready(|partition_number| !self.revocation_deadlines.contains_key(&partition_number));
@@ -592,72 +630,83 @@ impl Group {
         match self.watch_state {
             WatchState::NeedsScan => {
                 let request_state =
-                    RequestState::ReadingMembers { position_entries: Vec::new(), earlier_pages: None };
+                    RequestState::ReadingMembers { candidates: Vec::new(), earlier_pages: None };
                 self.scan(self.keys.members(), request_state);
                 return Ok(());
             }
             WatchState::Idle => {
-                self.outputs.push_back(GroupOutput::Watch(self.keys.members(), self.watched_until))
+                self.outputs.push_back(GroupOutput::Watch(self.keys.members(), self.watched_until));
+                self.watch_state = WatchState::Waiting;
             }
             WatchState::Waiting => {}
         }
-        self.watch_state = WatchState::Waiting;
         let to_acquire: Vec<u32> =
             self.update_rebalance()?.to_acquire.iter().take(positions_max()).copied().collect();
-        // A revoked partition is released once the application has finished its records, or at its deadline.
-        let busy_partition = self.deliveries.busy_partition();
-        let releasable_partitions: Vec<u32> = self
-            .revocation_deadlines
-            .iter()
-            .filter(|(partition_number, deadline)| {
-                Some(**partition_number) != busy_partition || **deadline <= self.now
-            })
-            .map(|(partition_number, _)| *partition_number)
-            .take(positions_max())
-            .collect();
+        let releasable_partitions = self.releasable_partitions();
         let is_commit_due = self.next_commit_at <= self.now || self.is_leaving;
-        if let Some(RequestedCommit { changes, position }) = self.requested_commit.take() {
-            self.commit_with_changes(changes, position);
+        if let Some(requested_commit) = self.requested_commit.take() {
+            self.begin_requested_commit(requested_commit);
         } else if !releasable_partitions.is_empty() {
             self.release(&releasable_partitions);
         } else if !self.uncommitted_positions.is_empty() && is_commit_due {
             self.commit_positions_except(None);
         } else if self.is_leaving {
-            self.transact(
-                Transaction::new().then(Operation::delete(self.member_key.clone())),
-                RequestState::Leaving,
-            );
+            let delete_member_key = Transaction::new().then(Operation::delete(self.member_key.clone()));
+            self.transact(delete_member_key, RequestState::Leaving);
         } else if let Some(first_partition) = to_acquire.first()
             && let Some(last_partition) = to_acquire.last()
         {
-            let range =
-                Range::between(self.keys.position(*first_partition), self.keys.position(last_partition + 1));
-            self.scan(range, RequestState::ReadingPositions(to_acquire));
+            let start_key = self.keys.position(*first_partition);
+            let exclusive_end_key = self.keys.position(last_partition + 1);
+            self.scan(
+                Range::between(start_key, exclusive_end_key),
+                RequestState::ReadingPositions(to_acquire),
+            );
         }
         Ok(())
     }
 
-    /// Commits the application's changes and the position after its records in one transaction.
-    fn commit_with_changes(&mut self, mut changes: Transaction, position: Option<RecordPosition>) {
-        let committed_partition = position.as_ref().map(|position| position.partition().number);
-        let other_partitions = self
-            .uncommitted_positions
-            .iter()
-            .filter(|(partition_number, _)| Some(**partition_number) != committed_partition);
-        let mut positions: Vec<RecordPosition> =
-            other_partitions.take(OPERATIONS_MAX).map(|(_, other_position)| other_position.clone()).collect();
-        let operation_count = changes.then.len();
-        if !positions.is_empty() && operation_count + positions.len() > positions_max() {
-            // They do not fit into one transaction, so the positions of the other partitions are committed first.
-            self.requested_commit = Some(RequestedCommit { changes, position });
-            return self.commit_positions_except(committed_partition);
+    /// Returns the revoked partitions whose records the application has finished, or whose deadline has passed, up to the limit of
+    /// one transaction.
+    fn releasable_partitions(&self) -> Vec<u32> {
+        let busy_partition = self.deliveries.busy_partition();
+        let mut releasable_partitions = Vec::new();
+        for (&partition_number, &deadline) in self.revocation_deadlines.iter() {
+            let is_busy = busy_partition == Some(partition_number);
+            if !is_busy || deadline <= self.now {
+                releasable_partitions.push(partition_number);
+            }
+            if releasable_partitions.len() == positions_max() {
+                break;
+            }
         }
-        positions.extend(position);
-        changes.then.extend(positions.iter().map(|position| self.keys.store(position)));
-        self.transact(changes, RequestState::Committing { operation_count, positions });
+        releasable_partitions
     }
 
-    /// Commits as many positions of processed records as fit into one transaction.
+    /// Applies the application's transaction atomically with the position after its records and all other uncommitted positions.
+    fn begin_requested_commit(&mut self, requested_commit: RequestedCommit) {
+        let RequestedCommit { mut transaction, position } = requested_commit;
+        let requested_partition = position.as_ref().map(|position| position.partition().number);
+        let positions_of_other_partitions = self
+            .uncommitted_positions
+            .values()
+            .filter(|uncommitted| Some(uncommitted.partition().number) != requested_partition);
+        // `OPERATIONS_MAX` positions are enough to show that they do not fit.
+        let mut positions: Vec<RecordPosition> =
+            positions_of_other_partitions.take(OPERATIONS_MAX).cloned().collect();
+        let operation_count = transaction.then.len();
+        if !positions.is_empty() && operation_count + positions.len() > positions_max() {
+            // Not everything fits into one transaction, so the positions of the other partitions are committed first.
+            self.requested_commit = Some(RequestedCommit { transaction, position });
+            self.commit_positions_except(requested_partition);
+            return;
+        }
+        positions.extend(position);
+        transaction.then.extend(positions.iter().map(|position| self.keys.store(position)));
+        self.transact(transaction, RequestState::Committing { operation_count, positions });
+    }
+
+    /// Commits as many positions of processed records as fit into one transaction, except that of `skipped_partition`, if any.
     fn commit_positions_except(&mut self, skipped_partition: Option<u32>) {
         let is_not_skipped =
             |partition_number: &u32, _: &mut RecordPosition| Some(*partition_number) != skipped_partition;
@@ -666,44 +715,39 @@ impl Group {
             .extract_if(self.next_partition_to_commit.., is_not_skipped)
             .take(positions_max())
             .collect();
-        // After a full transaction, more positions may be left. The commit then stays due, and continues after the last one.
-        let last_of_full_transaction = due_positions.get(positions_max() - 1);
-        match last_of_full_transaction {
-            Some((last_partition, _)) => self.next_partition_to_commit = last_partition + 1,
-            None => {
-                self.next_partition_to_commit = 0;
-                self.next_commit_at = self.now + self.settings.commit_interval;
-            }
+        let is_transaction_full = due_positions.len() == positions_max();
+        if is_transaction_full && let Some((last_partition, _)) = due_positions.last() {
+            // More positions may be left, so the commit stays due, and the next transaction continues after this partition.
+            self.next_partition_to_commit = last_partition + 1;
+        } else {
+            self.next_partition_to_commit = 0;
+            self.next_commit_at = self.now + self.settings.commit_interval;
         }
         self.is_storing_positions = !due_positions.is_empty();
         let put_operations = due_positions.iter().map(|(_, position)| self.keys.store(position)).collect();
         self.transact(Transaction { then: put_operations, ..Transaction::new() }, RequestState::Writing);
     }
 
-    /// Gives up revoked partitions, and commits their positions in the same transaction.
+    /// Releases revoked partitions to their next owners, and commits their positions in the same transaction.
     fn release(&mut self, partition_numbers: &[u32]) {
         let mut transaction = Transaction::new();
         for partition_number in partition_numbers {
             self.owned.remove(partition_number);
             self.revocation_deadlines.remove(partition_number);
             self.deliveries.forget_taken(*partition_number);
-            transaction.then.extend(
-                self.uncommitted_positions
-                    .remove(partition_number)
-                    .map(|position| self.keys.store(&position)),
-            );
+            if let Some(position) = self.uncommitted_positions.remove(partition_number) {
+                transaction.then.push(self.keys.store(&position));
+            }
         }
         self.rebalance = None;
         self.is_storing_positions = !transaction.then.is_empty();
-        self.transact(transaction.then(self.put_member_operation([])), RequestState::Writing);
+        transaction.then.push(self.put_member_operation(self.partitions().collect()));
+        self.transact(transaction, RequestState::Writing);
     }
 
-    /// Returns the operation that writes the key of this member, with its partitions and `acquired_partitions`.
-    fn put_member_operation(&self, acquired_partitions: impl IntoIterator<Item = u32>) -> Operation {
-        let member = GroupMember {
-            name: self.settings.member.clone(),
-            partitions: self.partitions().chain(acquired_partitions).collect(),
-        };
+    /// Returns the operation that writes the ephemeral key of this member, as the owner of `partitions`.
+    fn put_member_operation(&self, partitions: BTreeSet<u32>) -> Operation {
+        let member = GroupMember { name: self.settings.member.clone(), partitions };
         Operation::hold(self.member_key.clone(), keys::encode(&member))
     }
 
@@ -712,7 +756,8 @@ impl Group {
         self.outputs.push_back(GroupOutput::Scan(Scan::of(range)));
     }
 
-    /// Executes a transaction, unless this member was removed.
+    /// Sends a transaction that applies only if this member's key still exists. If any condition fails, the transaction reads
+    /// the key, so that `on_transacted` can detect that the member was removed.
     fn transact(&mut self, transaction: Transaction, request_state: RequestState) {
         let fenced_transaction = transaction.when(self.member_key.clone(), Test::Present);
         let otherwise = vec![Operation::get(self.member_key.clone())];

@@ -1,7 +1,7 @@
 //! Partition assignment. Each member computes for itself which partitions it acquires and revokes.
 //!
-//! Shares differ by at most one, and older members have the larger ones. No share shrinks when a member leaves, and
-//! none grows when a member joins, so as few partitions as possible move.
+//! A member's *quota* is the number of partitions that it is to own. Quotas differ by at most one, and older members have the
+//! larger ones. No quota shrinks when a member leaves, and none grows when a member joins, so as few partitions as possible move.
 
 use std::collections::BTreeSet;
 
@@ -14,32 +14,40 @@ pub(super) struct Rebalance {
     pub(super) quota: usize,
     /// Partitions that the member owns beyond its quota, or that the topic no longer has.
     pub(super) to_revoke: Vec<u32>,
-    /// Partitions without an owner that it is to take, in ascending order.
+    /// Partitions without an owner that the member is to acquire, in ascending order.
     pub(super) to_acquire: Vec<u32>,
 }
 
-/// Returns the share of the member at `rank`. `owned_by_rank` has the partitions of all members, the oldest member first.
+/// Returns what the member at `own_rank` has to change.
+///
+/// `owned_by_rank` has the partitions of each member, the oldest member first. A member's *rank* is its index in that list.
 pub(super) fn plan_rebalance(
     partition_count: u32,
     owned_by_rank: &[&BTreeSet<u32>],
-    rank: usize,
+    own_rank: usize,
 ) -> Rebalance {
-    let partition_total = to_usize(partition_count);
-    let quota_of = |rank: usize| {
-        let smaller_quota = partition_total / owned_by_rank.len();
-        if rank < partition_total % owned_by_rank.len() { smaller_quota + 1 } else { smaller_quota }
+    let member_count = owned_by_rank.len();
+    let base_quota = to_usize(partition_count) / member_count;
+    let remainder = to_usize(partition_count) % member_count;
+    let quota_of = |rank: usize| if rank < remainder { base_quota + 1 } else { base_quota };
+    let shortfall_of = |rank: usize| {
+        // Partitions that the topic no longer has do not count.
+        let owned_count = owned_by_rank[rank].range(..partition_count).count();
+        quota_of(rank).saturating_sub(owned_count)
     };
-    let shortfall_of =
-        |rank: usize| quota_of(rank).saturating_sub(owned_by_rank[rank].range(..partition_count).count());
+    let quota = quota_of(own_rank);
+    let shortfall = shortfall_of(own_rank);
+
+    // The member keeps its partitions with the lowest numbers.
+    let kept_count = quota - shortfall;
+    let to_revoke = owned_by_rank[own_rank].iter().skip(kept_count).copied().collect();
+
+    // The members divide the unowned partitions in the order of their ranks, so no two choose the same one.
     let owned_by_anyone: BTreeSet<u32> = owned_by_rank.iter().copied().flatten().copied().collect();
     let unowned = (0..partition_count).filter(|partition_number| !owned_by_anyone.contains(partition_number));
-    let kept_count = quota_of(rank) - shortfall_of(rank);
-    let acquired_by_older_members: usize = (0..rank).map(shortfall_of).sum();
-    Rebalance {
-        quota: quota_of(rank),
-        to_revoke: owned_by_rank[rank].iter().skip(kept_count).copied().collect(),
-        to_acquire: unowned.skip(acquired_by_older_members).take(shortfall_of(rank)).collect(),
-    }
+    let shortfall_of_older_members: usize = (0..own_rank).map(shortfall_of).sum();
+    let to_acquire = unowned.skip(shortfall_of_older_members).take(shortfall).collect();
+    Rebalance { quota, to_revoke, to_acquire }
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@
 //!
 //! A barrier may be open only for a moment: when the last participant arrives, the others can proceed and leave
 //! immediately. A paused participant would then find an almost empty queue. So before it proceeds, each participant
-//! records in a separate key that the barrier was open:
+//! records in a separate key, the *marker*, that the barrier was open:
 //!
 //! ```text
 //!   enough participants ─► record: the barrier was open for all entries up to the last ─► proceed
@@ -24,7 +24,8 @@
 //!                                           └─► watch
 //! ```
 //!
-//! The last participant to leave deletes that key.
+//! The participants for which the barrier was open at the same time form a *round*. The marker holds the highest fencing token of the
+//! round, and the last participant of the round to leave deletes it.
 
 use bytes::Bytes;
 
@@ -40,9 +41,9 @@ use crate::base::id::LogIndex;
 pub const RECIPE_PREFIX: &str = SYSTEM_PREFIX;
 /// Suffix of the key of an exclusive lock entry, and its initial value. Clients of 0.1.2 and earlier read only the
 /// value.
-const EXCLUSIVE: &str = "alone";
+const EXCLUSIVE_MODE: &str = "alone";
 /// Suffix of the key of a shared lock entry, and its initial value.
-const SHARED: &str = "shared";
+const SHARED_MODE: &str = "shared";
 
 /// The kind of a queue. Each kind has its own namespace.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -79,10 +80,11 @@ impl Queue {
     /// Returns the kind and the name of the queue to which a key belongs.
     #[cfg(feature = "quic-base")]
     pub(crate) fn of_key(key: &[u8]) -> Option<(Queue, &str)> {
-        let (name, _) = kv::system::queue_of(key)?;
-        let name = str::from_utf8(name).ok()?;
+        let (name_bytes, _prefix_length) = kv::system::queue_of(key)?;
+        let name = str::from_utf8(name_bytes).ok()?;
         let kinds = [Queue::Lock, Queue::Election, Queue::Semaphore, Queue::Barrier, Queue::Service];
-        kinds.into_iter().find(|kind| key.starts_with(kind.prefix(name).as_bytes())).map(|kind| (kind, name))
+        let kind = kinds.into_iter().find(|kind| key.starts_with(kind.prefix(name).as_bytes()))?;
+        Some((kind, name))
     }
 }
 
@@ -104,22 +106,24 @@ pub enum Rule {
 
 /// What a participant has to wait for.
 enum WaitCondition {
+    /// Nothing: the rule is met.
     Ready,
-    /// Until this key is deleted.
+    /// The deletion of this key.
     KeyDeleted(Bytes),
-    /// Until any key of the queue changes.
+    /// A change of any key of the queue.
     AnyChange,
 }
 
 impl Rule {
+    /// Returns the lock mode of a participant with this rule, as it is written in keys and values.
     fn mode(self) -> &'static str {
-        if self == Rule::Shared { SHARED } else { EXCLUSIVE }
+        if self == Rule::Shared { SHARED_MODE } else { EXCLUSIVE_MODE }
     }
 
     /// Returns what the participant at `position` of the ordered queue has to wait for.
     fn wait_condition(self, entries: &[(Bytes, Entry)], position: usize) -> WaitCondition {
         match self {
-            // Each waits for the one before, so that a release wakes only one.
+            // Each participant waits for its predecessor, so that a release wakes only one waiter.
             Rule::First => match entries[..position].last() {
                 Some((previous_key, _)) => WaitCondition::KeyDeleted(previous_key.clone()),
                 None => WaitCondition::Ready,
@@ -127,10 +131,13 @@ impl Rule {
             Rule::Shared => {
                 let last_exclusive =
                     entries[..position].iter().rfind(|(key, entry)| !is_shared_entry(key, entry));
-                last_exclusive.map_or(WaitCondition::Ready, |(key, _)| WaitCondition::KeyDeleted(key.clone()))
+                match last_exclusive {
+                    Some((exclusive_key, _)) => WaitCondition::KeyDeleted(exclusive_key.clone()),
+                    None => WaitCondition::Ready,
+                }
             }
-            Rule::Permits(count) if position < count => WaitCondition::Ready,
-            Rule::Participants(count) if entries.len() >= count => WaitCondition::Ready,
+            Rule::Permits(permit_count) if position < permit_count => WaitCondition::Ready,
+            Rule::Participants(required_count) if entries.len() >= required_count => WaitCondition::Ready,
             Rule::Permits(_) | Rule::Participants(_) => WaitCondition::AnyChange,
             Rule::Always => WaitCondition::Ready,
         }
@@ -158,16 +165,16 @@ pub struct Place {
     marker_key: Bytes,
     /// Fencing token: the log index at which the entry was added, once that is known.
     token: Option<LogIndex>,
-    /// Token of the last participant for which the barrier was open. `None` until it has opened.
+    /// Highest fencing token in this participant's round. `None` until the barrier has opened, and for all other queues.
     last_token_of_round: Option<LogIndex>,
-    /// The queue in its order, as far as it is known.
+    /// The known keys of the queue with their entries. Once all pages are read, they are in the order of their creation.
     entries: Vec<(Bytes, Entry)>,
     state: State,
 }
 
 #[derive(Clone, Debug)]
 enum State {
-    /// Reads the queue, either its latest state or that at an index.
+    /// Reads the queue. The scan is the one for the next page.
     Reading(Scan),
     /// Watches for a change that may let the participant proceed.
     Waiting {
@@ -175,24 +182,29 @@ enum State {
         /// Whether the watch covers only the predecessor's key, so that the queue must be read again after a change.
         rereads_on_change: bool,
     },
-    /// Reads the marker, to learn for which entries the barrier was open. The queue is known up to this index.
-    ReadingMarker(LogIndex),
-    /// Writes the marker, because the barrier was open at this index.
-    WritingMarker(LogIndex),
+    /// Reads the marker, because the queue had too few participants at the log index `known_until`.
+    ReadingMarker {
+        known_until: LogIndex,
+    },
+    /// Writes the marker, because the barrier was open at the log index `known_until`.
+    WritingMarker {
+        known_until: LogIndex,
+    },
     /// The rule is met: the participant holds the lock or permit, or has passed the barrier.
     Proceeding,
     /// Waits until the entry can be removed.
     Leaving {
-        /// If the entry may still be in flight, all commands below this sequence number must end first.
+        /// If the command that adds the entry may still be in flight, all commands of the session below this sequence number
+        /// must complete first. `None` if the entry is known to be added.
         awaits_commands_below: Option<u64>,
     },
-    /// The entry of a barrier is removed. Checks whether participants of its *round*, who passed the barrier together, are left.
+    /// The participant has left a barrier, and checks whether others of its round remain in the queue.
     Draining {
         /// Part of the queue that may still contain participants of its round.
         unread_range: kv::Range,
         /// Watch for the departure of a participant. `None` while the queue is being read.
         watch: Option<WatchPosition>,
-        /// Whether to wait until the whole round has left, instead of finishing if a participant is left.
+        /// Whether to wait until the whole round has left, instead of finishing if a participant remains.
         waits_for_round: bool,
     },
     /// Removes the marker that says that the barrier was open.
@@ -205,8 +217,8 @@ impl Place {
     #[must_use]
     pub fn new(queue: Queue, name: &str, rule: Rule, session: LogIndex, number: u64) -> Place {
         let prefix = queue.prefix(name);
-        let mode = if queue == Queue::Lock { format!("-{}", rule.mode()) } else { String::new() };
-        let key = Bytes::from(format!("{prefix}{:016x}-{number:x}{mode}", session.value()));
+        let mode_suffix = if queue == Queue::Lock { format!("-{}", rule.mode()) } else { String::new() };
+        let key = Bytes::from(format!("{prefix}{:016x}-{number:x}{mode_suffix}", session.value()));
         let state = State::Reading(Scan::of(kv::Range::prefix(prefix.clone())));
         let marker_key = Bytes::from(kv::system::queue_prefix("opened", name));
         Place {
@@ -242,10 +254,12 @@ impl Place {
     /// last arrival at a barrier that others have already left.
     pub fn entered(&mut self, token: LogIndex) {
         self.token = Some(token);
-        self.begin_reading(Some(token));
+        self.entries.clear();
+        self.state =
+            State::Reading(Scan { at: Some(token), ..Scan::of(kv::Range::prefix(self.prefix.clone())) });
     }
 
-    /// Starts to leave the queue.
+    /// Starts to leave the queue. `numbers` are the sequence numbers of the entry's session.
     ///
     /// A cancelled transaction that adds the entry may still be in flight. If it were applied after the removal, the
     /// entry would remain until the session ends. In that case, the removal waits for the session's commands in flight.
@@ -261,14 +275,16 @@ impl Place {
     #[must_use]
     pub fn removal(&self, numbers: &Numbers) -> Option<Transaction> {
         let State::Leaving { awaits_commands_below } = &self.state else { return None };
-        if awaits_commands_below.is_some_and(|number| numbers.oldest() < number) {
-            return None;
+        if let Some(awaited_bound) = *awaits_commands_below {
+            let lowest_number_in_flight = numbers.oldest();
+            if lowest_number_in_flight < awaited_bound {
+                return None;
+            }
         }
-        Some(
-            Transaction::new()
-                .then(Operation::get(self.key.clone()))
-                .then(Operation::delete(self.key.clone())),
-        )
+        // The read lets `removed` detect that the entry was already gone.
+        let read_entry = Operation::get(self.key.clone());
+        let delete_entry = Operation::delete(self.key.clone());
+        Some(Transaction::new().then(read_entry).then(delete_entry))
     }
 
     /// Handles the result of the removal.
@@ -280,8 +296,9 @@ impl Place {
     ///
     /// Returns [`ClientError::LeaseLost`] if the entry was already gone.
     pub fn removed(&mut self, transacted: &Transacted, waits_for_round: bool) -> Result<(), ClientError> {
-        let unread_range = kv::Range::prefix(self.prefix.clone());
-        self.state = if self.last_token_of_round.is_some() {
+        let has_passed_barrier = self.last_token_of_round.is_some();
+        self.state = if has_passed_barrier {
+            let unread_range = kv::Range::prefix(self.prefix.clone());
             State::Draining { unread_range, watch: None, waits_for_round }
         } else {
             State::Finished
@@ -298,28 +315,27 @@ impl Place {
     /// Pass its result to [`changed`](Place::changed).
     #[must_use]
     pub fn change(&self) -> Option<Transaction> {
-        let marker_value = |last_token: LogIndex| Bytes::from(last_token.to_string());
+        // Only a barrier that has opened needs further transactions.
+        let last_token_of_round = self.last_token_of_round?;
+        let marker_value = || Bytes::from(last_token_of_round.to_string());
         match &self.state {
-            State::WritingMarker(known_until) => {
-                let put_marker =
-                    Operation::put(self.marker_key.clone(), marker_value(self.last_token_of_round?));
-                Some(
-                    Transaction::new()
-                        .when(self.marker_key.clone(), Test::UnchangedAfter(*known_until))
-                        .then(put_marker),
-                )
+            State::WritingMarker { known_until } => {
+                let marker_is_unchanged = Test::UnchangedAfter(*known_until);
+                let put_marker = Operation::put(self.marker_key.clone(), marker_value());
+                Some(Transaction::new().when(self.marker_key.clone(), marker_is_unchanged).then(put_marker))
             }
             State::ClearingMarker => {
+                let marker_is_of_this_round = Test::Value(marker_value());
                 let delete_marker = Operation::delete(self.marker_key.clone());
                 Some(
                     Transaction::new()
-                        .when(self.marker_key.clone(), Test::Value(marker_value(self.last_token_of_round?)))
+                        .when(self.marker_key.clone(), marker_is_of_this_round)
                         .then(delete_marker),
                 )
             }
             State::Reading(_)
             | State::Waiting { .. }
-            | State::ReadingMarker(_)
+            | State::ReadingMarker { .. }
             | State::Proceeding
             | State::Leaving { .. }
             | State::Draining { .. }
@@ -334,15 +350,15 @@ impl Place {
         } else if transacted.is_met {
             self.state = State::Proceeding;
         } else {
-            // Another participant was faster.
-            self.begin_reading(None);
+            // Another participant has changed the marker first.
+            self.begin_reading_latest();
         }
     }
 
-    /// Starts to read the queue as of the log index `at`, or its latest state if that is `None`.
-    fn begin_reading(&mut self, at: Option<LogIndex>) {
+    /// Starts to read the latest state of the queue.
+    fn begin_reading_latest(&mut self) {
         self.entries.clear();
-        self.state = State::Reading(Scan { at, ..Scan::of(kv::Range::prefix(self.prefix.clone())) });
+        self.state = State::Reading(Scan::of(kv::Range::prefix(self.prefix.clone())));
     }
 
     /// Returns the next query to run, if there is one.
@@ -353,11 +369,13 @@ impl Place {
         match &self.state {
             State::Reading(scan) => Some(Query::Scan(scan.clone())),
             State::Waiting { watch, .. } | State::Draining { watch: Some(watch), .. } => Some(watch.query()),
-            State::ReadingMarker(_) => Some(Query::Scan(Scan::of(kv::Range::key(self.marker_key.clone())))),
+            State::ReadingMarker { .. } => {
+                Some(Query::Scan(Scan::of(kv::Range::key(self.marker_key.clone()))))
+            }
             State::Draining { unread_range, watch: None, .. } => {
                 Some(Query::Scan(Scan::of(unread_range.clone())))
             }
-            State::WritingMarker(_)
+            State::WritingMarker { .. }
             | State::Proceeding
             | State::Leaving { .. }
             | State::ClearingMarker
@@ -365,8 +383,8 @@ impl Place {
         }
     }
 
-    /// Handles the answer of a node that had applied the log up to `applied`, and returns whether it contained anything
-    /// new.
+    /// Handles the answer of a node that had applied the log up to the index `applied`. Returns `false` if a watch has timed out
+    /// without a change, and `true` otherwise.
     ///
     /// # Errors
     ///
@@ -386,29 +404,24 @@ impl Place {
                     self.entries.sort_by_key(|(_, entry)| entry.created);
                     self.check_queue(page.at)?;
                 }
-                Err(ClientError::Refused(Refusal::Compacted(_))) => self.begin_reading(None),
+                Err(ClientError::Refused(Refusal::Compacted(_))) => self.begin_reading_latest(),
                 Err(error) => return Err(error),
             },
-            State::Waiting { watch, rereads_on_change } => {
-                let changes = match watch.answered(applied, answer) {
-                    Ok(changes) if changes.changes.is_empty() => return Ok(false),
-                    Ok(changes) if !*rereads_on_change => changes,
-                    Ok(_) | Err(ClientError::Refused(Refusal::Compacted(_))) => {
-                        self.begin_reading(None);
-                        return Ok(true);
-                    }
-                    Err(error) => return Err(error),
-                };
-                self.apply_changes(changes)?;
-            }
-            State::ReadingMarker(known_until) => {
+            State::Waiting { watch, rereads_on_change } => match watch.answered(applied, answer) {
+                Ok(watched) if watched.changes.is_empty() => return Ok(false),
+                Ok(_) if *rereads_on_change => self.begin_reading_latest(),
+                Ok(watched) => self.apply_changes(watched)?,
+                Err(ClientError::Refused(Refusal::Compacted(_))) => self.begin_reading_latest(),
+                Err(error) => return Err(error),
+            },
+            State::ReadingMarker { known_until } => {
                 let known_until = *known_until;
                 self.on_marker_read(&decode(answer)?, known_until);
             }
             State::Draining { unread_range, watch, waits_for_round } => {
                 if let Some(active_watch) = watch {
                     let watch_result = active_watch.answered(applied, answer);
-                    if watch_result.is_ok_and(|changes| changes.changes.is_empty()) {
+                    if watch_result.is_ok_and(|watched| watched.changes.is_empty()) {
                         return Ok(false);
                     }
                     // After a change or an error, read the queue again.
@@ -416,10 +429,12 @@ impl Place {
                     return Ok(true);
                 }
                 let page = decode::<Page>(answer)?;
-                let is_of_round = |(_, entry): &(Bytes, Entry)| {
-                    is_queue_entry(entry) && Some(entry.created) <= self.last_token_of_round
+                let is_of_round = |entry: &Entry| {
+                    self.last_token_of_round.is_some_and(|last_token| entry.created <= last_token)
                 };
-                if !page.entries.iter().any(is_of_round) {
+                let has_participant_of_round =
+                    page.entries.iter().any(|(_, entry)| is_queue_entry(entry) && is_of_round(entry));
+                if !has_participant_of_round {
                     match page.next {
                         Some(next_key) => *unread_range = unread_range.clone().starting_at(next_key),
                         None => self.state = State::ClearingMarker,
@@ -430,7 +445,7 @@ impl Place {
                     self.state = State::Finished;
                 }
             }
-            State::WritingMarker(_)
+            State::WritingMarker { .. }
             | State::Proceeding
             | State::Leaving { .. }
             | State::ClearingMarker
@@ -442,9 +457,10 @@ impl Place {
     /// Proceeds if the marker shows that the barrier was open for this entry, and otherwise waits for changes.
     fn on_marker_read(&mut self, page: &Page, known_until: LogIndex) {
         let marked_token = page.entries.first().and_then(|(_, entry)| parse_index(&entry.value));
-        let was_open_for_this_entry = marked_token.is_some() && marked_token >= self.token;
-        if was_open_for_this_entry {
-            self.last_token_of_round = marked_token;
+        if let Some(marked_token) = marked_token
+            && self.token.is_none_or(|own_token| own_token <= marked_token)
+        {
+            self.last_token_of_round = Some(marked_token);
             self.state = State::Proceeding;
         } else {
             let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), known_until);
@@ -453,8 +469,8 @@ impl Place {
     }
 
     /// Applies changes to the known queue, until the participant may proceed.
-    fn apply_changes(&mut self, changes: kv::Changes) -> Result<(), ClientError> {
-        let mut remaining_changes = changes.changes.into_iter().peekable();
+    fn apply_changes(&mut self, watched: kv::Changes) -> Result<(), ClientError> {
+        let mut remaining_changes = watched.changes.into_iter().peekable();
         while let Some(change) = remaining_changes.next() {
             self.entries.retain(|(key, _)| *key != change.key);
             if let Some(entry) = change.after
@@ -463,41 +479,40 @@ impl Place {
                 let position = self.entries.partition_point(|(_, other)| other.created <= entry.created);
                 self.entries.insert(position, (change.key, entry));
             }
-            // The changes of one log entry are atomic, so check the rule only after the last of them.
-            if remaining_changes.peek().is_some_and(|next| next.at == change.at) {
+            // Changes with the same log index are atomic, so check the rule only after the last of them.
+            if remaining_changes.peek().is_some_and(|next_change| next_change.at == change.at) {
                 continue;
             }
-            self.check_queue(changes.until)?;
-            if !matches!(self.state, State::Waiting { .. } | State::ReadingMarker(_)) {
+            self.check_queue(watched.until)?;
+            let is_rule_met = matches!(self.state, State::Proceeding | State::WritingMarker { .. });
+            if is_rule_met {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Checks the rule against the queue as it was at an index, and waits for later changes if necessary.
+    /// Checks the rule against the known queue. If it is not met, waits for the changes after the log index `known_until`.
     fn check_queue(&mut self, known_until: LogIndex) -> Result<(), ClientError> {
         let position =
             self.entries.iter().position(|(key, _)| *key == self.key).ok_or(ClientError::LeaseLost)?;
         let is_barrier = matches!(self.rule, Rule::Participants(_));
-        let (range, rereads_on_change) = match self.rule.wait_condition(&self.entries, position) {
+        self.state = match self.rule.wait_condition(&self.entries, position) {
             WaitCondition::Ready if is_barrier => {
                 self.last_token_of_round = self.entries.iter().map(|(_, entry)| entry.created).max();
-                self.state = State::WritingMarker(known_until);
-                return Ok(());
+                State::WritingMarker { known_until }
             }
-            WaitCondition::Ready => {
-                self.state = State::Proceeding;
-                return Ok(());
+            WaitCondition::Ready => State::Proceeding,
+            WaitCondition::AnyChange if is_barrier => State::ReadingMarker { known_until },
+            WaitCondition::AnyChange => {
+                let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), known_until);
+                State::Waiting { watch, rereads_on_change: false }
             }
-            WaitCondition::AnyChange if is_barrier => {
-                self.state = State::ReadingMarker(known_until);
-                return Ok(());
+            WaitCondition::KeyDeleted(predecessor_key) => {
+                let watch = WatchPosition::new(kv::Range::key(predecessor_key), known_until);
+                State::Waiting { watch, rereads_on_change: true }
             }
-            WaitCondition::KeyDeleted(predecessor_key) => (kv::Range::key(predecessor_key), true),
-            WaitCondition::AnyChange => (kv::Range::prefix(self.prefix.clone()), false),
         };
-        self.state = State::Waiting { watch: WatchPosition::new(range, known_until), rereads_on_change };
         Ok(())
     }
 }
@@ -505,17 +520,25 @@ impl Place {
 /// Returns whether an entry of a lock is in shared mode. The mode is the suffix of the key, or, for keys that earlier releases
 /// wrote without one, the value.
 pub(crate) fn is_shared_entry(key: &[u8], entry: &Entry) -> bool {
-    key.ends_with(SHARED.as_bytes()) || (!key.ends_with(EXCLUSIVE.as_bytes()) && entry.value == SHARED)
+    if key.ends_with(SHARED_MODE.as_bytes()) {
+        true
+    } else if key.ends_with(EXCLUSIVE_MODE.as_bytes()) {
+        false
+    } else {
+        entry.value == SHARED_MODE
+    }
 }
 
-/// Returns whether a key under a queue's prefix belongs to a participant. A key without a session, such as a copy, is ignored,
-/// because it would block the queue for ever.
+/// Returns whether a key under a queue's prefix belongs to a participant. A key that is not attached to a session, such as one
+/// that an operator has copied, is ignored, because it would block the queue forever.
 pub(crate) fn is_queue_entry(entry: &Entry) -> bool {
     entry.session.is_some()
 }
 
+/// Parses the value of a marker, which is a log index in decimal.
 fn parse_index(value: &[u8]) -> Option<LogIndex> {
-    core::str::from_utf8(value).ok()?.parse().ok().map(LogIndex::new)
+    let index = str::from_utf8(value).ok()?.parse().ok()?;
+    Some(LogIndex::new(index))
 }
 
 #[cfg(test)]

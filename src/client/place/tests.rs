@@ -164,7 +164,7 @@ fn participant_with_a_deleted_key_gets_lease_lost() {
     let mut map = map();
     let mut place = map.enter(Rule::First, 0);
     map.remove(&mut place);
-    place.begin_reading(None);
+    place.begin_reading_latest();
     let answer = map.map.query(&place.query().unwrap().encode());
     assert_eq!(place.answered(LogIndex::new(map.last), &answer), Err(ClientError::LeaseLost));
 }
@@ -184,7 +184,7 @@ fn removing_a_deleted_entry_reports_lease_lost() {
 fn a_key_without_a_session_blocks_no_participant() {
     let mut map = map();
     let copy = format!("{}0000000000000001-0", Queue::Lock.prefix("a"));
-    map.execute(&Transaction::new().then(Operation::put(copy, EXCLUSIVE)));
+    map.execute(&Transaction::new().then(Operation::put(copy, EXCLUSIVE_MODE)));
     let mut place = map.enter(Rule::First, 1);
     assert!(map.continues(&mut place));
 }
@@ -211,7 +211,7 @@ fn a_holder_that_changes_its_value_keeps_its_position_and_its_mode() {
     let pairs =
         [(Rule::First, Rule::Shared), (Rule::Permits(1), Rule::Permits(1)), (Rule::Shared, Rule::First)];
     for (holds, waits) in pairs {
-        for value in ["half done", SHARED, EXCLUSIVE] {
+        for value in ["half done", SHARED_MODE, EXCLUSIVE_MODE] {
             let mut map = map();
             let mut holder = map.enter(holds, 0);
             let mut waiter = map.enter(waits, 1);
@@ -235,7 +235,7 @@ fn a_reader_that_changes_its_value_still_shares_the_lock() {
 
 #[test]
 fn legacy_lock_entry_is_exclusive_unless_its_value_is_shared() {
-    for (value, is_shared) in [(SHARED, true), (EXCLUSIVE, false), ("half done", false)] {
+    for (value, is_shared) in [(SHARED_MODE, true), (EXCLUSIVE_MODE, false), ("half done", false)] {
         let mut map = map();
         let key = format!("{}0000000000000001-0", Queue::Lock.prefix("a"));
         map.execute(&Transaction::new().then(Operation::hold(key, value)));
@@ -252,7 +252,7 @@ fn overwriting_a_holders_key_never_creates_two_holders() {
         let mut holder = map.enter(Rule::First, 0);
         let mut waiter = map.enter(Rule::First, 1);
         let mut holding = Holding::new(holder.key().clone(), holder.token.unwrap());
-        map.execute(&Transaction::new().then(Operation::put(holder.key().clone(), EXCLUSIVE)));
+        map.execute(&Transaction::new().then(Operation::put(holder.key().clone(), EXCLUSIVE_MODE)));
         assert_eq!(map.continues(&mut waiter), !is_kept);
         let expected = if is_kept { Ok(()) } else { Err(ClientError::LeaseLost) };
         let answer = map.map.query(&holding.query().encode());
@@ -282,7 +282,7 @@ fn entry_is_not_removed_before_its_participant_leaves() {
 #[test]
 fn barrier_rounds_are_independent() {
     let mut map = map();
-    map.execute(&Transaction::new().then(Operation::put(Queue::Lock.prefix("a") + "copy", EXCLUSIVE)));
+    map.execute(&Transaction::new().then(Operation::put(Queue::Lock.prefix("a") + "copy", EXCLUSIVE_MODE)));
     let [mut first, mut second] = [0, 1].map(|number| map.enter(Rule::Participants(2), number));
     assert!(map.continues(&mut first) && map.continues(&mut second));
     map.remove(&mut first);
