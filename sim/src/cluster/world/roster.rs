@@ -4,6 +4,7 @@
 //! joins a host with a token. One spare host follows those of the shape.
 
 use core::net::SocketAddr;
+use core::ops::RangeInclusive;
 use std::collections::BTreeSet;
 
 use rivven_cluster::formation::Founding;
@@ -77,6 +78,11 @@ impl Roster {
     /// Returns the number of the spare host, which is the highest one.
     pub(super) fn spare_host(&self) -> u64 {
         self.shape.nodes + 1
+    }
+
+    /// Returns the numbers of all hosts, including the spare one.
+    pub(super) fn hosts(&self) -> RangeInclusive<u64> {
+        1..=self.spare_host()
     }
 
     /// Returns the ID of the node on a host.

@@ -328,7 +328,7 @@ impl NodeDisk {
     }
 
     /// Flips bits of the stored data and returns their number, which is 0 for the model of a store.
-    pub(super) fn rot(&mut self, rng: &mut Stream) -> u64 {
+    pub(super) fn flip_bits(&mut self, rng: &mut Stream) -> u64 {
         self.production_disk().map_or(0, |disk| disk.medium.rot(rng))
     }
 

@@ -9,7 +9,6 @@ use super::World;
 use super::event::Event;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
-use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::identities::{node_id, store_owner};
 use crate::kit::faults::Window;
 use crate::kit::runtime::MILLISECOND;
@@ -34,7 +33,7 @@ impl<A: Application> World<A> {
             disk.finish()
         };
         let result = write_record();
-        self.end_process(FIRST_NODE, Cut::Killed);
+        self.kill_process(FIRST_NODE);
         if let Err(error) = result {
             self.checkers
                 .record_violation(Rule::Invariant, format!("the founding record cannot be written: {error}"));
@@ -48,7 +47,7 @@ impl<A: Application> World<A> {
     /// Empties the data directory of each initial member that keeps the cluster from forming.
     pub(super) fn unblock_bootstrap(&mut self) {
         for node in self.checkers.stuck_initial_members(&self.scenario.shape, self.now / MILLISECOND) {
-            self.end_process(node, Cut::Killed);
+            self.kill_process(node);
             self.host(node).disk.wipe();
             self.checkers.on_disk_wiped(node);
             self.start_soon(node);

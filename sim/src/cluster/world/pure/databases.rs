@@ -15,7 +15,6 @@ use super::{World, fault_stream_key, index_of};
 use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::faults::damaged_nodes;
-use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::default_app::RESERVE_BYTES;
 use crate::cluster::world::disk::{DatabaseDisk, DatabaseImage};
 use crate::kit::faults::{FaultKind, Substitute, Window};
@@ -44,7 +43,7 @@ impl<A: Application> World<A> {
             Substitute::Stale => self.host(node).old_database_image.clone(),
             Substitute::Foreign => self.foreign_database(window),
         };
-        self.end_process(node, Cut::Killed);
+        self.kill_process(node);
         let database = &mut self.host(node).disk.database;
         database.replace(image);
         database.may_be_foreign |= substitute == Substitute::Foreign;

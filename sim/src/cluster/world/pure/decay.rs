@@ -1,4 +1,6 @@
-//! The fault `decay`, in which records and snapshots are damaged on several running nodes, and the scrub and the repair that undo it.
+//! The fault `decay`: bit rot in the records and snapshots of several running nodes, which their scrubs find and repair.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +13,6 @@ use super::event::Event;
 use super::lifecycle::RESTART_DELAY_MILLIS;
 use super::{World, index_of};
 use crate::cluster::app::Application;
-use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::identities::store_owner;
 use crate::cluster::world::inventory::{BatchId, Inventory};
 use crate::kit::faults::{Fault, FaultKind};
@@ -19,15 +20,18 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
 use crate::reachable;
 
-/// Rate of the scrub while records decay, in bytes per second. A pass takes two seconds.
+/// Rate of the scrub in a run with decay. A pass then takes two seconds.
 const SCRUB_BYTES_PER_SECOND: u64 = 128 * 1024 * 1024;
+
+/// Bound of the random offset of the damage in a snapshot. The offset wraps around at the end of the file.
+const SNAPSHOT_OFFSET_BOUND: u64 = 1 << 30;
 
 /// Random bits that decide what one step of the fault damages.
 #[derive(Clone, Copy)]
 struct DamageChoice(u64);
 
 impl DamageChoice {
-    /// True in one of 16 steps.
+    /// True in one of 16 steps, and never together with [`hits_header`](Self::hits_header).
     fn hits_snapshot(self) -> bool {
         self.0 % 16 == 1
     }
@@ -42,14 +46,18 @@ impl DamageChoice {
         self.0 & 8 == 0
     }
 
-    /// Chooses one of `batch_count` batches by the upper 32 bits, if there are any batches.
-    fn batch_index(self, batch_count: usize) -> Option<usize> {
-        to_usize(self.0 >> 32).checked_rem(batch_count)
+    /// Chooses one of `batches` by the upper 32 bits. Returns `None` if there are none.
+    fn choose_batch(self, batches: &BTreeSet<BatchId>) -> Option<BatchId> {
+        if batches.is_empty() {
+            return None;
+        }
+        let index = to_usize(self.0 >> 32) % batches.len();
+        batches.iter().nth(index).copied()
     }
 }
 
 impl<A: Application> World<A> {
-    /// Damages a batch on a random host, and schedules the next one while the fault lasts.
+    /// Damages a batch or the snapshot on a random host, and schedules the next step while the fault lasts.
     pub(super) fn on_decay_step(&mut self, fault_index: usize) {
         let fault_id = self.scenario.faults[fault_index].id;
         let ends_millis = self.scenario.faults[fault_index].ends;
@@ -57,10 +65,11 @@ impl<A: Application> World<A> {
             return;
         }
         let rng = self.choices.stream(Draw::Fault, fault_id);
-        self.queue.push(self.now + rng.between(20, 150) * MILLISECOND, Event::FaultStep { fault_index });
+        let next_step_delay = rng.between(20, 150) * MILLISECOND;
+        self.queue.push(self.now + next_step_delay, Event::FaultStep { fault_index });
         let node = rng.between(1, self.scenario.shape.nodes + 1);
         let damage = DamageChoice(rng.draw());
-        let restarts = rng.chance(1, 4);
+        let should_restart = rng.chance(1, 4);
         if damage.hits_snapshot() {
             return self.damage_snapshot(node, fault_id);
         }
@@ -73,8 +82,8 @@ impl<A: Application> World<A> {
         }
         self.effects.count(fault_id, FaultKind::Decay);
         self.checkers.on_records_decayed(self.roster.id(node));
-        if restarts {
-            self.end_process(node, Cut::Killed);
+        if should_restart {
+            self.kill_process(node);
             if damage.loses_checkpoint() {
                 // A checkpoint is only a cache. Without it, the start reads the damaged segment.
                 self.host(node).disk.delete_checkpoint();
@@ -83,7 +92,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Damages the snapshots of all nodes once the work is over, when no compaction replaces them any more.
+    /// Damages the snapshots of all nodes once, after the workload has ended, when no compaction replaces them any more.
     pub(super) fn decay_after_workload(&mut self) {
         let Some(window) = self.scenario.faults.iter().find(|window| window.fault == Fault::Decay) else {
             return;
@@ -99,8 +108,12 @@ impl<A: Application> World<A> {
 
     /// Damages the snapshot of a running node, even if the snapshots of all other nodes are damaged, too.
     fn damage_snapshot(&mut self, node: u64, fault_id: u64) {
-        let random_offset = to_usize(self.choices.stream(Draw::Fault, fault_id).below(1 << 30));
-        if self.host(node).process.is_some() && self.host(node).disk.damage_snapshot(random_offset) {
+        let random_offset = to_usize(self.choices.stream(Draw::Fault, fault_id).below(SNAPSHOT_OFFSET_BOUND));
+        if self.host(node).process.is_none() {
+            return;
+        }
+        let has_damaged_snapshot = self.host(node).disk.damage_snapshot(random_offset);
+        if has_damaged_snapshot {
             self.effects.count(fault_id, FaultKind::Decay);
             self.checkers.on_records_decayed(self.roster.id(node));
         }
@@ -110,25 +123,25 @@ impl<A: Application> World<A> {
     /// done any damage.
     fn damage_batch(&mut self, node: u64, damage: DamageChoice) -> bool {
         let candidates = self.host(node).disk.inventory().map(Inventory::intact_batches).unwrap_or_default();
-        let Some(batch_index) = damage.batch_index(candidates.len()) else { return false };
-        let Some(batch) = candidates.iter().nth(batch_index) else { return false };
+        let Some(chosen_batch) = damage.choose_batch(&candidates) else { return false };
         let owner = store_owner(self.configured_id(node));
-        let other_hosts = self.hosts.iter().enumerate().filter(|(index, _)| *index != index_of(node));
-        let intact_by_host: Vec<_> = other_hosts
-            .filter_map(|(_, host)| host.disk.inventory())
-            .map(Inventory::intact_batches)
-            .collect();
+        let mut intact_on_other_hosts = Vec::new();
+        for (other_node, host) in (1..).zip(&self.hosts) {
+            if other_node != node
+                && let Some(inventory) = host.disk.inventory()
+            {
+                intact_on_other_hosts.push(inventory.intact_batches());
+            }
+        }
         let copies_min = self.copies_to_keep();
         self.host(node).disk.run_deferred_write();
         let Some(disk) = self.host(node).disk.production_disk() else { return false };
-        let Some(decay) = disk.plan_decay(&owner, *batch, damage.hits_header()) else { return false };
-        let has_copies = |batch| {
-            intact_by_host.iter().filter(|intact_batches| intact_batches.contains(batch)).count()
-                >= copies_min
-        };
-        let may_decay = decay.lost_batches.iter().all(has_copies);
+        let Some(plan) = disk.plan_decay(&owner, chosen_batch, damage.hits_header()) else { return false };
+        let intact_copy_count =
+            |batch: &BatchId| intact_on_other_hosts.iter().filter(|batches| batches.contains(batch)).count();
+        let may_decay = plan.lost_batches.iter().all(|batch| intact_copy_count(batch) >= copies_min);
         if may_decay {
-            disk.decay(decay);
+            disk.decay(plan);
         }
         may_decay
     }
@@ -136,16 +149,20 @@ impl<A: Application> World<A> {
     /// Returns the number of other hosts on which a batch must stay intact: one, or two if another fault may take one
     /// of them away.
     fn copies_to_keep(&self) -> usize {
-        let takes_a_copy = |kind: FaultKind| {
-            kind != FaultKind::Decay && (kind.damages() || kind.is_request() || kind.is_operation())
+        let may_remove_copy = |kind: FaultKind| {
+            let is_done_by_operator = kind.is_request() || kind.is_operation();
+            // Decay itself is classified as an operation.
+            kind != FaultKind::Decay && (kind.damages() || is_done_by_operator)
         };
-        if self.scenario.faults.iter().any(|window| takes_a_copy(window.fault.kind())) { 2 } else { 1 }
+        let may_lose_a_copy = self.scenario.faults.iter().any(|window| may_remove_copy(window.fault.kind()));
+        if may_lose_a_copy { 2 } else { 1 }
     }
 
     /// Raises the rate of the scrub of a node that has started, if records decay in this run.
     pub(super) fn speed_up_scrub(&mut self, node: u64) {
         if self.scenario.faults.iter().any(|window| window.fault == Fault::Decay) {
             let request = Request::scrub_rate(SCRUB_BYTES_PER_SECOND);
+            // No client has the default request ID, so the reply is dropped.
             self.pass_input(
                 node,
                 Input::Request { id: RequestId::default(), from: Caller::Operator, request },
@@ -163,10 +180,10 @@ impl<A: Application> World<A> {
         }
         let owner = store_owner(self.configured_id(node));
         self.host(node).disk.record_upkeep(&owner, task, result);
-        for task in self.repairs_of_lost_batches(node) {
+        for repair_task in self.repairs_of_lost_batches(node) {
             let disk = &mut self.host(node).disk;
-            let restore_result = disk.undo_decay(&task);
-            disk.record_upkeep(&owner, &task, &restore_result);
+            let repair_result = disk.undo_decay(&repair_task);
+            disk.record_upkeep(&owner, &repair_task, &repair_result);
         }
     }
 
@@ -184,39 +201,51 @@ impl<A: Application> World<A> {
             .filter_map(|host| host.disk.inventory())
             .flat_map(Inventory::intact_batches)
             .collect();
-        let repair_task = |id: BatchId| {
-            let original = inventory.original_batches.get(&id)?;
-            Some(Upkeep::Repair { partition: id.partition, batches: vec![original.clone()] })
-        };
-        inventory
-            .lost_batches()
-            .filter(|batch| !intact_batches.contains(batch))
-            .filter_map(repair_task)
-            .collect()
+        let mut repair_tasks = Vec::new();
+        for id in inventory.lost_batches() {
+            if !intact_batches.contains(&id)
+                && let Some(original) = inventory.original_batches.get(&id)
+            {
+                repair_tasks
+                    .push(Upkeep::Repair { partition: id.partition, batches: vec![original.clone()] });
+            }
+        }
+        repair_tasks
     }
 
-    /// Describes a store that a full read still finds damaged, although other nodes have all its lost batches.
-    pub(super) fn describe_unrepaired_store(&self, present_nodes: &BTreeSet<u64>) -> Option<String> {
-        let node_ids = (1..).map(|host_number| self.roster.id(host_number));
-        let hosts = node_ids.zip(&self.hosts).filter(|(id, _)| present_nodes.contains(id));
-        if let Some((node, _)) = hosts.clone().find(|(_, host)| host.disk.has_damaged_snapshot()) {
-            return Some(format!(
-                "the snapshot of node {node} is still damaged, so it could not start again"
-            ));
+    /// Describes damage that one of the nodes with `node_ids` should have repaired by now: a damaged snapshot, or lost
+    /// batches that are all intact on others of these nodes.
+    pub(super) fn describe_unrepaired_store(&self, node_ids: &BTreeSet<u64>) -> Option<String> {
+        let mut inventories = Vec::new();
+        for (node, host) in (1..).zip(&self.hosts) {
+            let id = self.roster.id(node);
+            if !node_ids.contains(&id) {
+                continue;
+            }
+            if host.disk.has_damaged_snapshot() {
+                return Some(format!(
+                    "the snapshot of node {id} is still damaged, so it could not start again"
+                ));
+            }
+            if let Some(inventory) = host.disk.inventory() {
+                inventories.push((id, inventory));
+            }
         }
-        let inventories: Vec<_> = hosts.filter_map(|(id, host)| Some((id, host.disk.inventory()?))).collect();
-        let mut damaged_stores = inventories
-            .iter()
-            .filter(|(id, inventory)| inventory.has_decayed() && !self.checkers.is_damaged(*id));
-        let is_repairable = |inventory: &Inventory| {
+        for &(id, inventory) in &inventories {
+            // A node whose disk another fault has damaged need not recover.
+            if !inventory.has_decayed() || self.checkers.is_damaged(id) {
+                continue;
+            }
             let intact_batches: BTreeSet<_> =
                 inventories.iter().flat_map(|(_, other)| other.intact_batches()).collect();
-            inventory.lost_batches().all(|batch| intact_batches.contains(&batch))
-        };
-        let (node, inventory) = damaged_stores.find(|(_, inventory)| is_repairable(inventory))?;
-        Some(format!(
-            "the store of node {node} is still damaged, and has lost {:?}",
-            Vec::from_iter(inventory.lost_batches().map(|id| (id.partition, id.first_offset)))
-        ))
+            if inventory.lost_batches().all(|batch| intact_batches.contains(&batch)) {
+                let lost_batches: Vec<_> =
+                    inventory.lost_batches().map(|batch| (batch.partition, batch.first_offset)).collect();
+                return Some(format!(
+                    "the store of node {id} is still damaged, and has lost {lost_batches:?}"
+                ));
+            }
+        }
+        None
     }
 }

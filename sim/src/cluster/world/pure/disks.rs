@@ -1,4 +1,6 @@
-//! The tasks and jobs of the nodes of the pure world: how long they take, and why they fail.
+//! The store tasks and background jobs of the nodes of the pure world: how long they take, and why they fail.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use core::time::Duration;
 
@@ -13,10 +15,10 @@ use rivven_cluster::raft::Snapshot;
 use super::event::{CompletedUpkeep, Event};
 use super::host::SlowSync;
 use super::interface::DriverInput;
-use super::{World, fault_stream_key};
+use super::{World, fault_stream_key, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, LogUsage, Rule};
-use crate::cluster::scenario::shape::Store;
+use crate::cluster::scenario::shape::{Shape, Store};
 use crate::cluster::storage::block_device::DiskFaults;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::identities::store_owner;
@@ -25,17 +27,23 @@ use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::reachable;
 
-/// Longest time that a snapshot takes, in microseconds.
+/// Bound of the extra time that a slow snapshot takes to be built or saved.
 const SLOW_SNAPSHOT_MICROS_MAX: u64 = 1_500_000;
+
+/// Bound of the delay with which the result of an ordinary job arrives.
+const JOB_MILLIS_MAX: u64 = 500;
+/// Bound of the delay with which the result of a slow job arrives.
+const SLOW_JOB_MILLIS_MAX: u64 = 10_000;
 
 /// Time for which a node waits for the result of a write before it blames its driver.
 const WRITE_RESULT_TIMEOUT: Duration = Duration::from_secs(30);
+
 const MICROS_PER_MILLI: u64 = 1000;
 
 impl<A: Application> World<A> {
     /// Passes a task to the store of a node. Tasks run in their order, but their results arrive in any order.
     ///
-    /// `observed_output` says what the task does: it is a write, a save or a read.
+    /// `observed_output` says what the task does: a write, the save of a snapshot, or a read. It is `None` for maintenance.
     pub(super) fn start_task(&mut self, node: u64, task: StoreTask, observed_output: Option<Output>) {
         let process_number = self.host(node).last_process_number;
         match observed_output {
@@ -43,7 +51,7 @@ impl<A: Application> World<A> {
             Some(Output::SaveSnapshot(snapshot)) => {
                 self.begin_snapshot_save(node, &snapshot, |world| world.run_task(node, task))
             }
-            // A read runs later in one of four cases, so that other tasks overtake it.
+            // Any other output is a read. It runs later in one of four cases, so that other tasks overtake it.
             Some(_) if self.choices.stream(Draw::Disk, node).chance(1, 4) => {
                 let is_snapshot = false;
                 let at = self.now + self.random_disk_delay(node, is_snapshot);
@@ -53,29 +61,32 @@ impl<A: Application> World<A> {
                 let result = self.run_task(node, task);
                 self.deliver_after_disk_delay(node, result);
             }
-            // A task without an output is a scrub, a repair or other maintenance.
-            None => {
-                let result = self.run_task(node, task);
-                let Some((upkeep, upkeep_result)) = self.host(node).disk.take_upkeep() else {
-                    return self.deliver_maintenance_result(node, result);
-                };
-                let (_, write_micros_max) = self.scenario.shape.write_micros;
-                let completed =
-                    Box::new(CompletedUpkeep { task: upkeep, result: upkeep_result, input: result });
-                self.queue.push(
-                    self.now + write_micros_max * MICROSECOND,
-                    Event::UpkeepDone { node, process_number, completed },
-                );
-            }
+            None => self.run_maintenance(node, task),
         }
     }
 
-    /// Passes on the result of a task that has taken no time.
+    /// Runs a maintenance task. Upkeep (a scrub or a repair) takes as long as the slowest ordinary write, and other
+    /// maintenance takes no time.
+    fn run_maintenance(&mut self, node: u64, task: StoreTask) {
+        let process_number = self.host(node).last_process_number;
+        let input = self.run_task(node, task);
+        let Some((upkeep, result)) = self.host(node).disk.take_upkeep() else {
+            return self.deliver_maintenance_result(node, input);
+        };
+        let (_, write_micros_max) = self.scenario.shape.write_micros;
+        let completed = Box::new(CompletedUpkeep { task: upkeep, result, input });
+        self.queue.push(
+            self.now + write_micros_max * MICROSECOND,
+            Event::UpkeepDone { node, process_number, completed },
+        );
+    }
+
+    /// Passes on the result of a task that has taken no time: a success at once, and a failure in the next step.
     fn deliver_maintenance_result(&mut self, node: u64, result: NodeInput) {
         if !matches!(result.observed(), Some(Input::WriteFailed { .. })) {
             return self.pass_input(node, result);
         }
-        // A node that halts drops its replicas, so the checkers must see the end of this step first.
+        // The failure halts the node, which then drops its replicas. So the checkers must see the end of this step first.
         let process_number = self.host(node).last_process_number;
         self.queue.push(self.now, Event::Input { node, process_number, input: result.into() });
     }
@@ -87,7 +98,8 @@ impl<A: Application> World<A> {
         } else if job.uses_state_machine() {
             self.schedule_state_machine_job(node, job);
         } else if job.observe().is_none_or(BackgroundJob::uses_copy) {
-            // Building a snapshot and other work on a frozen copy of the state take as long as an operation of the disk.
+            // `observe` returns `None` for a job that builds a snapshot. Such a job, like other work on a frozen copy of the
+            // state, takes as long as an operation of the disk.
             self.deliver_after_disk_delay(node, job.run());
         } else {
             self.deliver_job_result_later(node, job.run());
@@ -107,63 +119,70 @@ impl<A: Application> World<A> {
         result
     }
 
-    /// Begins a write. A node of an earlier release has no task for it.
+    /// Begins a write. `task` is `None` for a node of an earlier release, which writes its own files.
     pub(super) fn begin_write(&mut self, node: u64, batch: &WriteBatch, task: Option<StoreTask>) {
-        let shape = &self.scenario.shape;
-        let stream = self.choices.stream(Draw::Disk, node);
-        let (micros_min, micros_max) = shape.write_micros;
-        let mut micros = stream.between(micros_min, micros_max);
-        if stream.chance(1, shape.slow_write_in) {
-            micros += stream.below(shape.slow_write * MICROS_PER_MILLI);
-        }
-        let is_deferred = stream.chance(1, 4);
-        let host_index = super::index_of(node);
-        if let Some(SlowSync { extra_millis_max, fault_index }) = self.hosts[host_index].slow_sync {
-            let window = &self.scenario.faults[fault_index];
-            micros += self.choices.draw_below(
-                Draw::Fault,
-                fault_stream_key(window.id),
-                extra_millis_max * MICROS_PER_MILLI,
-            );
-            self.effects.count(window.id, FaultKind::SlowSync);
-        }
-        let completes_at = self.delay_write(node, self.now + micros * MICROSECOND);
-        let host = &mut self.hosts[host_index];
+        let write_duration = self.random_write_micros(node) * MICROSECOND;
+        // A deferred write reaches the store only when its result is due, or before the next task.
+        let may_defer = self.choices.stream(Draw::Disk, node).chance(1, 4);
+        let completes_at = self.write_completion_time(node, self.now + write_duration);
+        let host = &mut self.hosts[index_of(node)];
         let write_id = batch.id;
         let process_number = host.last_process_number;
-        // A write that a pending power loss is to interrupt must run at once.
-        let is_deferred = is_deferred && host.pending_crash_fault_index.is_none();
+        // A write that a pending crash is to interrupt must run at once.
+        let is_deferred = may_defer && host.pending_crash_fault_index.is_none();
         let faults_before = host.disk.disk_faults();
         host.faults_during_write = faults_before;
         host.write_started_at = host.clock.local(self.now);
-        let compacts_log = batch.snapshot.is_some() || batch.compact.is_some();
-        if compacts_log && let Some(segment) = host.disk.current_segment() {
-            // This write may begin one more segment.
-            let segments_used = (segment + 1).saturating_sub(host.last_compaction_segment);
-            host.last_compaction_segment = segment;
-            host.segments_between_compactions_max = host.segments_between_compactions_max.max(segments_used);
+        // `snapshot` replaces the log, and `compact` discards its beginning.
+        if batch.snapshot.is_some() || batch.compact.is_some() {
+            host.record_compaction();
         }
         if let Some(task) = task {
             host.disk.submit_write(task, is_deferred);
-        } else if let Some(released_process) = &mut host.process {
-            released_process.is_old_release_writing = true;
+        } else if let Some(process) = &mut host.process {
+            process.is_old_release_writing = true;
         }
         self.detect_misdirection(node, faults_before);
         self.queue.push(completes_at, Event::WriteDone { node, process_number, id: write_id });
+        let host = &self.hosts[index_of(node)];
+        let Some(fault_index) = host.pending_crash_fault_index else { return };
         // A power loss waits for any write, and a restart for one that renames files.
-        if let Some(fault_index) = self.hosts[host_index].pending_crash_fault_index
-            && (self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart
-                || self.hosts[host_index].disk.has_pending_name_change())
-        {
-            // The power fails while the write is in progress, where it does the most harm.
-            let at = self.now + self.choices.draw_below(Draw::PowerLoss, node, micros * MICROSECOND + 1);
+        let is_power_loss = self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart;
+        if is_power_loss || host.disk.has_pending_name_change() {
+            // The crash happens while the write is in progress, where it does the most harm.
+            let at = self.now + self.choices.draw_below(Draw::PowerLoss, node, write_duration + 1);
             self.queue.push(at, Event::Crash { fault_index });
         }
     }
 
+    /// Draws the duration of a write, including what the fault `slow-sync` adds to it.
+    fn random_write_micros(&mut self, node: u64) -> u64 {
+        let Shape {
+            write_micros: (micros_min, micros_max),
+            slow_write_in: slow_one_in,
+            slow_write: slow_millis_max,
+            ..
+        } = self.scenario.shape;
+        let stream = self.choices.stream(Draw::Disk, node);
+        let mut micros = stream.between(micros_min, micros_max);
+        if stream.chance(1, slow_one_in) {
+            micros += stream.below(slow_millis_max * MICROS_PER_MILLI);
+        }
+        if let Some(SlowSync { extra_millis_max, fault_index }) = self.host(node).slow_sync {
+            let fault_id = self.scenario.faults[fault_index].id;
+            micros += self.choices.draw_below(
+                Draw::Fault,
+                fault_stream_key(fault_id),
+                extra_millis_max * MICROS_PER_MILLI,
+            );
+            self.effects.count(fault_id, FaultKind::SlowSync);
+        }
+        micros
+    }
+
     /// Returns whether the write in progress has had no result for [`WRITE_RESULT_TIMEOUT`], by the clock of the node.
     pub(super) fn has_overdue_write(&self, node: u64) -> bool {
-        let host = &self.hosts[super::index_of(node)];
+        let host = &self.hosts[index_of(node)];
         host.disk.is_writing() && host.write_started_at + WRITE_RESULT_TIMEOUT <= host.clock.local(self.now)
     }
 
@@ -174,7 +193,7 @@ impl<A: Application> World<A> {
         snapshot: &Snapshot,
         run_save: impl FnOnce(&mut Self) -> NodeInput,
     ) {
-        // A node cannot detect that it runs the wrong program until its log has the rules of the right one.
+        // The rules name the application of a cluster. Until a node has them, it cannot detect that it runs the wrong program.
         let lacks_rules =
             || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
         if self.host(node).has_wrong_program && lacks_rules() {
@@ -193,9 +212,9 @@ impl<A: Application> World<A> {
         self.deliver_after_disk_delay(node, result);
     }
 
-    /// Returns the faults that a disk has had since its write in progress was submitted, and records them for that write.
+    /// Adds the present faults of a disk to those that it has had since its write in progress began, and returns them all.
     ///
-    /// Call it before each operation of the disk, because the operation may run a deferred write first.
+    /// Call it before each operation of the disk. The operation may run a deferred write first, which clears a one-time fault.
     fn accumulate_write_faults(&mut self, node: u64) -> DiskFaults {
         let host = self.host(node);
         let faults = host.faults_during_write.or(host.disk.disk_faults());
@@ -228,40 +247,42 @@ impl<A: Application> World<A> {
 
     /// Delivers the result of a background job after a random delay.
     ///
-    /// Some delays are so long that the cluster has changed before the result arrives. Such a delay counts as a fault,
-    /// so it does not happen in liveness mode. Nor does it begin after the deadline of the run, which would not wait
-    /// for the result.
+    /// A slow job takes so long that the cluster has changed before the result arrives. That counts as a fault, so no job
+    /// is slow in liveness mode. Nor is a job slow after the planned end of the run, which would not wait for its result.
     pub(super) fn deliver_job_result_later(&mut self, node: u64, result: impl Into<DriverInput>) {
         let shape = &self.scenario.shape;
         let now_millis = self.now / MILLISECOND;
         let may_be_slow = !shape.is_liveness_mode_at(now_millis) && now_millis < shape.ends;
         let stream = self.choices.stream(Draw::Job, node);
-        let millis_max = if stream.chance(1, 4) && may_be_slow { 10_000 } else { 500 };
+        let is_slow = stream.chance(1, 4) && may_be_slow;
+        let millis_max = if is_slow { SLOW_JOB_MILLIS_MAX } else { JOB_MILLIS_MAX };
         let delay = stream.below(millis_max) * MILLISECOND;
         self.phases.record_delayed_result(shape, now_millis, (self.now + delay) / MILLISECOND);
         let process_number = self.host(node).last_process_number;
         self.queue.push(self.now + delay, Event::Input { node, process_number, input: result.into() });
     }
 
+    /// Delivers a queued input. If it reports work on a disk, that work completes first.
     pub(super) fn on_input(&mut self, node: u64, input: DriverInput) {
         if input.observed() == Some(&Input::SnapshotSaved) {
             self.host(node).disk.complete_save();
         }
-        // The observed form of the result of most jobs is a `QueryStale` request. A job may have written to the database.
+        // `Input` has no variant for the results of most jobs, so they are encoded as `QueryStale` requests.
         let is_job_result = matches!(
             input.observed(),
             Some(Input::SnapshotBuilt(_) | Input::Request { request: Request::QueryStale { .. }, .. })
         );
         if is_job_result {
+            // Complete the writes that the job has made to the database.
             self.host(node).disk.database.settle();
         }
         self.deliver(node, input);
     }
 
-    /// Records that a write was misdirected: the fault was set before the write and is cleared after it.
+    /// Records a misdirected write, if the disk has had one since it had `faults_before`. Such a write clears the fault.
     pub(super) fn detect_misdirection(&mut self, node: u64, faults_before: DiskFaults) {
-        if faults_before.misdirects_by.is_some() && self.host(node).disk.disk_faults().misdirects_by.is_none()
-        {
+        let faults_after = self.host(node).disk.disk_faults();
+        if faults_before.misdirects_by.is_some() && faults_after.misdirects_by.is_none() {
             self.checkers.mark_damaged(self.roster.id(node));
             self.count_effect(node, FaultKind::Misdirection);
         }
@@ -273,11 +294,11 @@ impl<A: Application> World<A> {
         if let Some(process) = &mut host.process {
             process.is_old_release_writing = false;
         }
-        // A node of an earlier release has submitted no task, and its writes always succeed.
-        let result = host
-            .disk
-            .complete_write()
-            .map_or(DriverInput::Plain(Input::Written(write_id)), DriverInput::WorkResult);
+        let result = match host.disk.complete_write() {
+            Some(task_result) => DriverInput::WorkResult(task_result),
+            // A node of an earlier release has submitted no task, and its writes always succeed.
+            None => DriverInput::Plain(Input::Written(write_id)),
+        };
         self.detect_misdirection(node, faults_before);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
             self.attribute_write_failure(node, faults_before, reason);
@@ -287,16 +308,17 @@ impl<A: Application> World<A> {
 
     /// Passes the size of each segment log to the checkers.
     ///
-    /// Does nothing if `snapshot_bytes` is 0, which selects the default. No run writes enough to reach that.
+    /// Does nothing if the logs are compacted at the default size, which no run reaches.
     pub(super) fn check_log_sizes(&mut self) {
         let shape = &self.scenario.shape;
-        let snapshot_bytes = self.scenario.shape.snapshot_bytes;
-        if shape.store != Store::Segments || snapshot_bytes == 0 {
+        let snapshot_bytes = shape.snapshot_bytes;
+        let compacts_at_default_size = snapshot_bytes == 0;
+        if shape.store != Store::Segments || compacts_at_default_size {
             return;
         }
         for node in 1..=shape.nodes {
             let id = self.roster.id(node);
-            let host = &mut self.hosts[super::index_of(node)];
+            let host = &mut self.hosts[index_of(node)];
             if host.node().is_none() || host.disk.is_writing() {
                 continue;
             }
@@ -305,15 +327,15 @@ impl<A: Application> World<A> {
             // Only the operator deletes quarantined files, so the limit does not cover them.
             let is_quarantined = |name: &str| name.starts_with("damaged.") || name.starts_with("quarantine");
             let files = host.disk.files().into_iter().filter(|(name, _)| !is_quarantined(name));
+            let file_bytes = files.map(|(_, bytes)| to_u64(bytes.len())).sum();
+            let batches = durable.logs.iter().flat_map(|(_, log)| log.batches());
+            let record_bytes =
+                batches.map(|batch| u64::from(batch.length) + LogUsage::BATCH_OVERHEAD_BYTES).sum();
+            let state_bytes = durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len()));
             let usage = LogUsage {
-                used: files.map(|(_, bytes)| to_u64(bytes.len())).sum(),
-                records: durable
-                    .logs
-                    .iter()
-                    .flat_map(|(_, log)| log.batches())
-                    .map(|batch| u64::from(batch.length) + LogUsage::BATCH_OVERHEAD_BYTES)
-                    .sum(),
-                state: durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len())),
+                used: file_bytes,
+                records: record_bytes,
+                state: state_bytes,
                 snapshot_bytes,
                 segment: SEGMENT_BYTES,
                 segments_per_snapshot: host.segments_between_compactions_max,

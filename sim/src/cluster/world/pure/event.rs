@@ -1,4 +1,6 @@
 //! The events of the pure world.
+//!
+//! A *program* is an async task of the workload, such as a producer or an operator, which uses the library's async client.
 
 use rivven_cluster::access::Sender;
 use rivven_cluster::client::Failure;
@@ -10,13 +12,16 @@ use rivven_cluster::swim::{CallId, Question};
 use super::interface::DriverInput;
 use crate::cluster::world::names::Address;
 
-/// Number of the first client of a program. The clients of the application have lower numbers.
+/// Lowest client number that a program uses. The clients that send the calls of the application have lower numbers.
 pub(super) const FIRST_PROGRAM_CLIENT: u64 = 2000;
 
-/// Number of the host of all clients, in the path of a link.
+/// Host number that stands for all clients in a [`Path`]. The hosts of nodes are numbered from 1.
 pub(super) const CLIENT_HOST: u64 = 0;
 
-/// An event in the queue. `node` is the number of a host, and `fault_index` the index of a fault in the plan.
+/// An event in the queue.
+///
+/// `node`, `from` and `to` are host numbers, `process_number` identifies one of the successive processes of a host, and
+/// `fault_index` is an index in the fault plan.
 #[derive(Debug)]
 pub(super) enum Event {
     /// A message arrives at a host.
@@ -37,11 +42,11 @@ pub(super) enum Event {
     UpkeepDone { node: u64, process_number: u64, completed: Box<CompletedUpkeep> },
     /// A gossip datagram arrives.
     Datagram { from: u64, to: u64, bytes: Vec<u8> },
-    /// A gossip request arrives.
+    /// A gossip request arrives on a stream. SWIM calls its content a `Question`.
     GossipRequest { node: u64, requester: Requester, question: Question },
     /// A node reads its wall clock.
     WallClockTick { node: u64, process_number: u64 },
-    /// The timer of a node fires. Its deadline may have passed.
+    /// The timer of a node fires. It has no effect if the node has postponed its deadline since.
     Timer { node: u64, process_number: u64 },
     /// The request of a client arrives at a node.
     Request { node: u64, attempt: Attempt, request: Request },
@@ -55,34 +60,34 @@ pub(super) enum Event {
     ToggleFault { fault_index: usize, is_start: bool },
     /// The disk of a node is copied. A fault puts the copy back later.
     CopyDisk { fault_index: usize },
-    /// A fault cuts the power of a node, unless that has happened already.
+    /// A power loss or a restart that has waited for a write ends the process, unless it has done so already.
     Crash { fault_index: usize },
-    /// The power of a node fails soon after a restart or at a targeted step, and comes back at once.
+    /// A node loses power and restarts shortly afterwards.
     BriefPowerLoss { node: u64, process_number: u64 },
     /// A faulty member sends a forged message.
     Forge { fault_index: usize },
     /// A fault with several steps takes the next one: an operation on the whole cluster, or the decay of records.
     FaultStep { fault_index: usize },
-    /// The programs take a turn.
+    /// The async runtime polls the programs.
     RunPrograms,
     /// A node is restarted with another version.
     ChangeVersion { node: u64 },
-    /// A node has finished the work of its last step.
+    /// A node is no longer busy with the work of its last step.
     WorkDone { node: u64, process_number: u64 },
-    /// The executor of a node carries out its task, for at most `steps_max` entries or queries.
+    /// The queued job of a node calls the state machine, for at most `steps_max` entries or queries.
     RunStateMachineJob { node: u64, process_number: u64, steps_max: u64 },
-    /// The leader receives the next commands of the backlog.
+    /// The leader receives the next burst of filler commands, which make followers fall behind.
     ProposeBacklog,
     /// The flight recordings of the nodes are replayed.
     ReplayFlights,
-    /// The world checks whether a quiet phase can end.
+    /// The world checks whether the present phase after the faults can end early.
     CheckPhase,
     /// The world checks whether the run is over.
     CheckEnd,
 }
 
 impl Event {
-    /// Returns the node that handles the event, unless the event happens even while that node is paused or busy.
+    /// Returns the node that handles the event. Returns `None` for an event that no paused or busy node can delay.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others happen even if the node is paused")]
     pub(super) fn recipient(&self) -> Option<Recipient> {
         match self {
@@ -113,7 +118,7 @@ pub(super) struct Recipient {
     pub(super) process_number: Option<u64>,
 }
 
-/// One direction between two hosts.
+/// One direction between two hosts, by their numbers.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Path {
     pub(super) from: u64,
@@ -138,24 +143,27 @@ pub(super) struct Requester {
     pub(super) call: CallId,
 }
 
-/// What the connection of a message tells: the IDs of both nodes, and the lineage of the sender.
+/// What the receiver of a message learns from the connection. `sender` and `receiver` are node IDs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Envelope {
     pub(super) sender: u64,
     pub(super) receiver: u64,
+    /// ID and generation of the sender's cluster, if it has any yet.
     pub(super) lineage: Option<Lineage>,
 }
 
 /// One attempt of a client to carry out a request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Attempt {
+    /// Number of the client.
     pub(super) client: u64,
     /// Number of the request at its client.
     pub(super) request_number: u64,
     /// Number of the attempt, from 1.
     pub(super) attempt_number: u64,
-    /// Node that gets the request.
+    /// Host of the node that gets the request.
     pub(super) node: u64,
+    /// Identity under which the node authorizes the request.
     pub(super) sender: Sender,
     /// Whether the client runs in the process of that node, so that there is no network between them.
     pub(super) is_local: bool,
@@ -174,14 +182,15 @@ impl Attempt {
         }
     }
 
-    /// Returns the lane of its client in the HTML timeline. All programs share one.
+    /// Returns the lane of the client in the HTML timeline. All programs share one lane.
     pub(super) fn timeline_lane(self) -> u64 {
-        self.client.min(FIRST_PROGRAM_CLIENT)
+        let is_program = self.client >= FIRST_PROGRAM_CLIENT;
+        if is_program { FIRST_PROGRAM_CLIENT } else { self.client }
     }
 
     /// Returns the ID of the attempt in the timeline: the number of the request, with that of the attempt in the low 16
     /// bits.
     pub(super) fn timeline_id(self) -> u64 {
-        self.request_number << 16 | self.attempt_number
+        (self.request_number << 16) | self.attempt_number
     }
 }

@@ -1,4 +1,6 @@
 //! Starts and ends the faults of the plan, and applies their effects to the nodes of the pure world.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use super::armed_fault::ArmedFault;
 use super::event::Event;
@@ -15,7 +17,7 @@ use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::kit::trace::Record;
 
-/// Longest time that a power loss waits for the next write, in nanoseconds.
+/// Longest time that a power loss or a restart waits for the next write, in nanoseconds.
 const WRITE_WAIT_MAX: u64 = 200 * MILLISECOND;
 
 /// Largest number of blocks by which a misdirected write misses its place.
@@ -26,9 +28,9 @@ impl<A: Application> World<A> {
         for (fault_index, window) in self.scenario.faults.iter().enumerate() {
             self.queue.push(window.begins * MILLISECOND, Event::ToggleFault { fault_index, is_start: true });
             self.queue.push(window.ends * MILLISECOND, Event::ToggleFault { fault_index, is_start: false });
-            if let Fault::OldDisk { age, .. } = &window.fault {
-                let at = window.begins.saturating_sub(*age);
-                self.queue.push(at * MILLISECOND, Event::CopyDisk { fault_index });
+            if let Fault::OldDisk { age: age_millis, .. } = &window.fault {
+                let copy_at_millis = window.begins.saturating_sub(*age_millis);
+                self.queue.push(copy_at_millis * MILLISECOND, Event::CopyDisk { fault_index });
             }
         }
     }
@@ -37,7 +39,7 @@ impl<A: Application> World<A> {
     pub(super) fn toggle_fault(&mut self, fault_index: usize, is_start: bool) {
         let window = self.scenario.faults[fault_index].clone();
         if !is_start && self.now != window.ends * MILLISECOND {
-            // This is the planned end of a fault that has already been ended early.
+            // The fault was cut short, and `window.ends` moved. This event is left over from its original end.
             return;
         }
         let record = Record::Fault { id: window.id, fault: &window.fault, begins: is_start };
@@ -53,17 +55,16 @@ impl<A: Application> World<A> {
         let now = self.now;
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.host(*node).pending_crash_fault_index = Some(fault_index);
-                self.queue.push(now + WRITE_WAIT_MAX, Event::Crash { fault_index });
+                self.crash_at_next_write(*node, fault_index)
             }
-            // Half of the restarts happen while the disk renames files, if it does so soon.
+            // Half of the restarts, those with even IDs, wait for a write that renames files.
             Fault::Restart { node } if window.id.is_multiple_of(2) => {
-                self.host(*node).pending_crash_fault_index = Some(fault_index);
-                self.queue.push(now + WRITE_WAIT_MAX, Event::Crash { fault_index });
+                self.crash_at_next_write(*node, fault_index)
             }
             Fault::Restart { node } => self.take_down(*node, window),
             Fault::WrongProgram { node } => self.restart_with_wrong_program(*node),
             Fault::Divergence { node } => {
+                // A silent command changes the state without changing any result.
                 let silent_command =
                     if self.scenario.shape.diverges_silently { self.app.silent_command(*node) } else { None };
                 if let Some(running_node) = self.host(*node).node() {
@@ -83,10 +84,12 @@ impl<A: Application> World<A> {
                 host.is_paused = true;
                 host.start_deferring_events();
             }
-            Fault::WallClock { node, ahead } => self.set_wall_clock(*node, *ahead, window.id),
-            Fault::ClockJump { node, ahead } => {
+            Fault::WallClock { node, ahead: error_seconds } => {
+                self.set_wall_clock(*node, *error_seconds, window.id)
+            }
+            Fault::ClockJump { node, ahead: jump_millis } => {
                 self.checkers.on_uneven_clocks();
-                self.host(*node).clock.jump(now, ahead * MILLISECOND);
+                self.host(*node).clock.jump(now, jump_millis * MILLISECOND);
                 if let Some(process_number) = self.host(*node).process_number() {
                     self.effects.count(window.id, FaultKind::ClockJump);
                     self.dispatch(Event::Timer { node: *node, process_number });
@@ -97,8 +100,8 @@ impl<A: Application> World<A> {
                 self.host(*node).clock.drift(now, *ppm);
                 self.host(*node).clock_drift_fault_index = Some(fault_index);
             }
-            Fault::SlowSync { node, most } => {
-                self.host(*node).slow_sync = Some(SlowSync { extra_millis_max: *most, fault_index })
+            &Fault::SlowSync { node, most: extra_millis_max } => {
+                self.host(node).slow_sync = Some(SlowSync { extra_millis_max, fault_index });
             }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
@@ -116,15 +119,22 @@ impl<A: Application> World<A> {
                 self.host(*node).disk.change_faults(|faults| faults.misdirects_by = Some(shift_blocks));
             }
             Fault::Ailment { node, what: failure } => self.begin_gray_failure(fault_index, *node, *failure),
+            // A targeted fault waits for a certain step of the nodes (see `targeted_faults`).
             Fault::Strike { .. } => self.armed_faults.push(ArmedFault { fault_index, steps_passed: 0 }),
             Fault::Forgery { .. } => self.queue.push(now, Event::Forge { fault_index }),
+            // The rest are operations on the whole cluster, or need no action here.
             _ => self.begin_operation(fault_index, &window.fault),
         }
     }
 
+    /// Lets a fault end the process of a node during its next write, or after [`WRITE_WAIT_MAX`] without one.
+    fn crash_at_next_write(&mut self, node: u64, fault_index: usize) {
+        self.host(node).pending_crash_fault_index = Some(fault_index);
+        self.queue.push(self.now + WRITE_WAIT_MAX, Event::Crash { fault_index });
+    }
+
     fn wipe_disk(&mut self, node: u64, window: &Window) {
-        self.host(node).is_kept_down = true;
-        self.end_process(node, Cut::Killed);
+        self.kill_and_keep_down(node);
         let had_data = self.host(node).disk.wipe();
         if had_data {
             self.effects.count(window.id, FaultKind::DiskWiped);
@@ -133,8 +143,8 @@ impl<A: Application> World<A> {
     }
 
     fn limit_disk_space(&mut self, node: u64, window: &Window) {
-        let free_space = self.choices.draw_below(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
-        self.host(node).disk.limit_free_space(Some(free_space));
+        let free_bytes = self.choices.draw_below(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
+        self.host(node).disk.limit_free_space(Some(free_bytes));
         self.checkers.on_out_of_space(self.roster.id(node));
     }
 
@@ -155,7 +165,7 @@ impl<A: Application> World<A> {
                 self.start_process(*node);
             }
             Fault::WrongProgram { node } if self.host(*node).has_wrong_program => {
-                self.end_process(*node, Cut::Killed);
+                self.kill_process(*node);
                 let host = self.host(*node);
                 host.has_wrong_program = false;
                 host.is_kept_down = false;
@@ -184,7 +194,8 @@ impl<A: Application> World<A> {
                 self.set_wall_clock(*node, error_seconds, window.id);
             }
             Fault::ClockDrift { node, .. } => {
-                self.host(*node).clock.drift(now, 0);
+                let drift_ppm = 0;
+                self.host(*node).clock.drift(now, drift_ppm);
                 self.host(*node).clock_drift_fault_index = None;
             }
             Fault::SlowSync { node, .. } => self.host(*node).slow_sync = None,
@@ -197,10 +208,10 @@ impl<A: Application> World<A> {
             }
             Fault::Misdirection { node } => {
                 self.host(*node).disk.change_faults(|faults| faults.misdirects_by = None);
-                if self.effects.had(window.id) {
-                    // The node finds the misdirected write when it reads its disk again, so it restarts.
-                    self.end_process(*node, Cut::Killed);
-                    self.schedule_start(*node, RESTART_DELAY_MILLIS);
+                let has_misdirected_write = self.effects.had(window.id);
+                if has_misdirected_write {
+                    // The node finds the misdirected write only when it reads its disk again, so restart it.
+                    self.restart_process(*node);
                 }
             }
             Fault::Strike { .. } => self.armed_faults.retain(|armed| armed.fault_index != fault_index),
@@ -212,21 +223,21 @@ impl<A: Application> World<A> {
     /// Counts an effect of the latest fault of this kind at a node.
     pub(super) fn count_effect(&mut self, node: u64, kind: FaultKind) {
         let now_millis = self.now / MILLISECOND;
-        let windows = self.scenario.faults.iter();
-        let mut matching_windows =
-            windows.filter(|window| window.fault.target() == Some(node) && window.fault.kind() == kind);
-        if let Some(window) = matching_windows.rfind(|window| window.begins <= now_millis) {
+        let latest_window = self.scenario.faults.iter().rfind(|window| {
+            window.fault.target() == Some(node) && window.fault.kind() == kind && window.begins <= now_millis
+        });
+        if let Some(window) = latest_window {
             self.effects.count(window.id, kind);
         }
     }
 
-    /// Restarts a node with the program of another application. Its log must have the rules of the right program,
-    /// or the node could not detect the wrong one.
+    /// Restarts a node with the binary of another application, the impostor. The node must already have the rules, which
+    /// name the right application, or it could not detect the wrong one.
     fn restart_with_wrong_program(&mut self, node: u64) {
         let has_rules =
             self.host(node).node().is_some_and(|running_node| running_node.rules_in_force().is_some());
         if has_rules && self.app.impostor().is_some() {
-            self.end_process(node, Cut::Killed);
+            self.kill_process(node);
             self.host(node).has_wrong_program = true;
             self.start_process(node);
         } else {
@@ -239,8 +250,7 @@ impl<A: Application> World<A> {
         if self.host(node).process.is_some() {
             self.effects.count(window.id, window.fault.kind());
         }
-        self.host(node).is_kept_down = true;
-        self.end_process(node, Cut::Killed);
+        self.kill_and_keep_down(node);
     }
 
     /// Carries out a pending crash, unless that has happened already or the fault is over. A restart only kills the process.
@@ -256,7 +266,9 @@ impl<A: Application> World<A> {
         }
         let crash_mode = window.fault.power_cut();
         self.host(node).is_kept_down = true;
-        if let InterruptedWrite::Lost { is_typical: true } = self.end_process(node, crash_mode) {
+        let interrupted_write = self.end_process(node, crash_mode);
+        // The fault counts only if it has lost data in its own way: for example, if `torn-writes` has torn a write.
+        if let InterruptedWrite::Lost { is_typical: true } = interrupted_write {
             self.effects.count(window.id, window.fault.kind());
         }
     }
@@ -283,6 +295,7 @@ impl<A: Application> World<A> {
         }
     }
 
+    /// Saves the copy of a disk that [`roll_back_disk`](Self::roll_back_disk) puts back.
     pub(super) fn copy_disk(&mut self, fault_index: usize) {
         if let Some(node) = self.scenario.faults[fault_index].fault.target() {
             let host = self.host(node);
@@ -293,8 +306,7 @@ impl<A: Application> World<A> {
 
     /// Replaces the disk of a node by an older copy of it. No consensus protocol survives that in general.
     fn roll_back_disk(&mut self, fault_index: usize, node: u64, window: &Window) {
-        self.host(node).is_kept_down = true;
-        self.end_process(node, Cut::Killed);
+        self.kill_and_keep_down(node);
         let host = self.host(node);
         let Some(image) = host.old_disk_images.remove(&fault_index) else { return };
         let has_changed = host.disk.replace(image);
@@ -305,10 +317,9 @@ impl<A: Application> World<A> {
     }
 
     fn inject_bit_rot(&mut self, node: u64, window: &Window) {
-        self.host(node).is_kept_down = true;
-        self.end_process(node, Cut::Killed);
+        self.kill_and_keep_down(node);
         let mut rng = self.choices.stream(Draw::Fault, fault_stream_key(window.id)).clone();
-        let flip_count = self.host(node).disk.rot(&mut rng);
+        let flip_count = self.host(node).disk.flip_bits(&mut rng);
         if flip_count > 0 {
             self.effects.count(window.id, FaultKind::BitRot);
             self.checkers.on_damage(node);

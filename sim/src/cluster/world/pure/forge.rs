@@ -3,6 +3,8 @@
 //! Raft does not tolerate Byzantine members, and this library does not claim to. But some forged messages are easy to
 //! detect, because they contradict themselves or the state of the receiver. The receiver rejects those when they
 //! arrive (`raft::guard`); otherwise they would stop the node. Each message that is forged here must be rejected.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::node::{Input, Message as NodeMessage};
@@ -23,18 +25,25 @@ use crate::reachable;
 
 /// Number of the kinds of forged messages in [`random_forgery`].
 const FORGERY_KIND_COUNT: u64 = 18;
-/// Commit index of a forged heartbeat in which that index is not the lie.
+/// Commit index that is valid in any heartbeat.
 const NO_COMMIT: u64 = 0;
 /// Node ID that no member has.
 const UNKNOWN_NODE: u64 = 99;
 
 /// State of the victim that the forged messages are built from.
-struct Victim {
+struct VictimState {
     id: NodeId,
     soft_state: SoftState,
     indexes: Indexes,
     /// A node other than the sender and the victim.
     third_node: NodeId,
+}
+
+/// A forged message.
+struct Forgery {
+    /// Node ID that the message claims to come from.
+    claimed_sender: NodeId,
+    message: Message,
 }
 
 /// The state of a node that a dropped message leaves unchanged.
@@ -54,7 +63,7 @@ struct DropCounts {
     stalled: u64,
 }
 
-/// Which Raft messages a node passes to its guard. It drops the others without counting them.
+/// Which Raft messages a node checks with `raft::guard`. It drops the others without counting them.
 #[derive(Clone, Copy)]
 enum MessageFilter {
     /// The guard checks every message.
@@ -83,52 +92,60 @@ impl<A: Application> World<A> {
         if self.now >= window.ends * MILLISECOND {
             return;
         }
+        // The stream is copied, because sending a message borrows the whole world.
         let mut rng = self.choices.stream(Draw::Fault, fault_stream_key(window.id)).clone();
         let victim = rng.between(1, self.scenario.shape.nodes + 1);
         let delay_millis = rng.between(2, 20);
+        // A node whose database lacks the state of its state machine ignores Raft appends.
         let lacks_state = self.host(victim).node().is_some_and(|victim_node| victim_node.lacks_state());
         if lacks_state {
             self.checkers.exempt(Exemption::ForgeryDropped);
         } else if victim != forger && !self.host(victim).is_deferring_events() {
-            let drops_before = self.drop_counts(victim);
-            let message_filter = self.message_filter(victim);
-            let raft_before = self.raft_state(victim);
-            let forged_message = self.send_forged_message(forger, victim, &mut rng);
-            let drops_after = self.drop_counts(victim);
-            if drops_after.rejected > drops_before.rejected {
-                self.effects.count(window.id, FaultKind::Forgery);
-                reachable!(self.coverage, ForgeryRefused);
-                self.checkers.count_check(Rule::Lies);
-            } else if let Some(forged) = forged_message {
-                let is_dropped_silently =
-                    message_filter.may_drop(&forged.body) && self.raft_state(victim) == raft_before;
-                if drops_after != drops_before || is_dropped_silently {
-                    self.checkers.exempt(Exemption::ForgeryDropped);
-                } else {
-                    self.checkers.record_violation(
-                        Rule::Lies,
-                        format!("node {victim} accepts a forged message of node {forger}: {forged:?}"),
-                    );
-                }
-            }
+            self.send_and_check_forgery(window.id, forger, victim, &mut rng);
         }
         // Put the copy of the stream back, so that the next forgery continues it.
         *self.choices.stream(Draw::Fault, fault_stream_key(window.id)) = rng;
         self.queue.push(self.now + delay_millis * MILLISECOND, Event::Forge { fault_index });
     }
 
+    /// Sends a forged message from the host `forger` to the host `victim`, and checks that the victim rejects or drops it.
+    fn send_and_check_forgery(&mut self, fault_id: u64, forger: u64, victim: u64, rng: &mut Stream) {
+        let drops_before = self.drop_counts(victim);
+        let message_filter = self.message_filter(victim);
+        let raft_before = self.raft_state(victim);
+        let sent_message = self.send_forged_message(forger, victim, rng);
+        let drops_after = self.drop_counts(victim);
+        if drops_after.rejected > drops_before.rejected {
+            self.effects.count(fault_id, FaultKind::Forgery);
+            reachable!(self.coverage, ForgeryRefused);
+            self.checkers.count_check(Rule::Lies);
+            return;
+        }
+        let Some(message) = sent_message else { return };
+        let is_dropped_silently =
+            message_filter.may_drop(&message.body) && self.raft_state(victim) == raft_before;
+        if drops_after != drops_before || is_dropped_silently {
+            self.checkers.exempt(Exemption::ForgeryDropped);
+        } else {
+            self.checkers.record_violation(
+                Rule::Lies,
+                format!("node {victim} accepts a forged message of node {forger}: {message:?}"),
+            );
+        }
+    }
+
     fn message_filter(&mut self, node: u64) -> MessageFilter {
         let Some(running_node) = self.host(node).node() else {
             return MessageFilter::Open;
         };
-        let is_ahead_of_log = running_node
+        let is_state_ahead_of_log = running_node
             .indexes()
             .is_some_and(|indexes| running_node.machine_status().applied > indexes.commit);
-        // `pending_task` says whether the task that has the state machine applies entries, if there is one.
+        // `Some(false)` means that a task holds the state machine, and that it applies no entries.
         let has_task_without_entries = running_node.pending_task() == Some(false);
         if running_node.status().halted.is_some() {
             MessageFilter::Halted
-        } else if has_task_without_entries || is_ahead_of_log {
+        } else if has_task_without_entries || is_state_ahead_of_log {
             // The node does not distinguish a restore from the other tasks that apply no entries.
             MessageFilter::Restoring
         } else {
@@ -161,32 +178,45 @@ impl<A: Application> World<A> {
         let indexes = process.indexes()?;
         let third_host =
             (1..=node_count).find(|node| *node != forger && *node != victim).unwrap_or(UNKNOWN_NODE);
-        let from = node_id(self.roster.id(forger));
-        let id = node_id(self.roster.id(victim));
-        let third_node = node_id(self.roster.id(third_host));
-        let (from, message) = random_forgery(from, &Victim { id, soft_state, indexes, third_node }, rng);
-        let sent = message.clone();
-        self.deliver(victim, Input::Message { from, message: NodeMessage::Raft(message) });
-        Some(sent)
+        let forger_id = node_id(self.roster.id(forger));
+        let victim_state = VictimState {
+            id: node_id(self.roster.id(victim)),
+            soft_state,
+            indexes,
+            third_node: node_id(self.roster.id(third_host)),
+        };
+        let Forgery { claimed_sender, message } = random_forgery(forger_id, &victim_state, rng);
+        self.deliver(
+            victim,
+            Input::Message { from: claimed_sender, message: NodeMessage::Raft(message.clone()) },
+        );
+        Some(message)
     }
 }
 
-/// Builds a random forged message. Returns it with the node ID that it claims to come from.
-fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId, Message) {
+fn random_forgery(forger: NodeId, victim: &VictimState, rng: &mut Stream) -> Forgery {
     let to = victim.id;
+    let last_index = victim.indexes.last;
     let term = victim.soft_state.term;
     let next_term = Term::new(term.value() + 1);
     let message_in = |term: Term, body: Body| Message { to, term, body };
     let vote_granted = Verdict { granted: true, commit: Position::default() };
     let is_leader = victim.soft_state.role == Role::Leader;
-    // A kind whose guard does not hold falls through to the last arm.
+    let mut claimed_sender = forger;
+    // A kind whose condition does not hold falls through to the last arm.
     let message = match rng.below(FORGERY_KIND_COUNT) {
         // A message for another node.
         0 => Message { to: victim.third_node, term, body: Body::VoteResponse(vote_granted) },
         // A vote from a node that is not a member.
-        1 => return (node_id(UNKNOWN_NODE), message_in(next_term, Body::VoteResponse(vote_granted))),
+        1 => {
+            claimed_sender = node_id(UNKNOWN_NODE);
+            message_in(next_term, Body::VoteResponse(vote_granted))
+        }
         // A message from the victim itself.
-        2 => return (to, message_in(next_term, heartbeat(NO_COMMIT))),
+        2 => {
+            claimed_sender = victim.id;
+            message_in(next_term, heartbeat(NO_COMMIT))
+        }
         // Term 0, which has no leader.
         3 => message_in(Term::new(0), append(Position::default(), vec![])),
         // A term that is about to overflow.
@@ -196,13 +226,10 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
             message_in(next_term, append(Position::default(), vec![entry(1, next_term), entry(3, next_term)]))
         }
         // Entries whose terms decrease.
-        6 => message_in(
-            next_term,
-            append(
-                position(victim.indexes.last, term),
-                entries_with_falling_terms(victim.indexes.last, next_term),
-            ),
-        ),
+        6 => {
+            let entries = vec![entry(last_index.value() + 1, next_term), entry(last_index.value() + 2, term)];
+            message_in(next_term, append(position(last_index, term), entries))
+        }
         // An index that is about to overflow.
         7 => message_in(
             next_term,
@@ -210,30 +237,33 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
         ),
         // A previous entry of term 0.
         8 => {
-            let index_beyond_log = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(9));
+            let index_beyond_log = LogIndex::new(last_index.value() + 1 + rng.below(9));
             message_in(next_term, append(position(index_beyond_log, Term::new(0)), vec![]))
         }
         // An entry in the place of a committed one.
         9 => message_in(next_term, append_over_committed_entry(victim, next_term)),
         // A commit index beyond the end of the log.
-        10 => message_in(next_term, heartbeat(victim.indexes.last.value() + 1 + rng.below(5))),
+        10 => message_in(next_term, heartbeat(last_index.value() + 1 + rng.below(5))),
         // An acknowledgment of entries that the leader does not have.
         11 if is_leader => {
-            let index = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(5));
-            message_in(term, Body::AppendAccepted { index, commit: index })
+            let index_beyond_log = LogIndex::new(last_index.value() + 1 + rng.below(5));
+            message_in(term, Body::AppendAccepted { index: index_beyond_log, commit: index_beyond_log })
         }
         // A rejection of entries that the leader does not have.
         12 if is_leader => {
-            let index = LogIndex::new(victim.indexes.last.value() + 9);
-            let hint = position(index, term);
-            message_in(term, Body::AppendRejected { index, hint, commit: LogIndex::default() })
+            let index_beyond_log = LogIndex::new(last_index.value() + 9);
+            let hint = position(index_beyond_log, term);
+            message_in(
+                term,
+                Body::AppendRejected { index: index_beyond_log, hint, commit: LogIndex::default() },
+            )
         }
         // A second leader in the same term.
         13 if is_leader => message_in(term, heartbeat(NO_COMMIT)),
         // A leadership transfer from a node that does not lead.
         14 if victim.soft_state.leader != Some(forger) => message_in(term, Body::TimeoutNow),
         // A vote that the victim cannot have requested, because its log is not durable yet.
-        15 if !is_leader && victim.indexes.persisted < victim.indexes.last => {
+        15 if !is_leader && victim.indexes.persisted < last_index => {
             message_in(term, Body::VoteResponse(vote_granted))
         }
         // A heartbeat with a malformed read context.
@@ -244,12 +274,12 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
         }
         // A candidate whose last entry has term 0.
         _ => {
-            let last = position(victim.indexes.last, Term::new(0));
+            let last = position(last_index, Term::new(0));
             let ballot = Ballot { last, commit: Position::default(), transfer: false };
             message_in(next_term, Body::Vote(ballot))
         }
     };
-    (forger, message)
+    Forgery { claimed_sender, message }
 }
 
 fn position(index: LogIndex, term: Term) -> Position {
@@ -268,15 +298,10 @@ fn append(previous: Position, entries: Vec<Entry>) -> Body {
     Body::Append { previous, commit: LogIndex::default(), entries }
 }
 
-/// Returns two entries that follow the log but have decreasing terms.
-fn entries_with_falling_terms(last: LogIndex, term: Term) -> Vec<Entry> {
-    let previous_term = Term::new(term.value() - 1);
-    vec![entry(last.value() + 1, term), entry(last.value() + 2, previous_term)]
-}
-
-/// Replaces the last committed entry. Earlier entries may be compacted already.
-fn append_over_committed_entry(victim: &Victim, term: Term) -> Body {
+/// Returns an append that replaces the last committed entry. Earlier entries may be compacted already.
+fn append_over_committed_entry(victim: &VictimState, term: Term) -> Body {
     let commit = victim.indexes.commit.value();
+    // `BIRTH` is the position at which the log of a new cluster starts.
     if commit <= BIRTH.index.value() {
         // No entry is committed yet. Send a previous entry of term 0 instead, at an arbitrary index.
         return append(position(LogIndex::new(9), Term::new(0)), vec![]);

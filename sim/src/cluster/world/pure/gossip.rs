@@ -1,7 +1,9 @@
 //! The gossip network of the pure world: datagrams that are lost one by one, and requests over streams.
 //!
-//! It has the same faults as the network for messages, but its own random draws. So the fate of a node's messages
+//! It has the same faults as the network for messages, but its own random draws. So what happens to a node's messages
 //! does not depend on whether it gossips.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::Input;
@@ -23,9 +25,8 @@ use crate::reachable;
 
 /// Interval at which a node reads its wall clock, in nanoseconds.
 const WALL_CLOCK_INTERVAL: u64 = 10_000 * MILLISECOND;
-/// Timeout of a request, in nanoseconds.
-const REQUEST_TIMEOUT: u64 = 5000 * MILLISECOND;
-/// Time that a name lookup or a refused connection takes, in microseconds.
+const REQUEST_TIMEOUT_MICROS: u64 = 5_000_000;
+/// Time that a name lookup or a refused connection takes.
 const LOCAL_DELAY_MICROS: u64 = 1000;
 
 impl<A: Application> World<A> {
@@ -33,6 +34,7 @@ impl<A: Application> World<A> {
     pub(super) fn update_wall_clock(&mut self, node: u64, process_number: u64) {
         let now = self.now;
         let shape = &self.scenario.shape;
+        // An interval of 0 turns the feature off.
         let has_gossip = shape.gossip_period > 0;
         let has_partitions = shape.beat_interval > 0;
         let needs_wall_clock = has_gossip || has_partitions;
@@ -44,6 +46,7 @@ impl<A: Application> World<A> {
         self.pass_input(node, input);
     }
 
+    /// Returns the input with the time that the wall clock of a node shows, which is never before the Unix epoch.
     pub(super) fn read_wall_clock(&mut self, node: u64) -> Input {
         let true_seconds = i64::try_from(WALL_START_SECONDS + self.now / SECOND).unwrap_or(i64::MAX);
         let shown_seconds = true_seconds.saturating_add(self.host(node).wall_clock_error_seconds).max(0);
@@ -68,25 +71,14 @@ impl<A: Application> World<A> {
         match output {
             swim::Output::Datagram { to, bytes } => self.send_datagram(node, to, bytes),
             swim::Output::Ask { call, to, question } => self.send_gossip_request(node, call, to, question),
-            swim::Output::Answer { call, answer } => {
-                let Some(process) = &mut self.host(node).process else { return };
-                let Some(requester) = process.gossip_requests.remove(&call) else { return };
-                let Some(delay_micros) = self.gossip_stream_delay(node, requester.node) else {
-                    return;
-                };
-                let input = swim::Input::Answered {
-                    call: requester.call,
-                    from: node_id(self.configured_id(node)),
-                    answer,
-                };
-                self.schedule_gossip_input(delay_micros, requester.node, requester.process_number, input);
-            }
+            swim::Output::Answer { call, answer } => self.send_gossip_answer(node, call, answer),
             swim::Output::Resolve(name) => self.resolve(node, name),
             swim::Output::Event(event) => unreachable!("an event of gossip is one of the node: {event:?}"),
         }
     }
 
     fn send_datagram(&mut self, from: u64, target: Target, bytes: Vec<u8>) {
+        // No node may advertise the loopback address to which its own name resolves.
         if target.address == LOOPBACK {
             self.checkers.record_violation(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
         }
@@ -101,7 +93,7 @@ impl<A: Application> World<A> {
         let process_number = self.host(node).last_process_number;
         // The timeout always arrives, even if the request has been answered by then.
         self.schedule_gossip_input(
-            REQUEST_TIMEOUT / MICROSECOND,
+            REQUEST_TIMEOUT_MICROS,
             node,
             process_number,
             swim::Input::Unanswered { call },
@@ -115,20 +107,31 @@ impl<A: Application> World<A> {
         );
     }
 
+    /// Answers the request that `node` knows as `incoming_call`. The requester has its own ID for the call.
+    fn send_gossip_answer(&mut self, node: u64, incoming_call: CallId, answer: swim::Answer) {
+        let Some(process) = &mut self.host(node).process else { return };
+        let Some(requester) = process.gossip_requests.remove(&incoming_call) else { return };
+        let Some(delay_micros) = self.gossip_stream_delay(node, requester.node) else { return };
+        let input =
+            swim::Input::Answered { call: requester.call, from: node_id(self.configured_id(node)), answer };
+        self.schedule_gossip_input(delay_micros, requester.node, requester.process_number, input);
+    }
+
+    /// Resolves a host name. A node that listens at the wildcard address looks that up to find its own address.
     fn resolve(&mut self, node: u64, name: PeerName) {
         let process_number = self.host(node).last_process_number;
-        // Every other host resolves its own name to the loopback address, as Debian does.
-        let resolves_to_loopback = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
+        // Hosts with odd numbers resolve their own names to the loopback address, as Debian does.
+        let is_own_name_loopback = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
         let addresses = if name.as_str().parse() == Ok(WILDCARD) {
             reachable!(self.coverage, OwnAddressFound);
             vec![gossip_address_of(node)]
         } else {
             let named_host = Address::of(&name).node;
-            vec![if resolves_to_loopback && named_host == node {
-                LOOPBACK
+            if named_host == node && is_own_name_loopback {
+                vec![LOOPBACK]
             } else {
-                gossip_address_of(named_host)
-            }]
+                vec![gossip_address_of(named_host)]
+            }
         };
         self.schedule_gossip_input(
             LOCAL_DELAY_MICROS,
@@ -151,8 +154,9 @@ impl<A: Application> World<A> {
 
     /// Returns the delay of a message on a stream in microseconds, unless it is lost.
     fn gossip_stream_delay(&mut self, from: u64, to: u64) -> Option<u64> {
-        // The length does not matter, because QUIC splits a stream into packets that fit the path.
-        self.gossip_delays(from, to, 0).first().copied()
+        // QUIC splits a stream into packets that fit the path, and discards duplicates.
+        let ignored_length = 0;
+        self.gossip_delays(from, to, ignored_length).first().copied()
     }
 
     /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost.
@@ -168,8 +172,13 @@ impl<A: Application> World<A> {
             // QUIC drops damaged packets.
             Fate::Dropped(_) | Fate::Delivered { damage: Some(_), .. } => Vec::new(),
             Fate::Delivered { delay: delay_micros, again: None, damage: None, .. } => vec![delay_micros],
-            Fate::Delivered { delay: delay_micros, again: Some(duplicate_delay), damage: None, .. } => {
-                vec![delay_micros, duplicate_delay]
+            Fate::Delivered {
+                delay: delay_micros,
+                again: Some(duplicate_delay_micros),
+                damage: None,
+                ..
+            } => {
+                vec![delay_micros, duplicate_delay_micros]
             }
         }
     }
@@ -185,6 +194,7 @@ impl<A: Application> World<A> {
 
     pub(super) fn on_gossip_request(&mut self, node: u64, requester: Requester, question: Question) {
         let Some(process) = &mut self.host(node).process else {
+            // The connection is refused.
             let input = swim::Input::Unanswered { call: requester.call };
             return self.schedule_gossip_input(
                 LOCAL_DELAY_MICROS,

@@ -1,47 +1,66 @@
 //! Injects [gray failures](Ailment), and checks at the end of each that the nodes have reported it or recovered from it.
+//!
+//! `host` is the number of a host. The shape and the fault plan have their times in milliseconds, and the world in nanoseconds.
 
-use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Lane, Message, Node};
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body};
 
-use super::lifecycle::RESTART_DELAY_MILLIS;
 use super::network::link_down;
 use super::{World, index_of};
 use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::{Exemption, Rule};
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
-use crate::kit::rule::broken;
+use crate::kit::rule::{Verdict, broken};
 use crate::kit::runtime::MILLISECOND;
 
-/// Time for which a name is stale, in milliseconds.
+/// Time for which a name resolves to the wrong host.
 const STALE_NAME_MILLIS: u64 = 2500;
 /// Time within which a node must report a problem, in maximum election timeouts.
 const DIAGNOSIS_TIMEOUTS: u64 = 14;
 
+/// Time that a leadership transfer may take on slow disks, in maximum election timeouts. It needs three writes, each as
+/// long as a timeout, and the fourth timeout is the margin.
+const SLOW_TRANSFER_TIMEOUTS: u64 = 4;
+
+/// A gray failure that is in effect.
+struct ActiveFailure<'a> {
+    window: &'a Window,
+    host: u64,
+}
+
 impl<A: Application> World<A> {
-    /// Returns the window of this gray failure and its host, while it lasts.
-    fn active_gray_failure(&self, wanted_failure: Ailment) -> Option<(&Window, u64)> {
-        let window = &self.scenario.faults[self.gray_failure_index?];
+    /// Returns the gray failure that is in effect, if it is of the kind `wanted_failure`.
+    fn active_gray_failure(&self, wanted_failure: Ailment) -> Option<ActiveFailure<'_>> {
+        let fault_index = self.gray_failure_index?;
+        let window = &self.scenario.faults[fault_index];
         let Fault::Ailment { node: host, what: failure } = window.fault else { return None };
-        (failure == wanted_failure).then_some((window, host))
+        (failure == wanted_failure).then_some(ActiveFailure { window, host })
     }
 
     fn has_gray_failure(&self, host: u64, failure: Ailment) -> bool {
-        self.active_gray_failure(failure).is_some_and(|(_, node)| node == host)
+        self.active_gray_failure(failure).is_some_and(|active| active.host == host)
     }
 
-    /// Returns when a write of a host completes that would otherwise complete at `completes_at`.
-    pub(super) fn delay_write(&mut self, host: u64, completes_at: u64) -> u64 {
+    /// Returns when a write of a host completes that would complete at `healthy_at` without a gray failure.
+    pub(super) fn write_completion_time(&self, host: u64, healthy_at: u64) -> u64 {
         if self.active_gray_failure(Ailment::SlowDisks).is_some() {
-            return completes_at + self.scenario.shape.election_max * MILLISECOND;
+            return healthy_at + self.election_timeout_max();
         }
-        match self.active_gray_failure(Ailment::HungDisk) {
+        if let Some(hung_disk) = self.active_gray_failure(Ailment::HungDisk)
+            && hung_disk.host == host
+        {
             // The write hangs until a millisecond after the fault.
-            Some((window, node)) if node == host => completes_at.max((window.ends + 1) * MILLISECOND),
-            _ => completes_at,
+            return healthy_at.max((hung_disk.window.ends + 1) * MILLISECOND);
         }
+        healthy_at
+    }
+
+    /// Returns the longest election timeout in nanoseconds.
+    fn election_timeout_max(&self) -> u64 {
+        self.scenario.shape.election_max * MILLISECOND
     }
 
     pub(super) fn blocks_gossip(&self, from: u64, to: u64) -> bool {
@@ -51,11 +70,12 @@ impl<A: Application> World<A> {
 
     /// Returns the host that `from` reaches when it dials the name of `host`, if any.
     pub(super) fn dialed_host(&self, from: u64, host: u64) -> Option<u64> {
-        if let Some((window, node)) = self.active_gray_failure(Ailment::StaleName)
-            && node == host
-            && self.now < (window.begins + STALE_NAME_MILLIS) * MILLISECOND
+        if let Some(stale_name) = self.active_gray_failure(Ailment::StaleName)
+            && stale_name.host == host
+            && self.now < (stale_name.window.begins + STALE_NAME_MILLIS) * MILLISECOND
         {
             let wrong_host = self.stale_name_target(host);
+            // A node does not connect to itself.
             return (wrong_host != from).then_some(wrong_host);
         }
         if self.has_gray_failure(host, Ailment::Nat) { None } else { Some(host) }
@@ -63,47 +83,53 @@ impl<A: Application> World<A> {
 
     /// Returns the host that receives a message, or `None` if a gray failure drops it.
     ///
-    /// The sender has dialed the name of `host`, and node `id` has answered. With a stale name, that node is on another
-    /// host.
-    pub(super) fn receiving_host(&self, host: u64, id: u64, message: &Message) -> Option<u64> {
+    /// The sender has dialed the name of `host`, and the node with `receiver_id` has answered. With a stale name, that node
+    /// is on another host.
+    pub(super) fn receiving_host(&self, host: u64, receiver_id: u64, message: &Message) -> Option<u64> {
         let has_entries = matches!(message, Message::Raft(raft::Message { body: Body::Append { .. }, .. }));
-        // On this lane, a leader receives only the requests and acknowledgements of its followers.
+        // On the snapshot lane, a leader receives no snapshots, only the requests and acknowledgments of its followers.
         let has_snapshot = message.lane() == Lane::Snapshot && !self.is_leader(host);
         if self.has_gray_failure(host, Ailment::Starved) && (has_entries || has_snapshot) {
             return None;
         }
         let follows_stale_name = self.has_gray_failure(host, Ailment::StaleName)
-            && id == self.configured_id(self.stale_name_target(host));
+            && receiver_id == self.configured_id(self.stale_name_target(host));
         Some(if follows_stale_name { self.stale_name_target(host) } else { host })
     }
 
-    /// Returns the host to which the stale name of `host` leads.
+    /// Returns the host to which the stale name of `host` leads: the next one, or the first after the last.
     fn stale_name_target(&self, host: u64) -> u64 {
         host % self.scenario.shape.nodes + 1
     }
 
+    /// Iterates over the nodes that run, each with the number of its host.
     fn running_nodes(&self) -> impl Iterator<Item = (u64, &Node<Recorded<A::Machine>>)> {
-        (1..=self.scenario.shape.nodes).filter_map(|host| Some((host, self.hosts[index_of(host)].node()?)))
+        (1..=self.scenario.shape.nodes)
+            .filter_map(|host| self.hosts[index_of(host)].node().map(|node| (host, node)))
+    }
+
+    /// Returns the host of a leader that has committed an entry in its term.
+    fn established_leader(&self) -> Option<u64> {
+        self.running_nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(host, _)| host)
     }
 
     /// Begins a gray failure, if all nodes have recovered from the earlier faults.
     pub(super) fn begin_gray_failure(&mut self, fault_index: usize, host: u64, failure: Ailment) {
         let ready_count = self.running_nodes().filter(|(_, node)| node.health().ready.is_ok()).count();
-        if u64::try_from(ready_count) != Ok(self.scenario.shape.nodes) {
+        if to_u64(ready_count) != self.scenario.shape.nodes {
             return;
         }
         self.gray_failure_index = Some(fault_index);
         self.effects.count(self.scenario.faults[fault_index].id, FaultKind::Ailment);
-        let leader =
-            self.running_nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(leader, _)| leader);
+
         match failure {
             Ailment::SlowDisks => {
-                if let Some(leader) = leader {
-                    self.restart_host(leader);
+                if let Some(leader_host) = self.established_leader() {
+                    self.restart_process(leader_host);
                 }
             }
             Ailment::StaleName => {
-                self.restart_host(host);
+                self.restart_process(host);
                 self.break_connections_to(host);
             }
             Ailment::Nat => self.break_connections_to(host),
@@ -111,16 +137,11 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn restart_host(&mut self, host: u64) {
-        self.end_process(host, Cut::Killed);
-        self.schedule_start(host, RESTART_DELAY_MILLIS);
-    }
-
     fn break_connections_to(&mut self, host: u64) {
         for other in (1..=self.scenario.shape.nodes).filter(|other| *other != host) {
             let Some(process) = &mut self.host(other).process else { continue };
-            let lost_addresses: Vec<Address> =
-                process.connections.extract_if(.., |to, _| to.node == host).map(|(to, _)| to).collect();
+            let lost_connections = process.connections.extract_if(.., |address, _| address.node == host);
+            let lost_addresses: Vec<Address> = lost_connections.map(|(address, _)| address).collect();
             for address in lost_addresses {
                 self.deliver(other, link_down(address));
                 self.schedule_dial(other, address);
@@ -128,27 +149,26 @@ impl<A: Application> World<A> {
         }
     }
 
+    /// Ends a gray failure and checks its diagnosis, unless it never began.
     pub(super) fn end_gray_failure(&mut self, host: u64, failure: Ailment) {
         if self.gray_failure_index.is_some() {
             if failure == Ailment::SlowDisks && self.may_be_transferring_leadership() {
                 self.checkers.exempt(Exemption::SlowHandOver);
             }
-            let verdict =
-                self.check_diagnosis(host, failure).or_else(|reason| broken(Rule::Diagnosis, reason));
+            let verdict = self.check_diagnosis(host, failure);
             self.checkers.record_check(Rule::Diagnosis, verdict);
         }
         self.gray_failure_index = None;
     }
 
-    /// Checks whether a leadership transfer may still be in progress on slow disks. It takes three writes, each as long
-    /// as an election timeout. A fourth timeout is the margin.
+    /// Checks whether a leadership transfer may still be in progress on slow disks.
     fn may_be_transferring_leadership(&self) -> bool {
-        self.now < self.last_transfer_request_at + 4 * self.scenario.shape.election_max * MILLISECOND
+        self.now < self.last_transfer_request_at + SLOW_TRANSFER_TIMEOUTS * self.election_timeout_max()
     }
 
     /// Checks that the nodes report this failure of `host` or have recovered from it, and that they raise no false alarm.
-    fn check_diagnosis(&self, host: u64, failure: Ailment) -> Result<(), String> {
-        let id = NodeId::new(self.roster.id(host));
+    fn check_diagnosis(&self, host: u64, failure: Ailment) -> Verdict {
+        let id = node_id(self.roster.id(host));
         let problems: Vec<_> = self
             .running_nodes()
             .flat_map(|(reporter, node)| {
@@ -158,16 +178,17 @@ impl<A: Application> World<A> {
         let is_reported_by_host =
             |kind| problems.iter().any(|(reporter, problem)| *reporter == host && problem.kind() == kind);
         let is_reported_about_host =
-            |kind| problems.iter().any(|(_, problem)| problem.kind() == kind && problem.peer() == id);
-        let affected_node =
-            self.running_nodes().find(|(reporter, _)| *reporter == host).map(|(_, node)| node);
-        let leader = self.running_nodes().map(|(_, node)| node).find(|node| node.has_committed_in_its_term());
-        let hung_after_millis = self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS;
+            |kind| problems.iter().any(|(_, problem)| problem.kind() == kind && problem.peer() == Some(id));
+        let affected_node = self.hosts[index_of(host)].node();
+        let leader =
+            self.established_leader().and_then(|leader_host| self.hosts[index_of(leader_host)].node());
+        let diagnosis_millis = self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS;
         let is_diagnosed = match failure {
             Ailment::HungDisk => {
-                let is_too_early =
-                    |node: &Node<_>| node.health().write_time.as_millis() < hung_after_millis.into();
-                is_reported_by_host("disk_hung") || affected_node.is_none_or(is_too_early)
+                // `write_time` is at least the age of the write in progress.
+                let must_report = affected_node
+                    .is_some_and(|node| node.health().write_time.as_millis() >= diagnosis_millis.into());
+                is_reported_by_host("disk_hung") || !must_report
             }
             Ailment::SlowDisks => {
                 (leader.is_some() || self.may_be_transferring_leadership())
@@ -178,11 +199,10 @@ impl<A: Application> World<A> {
                 is_reported_by_host("gossip_blocked") || is_reported_about_host("gossip_blocked")
             }
             Ailment::Starved => {
-                is_reported_about_host("follower_behind") || !self.has_lagged(affected_node, leader)
+                is_reported_about_host("follower_behind") || !self.must_report_lag(affected_node, leader)
             }
-            Ailment::StaleName => {
-                (1..=self.scenario.shape.nodes).all(|other| other == host || self.is_connected(other, host))
-            }
+            Ailment::StaleName => (1..=self.scenario.shape.nodes)
+                .all(|other| other == host || self.is_connected_or_down(other, host)),
         };
         let is_false_alarm = |kind| match kind {
             "unanswered" => !matches!(failure, Ailment::Nat | Ailment::HungDisk),
@@ -194,31 +214,29 @@ impl<A: Application> World<A> {
             return Ok(());
         }
         let article = if leader.is_some() { "a" } else { "no" };
-        Err(format!(
+        let description = format!(
             "host {host} {failure}; the cluster has {article} leader, and the hosts report {problems:?}"
-        ))
+        );
+        broken(Rule::Diagnosis, description)
     }
 
-    /// Checks whether a follower lacks an entry that the present leader has written, and the last election was
-    /// at least [`DIAGNOSIS_TIMEOUTS`] ago.
-    fn has_lagged<S: rivven_cluster::StateMachine>(
+    /// Checks whether a follower lacks an entry that the leader has committed, and the last election was at least
+    /// [`DIAGNOSIS_TIMEOUTS`] election timeouts ago.
+    fn must_report_lag<S: rivven_cluster::StateMachine>(
         &self,
         follower: Option<&Node<S>>,
         leader: Option<&Node<S>>,
     ) -> bool {
         let Some(follower_indexes) = follower.and_then(Node::indexes) else { return false };
         let Some(leader_indexes) = leader.and_then(Node::indexes) else { return false };
-        let diagnosis_deadline =
-            self.last_election_at + self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS * MILLISECOND;
+        let diagnosis_deadline = self.last_election_at + DIAGNOSIS_TIMEOUTS * self.election_timeout_max();
         diagnosis_deadline <= self.now && follower_indexes.last < leader_indexes.commit
     }
 
     /// Checks that `from` is connected to the node on `host`, or does not run.
-    fn is_connected(&self, from: u64, host: u64) -> bool {
+    fn is_connected_or_down(&self, from: u64, host: u64) -> bool {
         let id = self.configured_id(host);
-        self.hosts[index_of(from)]
-            .process
-            .as_ref()
-            .is_none_or(|process| process.connections.values().any(|peer| *peer == id))
+        let Some(process) = &self.hosts[index_of(from)].process else { return true };
+        process.connections.values().any(|peer_id| *peer_id == id)
     }
 }

@@ -1,4 +1,6 @@
 //! The hardware of a node in the pure world: its disk and clocks, which outlive its processes.
+//!
+//! The *world's time* is the true simulated time, in nanoseconds since the start of the run.
 
 use rivven_cluster::node::Node;
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
@@ -16,7 +18,7 @@ use crate::cluster::world::names::Address;
 use crate::cluster::world::stored::Image;
 use crate::kit::runtime::clock::Skew;
 
-/// The hardware of a node. It outlives the processes of the node.
+/// The hardware of a node. `M` is the state machine of the application.
 pub(super) struct Host<M> {
     /// `None` while the node is down.
     pub(super) process: Option<Process<M>>,
@@ -33,9 +35,9 @@ pub(super) struct Host<M> {
     pub(super) is_kept_down: bool,
     /// Whether a fault has installed the program of another application.
     pub(super) has_wrong_program: bool,
-    /// Whether its node has halted because a later generation of the cluster has replaced its own.
+    /// Whether the node has halted because the cluster was recovered or restored without it.
     pub(super) is_superseded: bool,
-    /// Whether its snapshot was damaged after the workload had ended.
+    /// Whether the fault `decay` has made its one attempt to damage the snapshot after the workload.
     pub(super) has_decayed_after_workload: bool,
     /// Whether the process is receiving a batch of inputs.
     pub(super) is_receiving_batch: bool,
@@ -43,35 +45,35 @@ pub(super) struct Host<M> {
     pub(super) deferred_events: Option<Vec<Event>>,
     /// Whether a fault pauses the process.
     pub(super) is_paused: bool,
-    /// End of the work of the last step, in the world's time.
+    /// World's time until which the work of the last step keeps the process busy.
     pub(super) busy_until: u64,
-    /// Time of the last check of all its partitions, in the world's time.
+    /// World's time at which the checkers last saw all partitions of the node.
     pub(super) partitions_checked_at: u64,
-    /// Whether an output since `partitions_checked_at` concerns its partitions.
+    /// Whether an output since `partitions_checked_at` concerns a partition.
     pub(super) has_partition_output: bool,
-    /// Time of the last check of the node, in the world's time.
+    /// World's time at which the checkers last saw the state of the node.
     pub(super) checked_at: u64,
-    /// Index in the plan of the fault that cuts the power at the next write.
+    /// Index in the fault plan of a power loss or restart that waits for a write to interrupt.
     pub(super) pending_crash_fault_index: Option<usize>,
-    /// Whether the last process may have left data in the page cache that is on no disk. The power then often fails
+    /// Whether the last process may have left unsynced data in the page cache. The world then often cuts the power
     /// soon after the next start.
     pub(super) may_have_unsynced_data: bool,
-    /// Disk faults that were active when the write in progress began.
+    /// Disk faults that have been active since the write in progress began.
     pub(super) faults_during_write: DiskFaults,
-    /// Whether a write of this process has failed.
+    /// Whether a write of the last process has failed.
     pub(super) has_write_failed: bool,
     pub(super) slow_sync: Option<SlowSync>,
-    /// Index of the fault that makes the clock drift.
+    /// Index in the fault plan of the fault that makes `clock` drift.
     pub(super) clock_drift_fault_index: Option<usize>,
     /// Old copies of the disk, by the index of the fault that will put them back.
     pub(super) old_disk_images: SortedMap<usize, Image>,
-    /// The segment in which the log was last compacted.
+    /// Number of the segment to which the log was appending at its last compaction.
     pub(super) last_compaction_segment: u64,
     /// Highest number of segments that the log has used between two compactions.
     pub(super) segments_between_compactions_max: u64,
-    /// A copy of the database from the beginning of a fault, which may put it back.
+    /// The database as it was when the fault `wrong-database` began. The fault may put this copy back.
     pub(super) old_database_image: DatabaseImage,
-    /// Time on its clock at which the last write began.
+    /// Time on `clock` at which the last write began.
     pub(super) write_started_at: Instant,
 }
 
@@ -80,6 +82,7 @@ pub(super) struct Host<M> {
 pub(super) struct SlowSync {
     /// Bound of the random time that the fault adds to each write.
     pub(super) extra_millis_max: u64,
+    /// Index in the fault plan.
     pub(super) fault_index: usize,
 }
 
@@ -124,7 +127,16 @@ impl<M: StateMachine> Host<M> {
         self.process.as_ref()?.node()
     }
 
-    /// Returns the addresses at which the process wants to be connected to `peer`.
+    /// Counts the segments that the log has used since its last compaction. Call it when the next compaction begins.
+    pub(super) fn record_compaction(&mut self) {
+        let Some(current_segment) = self.disk.current_segment() else { return };
+        // The write that compacts the log may begin one more segment.
+        let segment_count = (current_segment + 1).saturating_sub(self.last_compaction_segment);
+        self.last_compaction_segment = current_segment;
+        self.segments_between_compactions_max = self.segments_between_compactions_max.max(segment_count);
+    }
+
+    /// Returns the addresses at which the process wants to be connected to the host with the number `peer`.
     pub(super) fn dialed_addresses(&self, peer: u64) -> Vec<Address> {
         let Some(process) = &self.process else { return Vec::new() };
         process.dialed_addresses.iter().filter(|address| address.node == peer).copied().collect()
@@ -132,7 +144,9 @@ impl<M: StateMachine> Host<M> {
 
     /// Defers all further events of the process, and keeps those that are deferred already.
     pub(super) fn start_deferring_events(&mut self) {
-        self.deferred_events.get_or_insert_default();
+        if self.deferred_events.is_none() {
+            self.deferred_events = Some(Vec::new());
+        }
     }
 
     /// Checks whether the process is paused or busy, so that its events wait.

@@ -9,13 +9,22 @@ use rivven_cluster::node::{Halt, Input, NodeInput, NodeJob, NodeMachine, NodeOut
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
+/// Highest request ID that a custom driver may use. The IDs with the highest bit set are reserved.
+const DRIVER_REQUEST_ID_MAX: u64 = u64::MAX >> 1;
+
 /// Something that the world does for a node.
 pub(super) enum DriverAction {
     Output(Output),
-    /// A task of the store, with the output that stands for it in the checkers and the trace, if there is one.
-    Task(StoreTask, Option<Output>),
-    /// A background job, with the output that stands for it, if there is one.
-    Job(NodeJob, Option<Output>),
+    /// A task of the store. `observed_output` stands for it in the checkers and the trace.
+    Task {
+        task: StoreTask,
+        observed_output: Option<Output>,
+    },
+    /// A background job. `observed_output` stands for it in the checkers and the trace.
+    Job {
+        job: NodeJob,
+        observed_output: Option<Output>,
+    },
     ReadWallClock,
     /// The node has no further output for now.
     Settled,
@@ -26,17 +35,20 @@ impl DriverAction {
     pub(super) fn has_output(&self) -> bool {
         match self {
             DriverAction::Output(_) => true,
-            DriverAction::Task(_, output) | DriverAction::Job(_, output) => output.is_some(),
+            DriverAction::Task { observed_output, .. } | DriverAction::Job { observed_output, .. } => {
+                observed_output.is_some()
+            }
             DriverAction::ReadWallClock | DriverAction::Settled => false,
         }
     }
 }
 
-/// Something that reaches a node.
+/// An input that the world passes to a node.
 #[derive(Debug)]
 pub(super) enum DriverInput {
+    /// An input that the world has built, such as a message or a request.
     Plain(Input),
-    /// The result of a task or a job.
+    /// The result of a store task or a background job.
     WorkResult(NodeInput),
 }
 
@@ -65,9 +77,11 @@ impl From<NodeInput> for DriverInput {
 /// A node, and what its driver remembers.
 pub(super) struct DrivenNode<S> {
     pub(super) machine: NodeMachine<S>,
-    /// Whether messages and requests arrive as opaque values, or else as the QUIC transport passes them.
+    /// Whether messages and requests are passed as the opaque values of a custom driver. Otherwise they are passed as
+    /// [`Input`]s, as the QUIC transport does.
     has_custom_driver: bool,
-    /// The last sender that was announced.
+    /// The authenticated sender of the following requests. The QUIC transport announces it in an input of its own, but an
+    /// opaque request must contain it.
     announced_sender: Option<Sender>,
     /// How the node has stopped, once it has: gracefully, or with a halt.
     pub(super) stop_result: Option<Result<(), Halt>>,
@@ -89,14 +103,16 @@ impl<S: StateMachine> DrivenNode<S> {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no opaque form")]
     fn convert_to_opaque(&mut self, input: Input) -> NodeInput {
-        self.announced_sender = input.announced_sender().or(self.announced_sender);
+        if let Some(sender) = input.announced_sender() {
+            self.announced_sender = Some(sender);
+        }
         match input {
             Input::Message { from, message } => NodeInput::message(from, message.into()),
-            // A custom driver has only the request IDs whose highest bit is clear.
-            Input::Request { id, from, request } if i64::try_from(id.value()).is_ok() => {
+            Input::Request { id, from: caller, request } if id.value() <= DRIVER_REQUEST_ID_MAX => {
                 let sender = match self.announced_sender {
-                    Some(announced) if announced.principal.role() == from => announced,
-                    Some(_) | None => from.into(),
+                    Some(announced) if announced.principal.role() == caller => announced,
+                    // Without an announcement, the sender has only a role.
+                    Some(_) | None => Sender::from(caller),
                 };
                 NodeInput::request(id, sender, request.into())
             }
@@ -104,39 +120,44 @@ impl<S: StateMachine> DrivenNode<S> {
         }
     }
 
-    /// Returns the next action. `observe` sees the outputs that a flight recording has.
+    /// Returns the next action. `observe` is called with each output that belongs in a flight recording.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the others")]
     pub(super) fn poll(&mut self, mut observe: impl FnMut(&Output)) -> Option<DriverAction> {
         loop {
             let mut observed_output = None;
-            let output = self.machine.poll_observed(|output| {
+            let node_output = self.machine.poll_observed(|output| {
                 observe(output);
-                if let Output::Write(_)
-                | Output::Read { .. }
-                | Output::BuildSnapshot
-                | Output::SaveSnapshot(_) = output
-                {
+                let is_task_or_job = matches!(
+                    output,
+                    Output::Write(_) | Output::Read { .. } | Output::BuildSnapshot | Output::SaveSnapshot(_)
+                );
+                if is_task_or_job {
                     observed_output = Some(output.clone());
                 }
             })?;
-            return Some(DriverAction::Output(match output {
-                NodeOutput::Send { to, message } => Output::Send { to, message: message.into() },
-                NodeOutput::Dial(name) => Output::Dial(name),
-                NodeOutput::HangUp(name) => Output::HangUp(name),
-                NodeOutput::Reply { id, reply } => Output::Reply { id, reply: reply.into() },
-                NodeOutput::Gossip(output) => Output::Gossip(output),
-                NodeOutput::Event(event) => Output::Event(event),
-                NodeOutput::Store(task) => return Some(DriverAction::Task(task, observed_output)),
-                NodeOutput::Job(job) => return Some(DriverAction::Job(job, observed_output)),
-                NodeOutput::ReadWallClock => return Some(DriverAction::ReadWallClock),
-                NodeOutput::Settled => return Some(DriverAction::Settled),
+            let action = match node_output {
+                NodeOutput::Send { to, message } => {
+                    DriverAction::Output(Output::Send { to, message: message.into() })
+                }
+                NodeOutput::Dial(name) => DriverAction::Output(Output::Dial(name)),
+                NodeOutput::HangUp(name) => DriverAction::Output(Output::HangUp(name)),
+                NodeOutput::Reply { id, reply } => {
+                    DriverAction::Output(Output::Reply { id, reply: reply.into() })
+                }
+                NodeOutput::Gossip(output) => DriverAction::Output(Output::Gossip(output)),
+                NodeOutput::Event(event) => DriverAction::Output(Output::Event(event)),
+                NodeOutput::Store(task) => DriverAction::Task { task, observed_output },
+                NodeOutput::Job(job) => DriverAction::Job { job, observed_output },
+                NodeOutput::ReadWallClock => DriverAction::ReadWallClock,
+                NodeOutput::Settled => DriverAction::Settled,
                 NodeOutput::Stop(result) => {
                     self.stop_result = Some(result);
                     continue;
                 }
                 // The ignored outputs include the access policy, because the network of this world has no certificates.
                 _ => continue,
-            }));
+            };
+            return Some(action);
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Starts and ends the processes of the pure world.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use core::ops::Range;
 
@@ -10,7 +12,7 @@ use rivven_cluster::state_machine::{DatabaseError, OtherRules};
 use super::addresses::{WILDCARD, gossip_address_of};
 use super::event::Event;
 use super::process::{Process, Start};
-use super::{World, link_stream_key};
+use super::{World, index_of, link_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::{Exemption, Rule};
@@ -28,7 +30,7 @@ use crate::kit::runtime::choice::Draw;
 use crate::kit::trace::Record;
 use crate::reachable;
 
-/// ID of the request that sets the priority of a node. No client waits for its reply.
+/// ID of the request that sets the priority of a node. It is far above the IDs of clients, so its reply is dropped.
 const PRIORITY_REQUEST: RequestId = RequestId::new(1 << 58);
 
 // Ranges of the delay before a process starts again, in milliseconds.
@@ -43,7 +45,7 @@ const HALT_RESTART_DELAY_MILLIS: Range<u64> = 100..1000;
 const CLOSE_DETECTION_MILLIS: Range<u64> = 5..20;
 const CRASH_DETECTION_MILLIS: Range<u64> = 5..2000;
 
-/// Checks whether a node has a snapshot that names the rules of its application.
+/// Checks whether a node has a snapshot with the rules, which name the application of its cluster.
 fn has_snapshot_with_rules(durable: &Durable) -> bool {
     let Some(snapshot) = &durable.snapshot else { return false };
     ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_some())
@@ -59,7 +61,7 @@ impl<A: Application> World<A> {
     }
 
     /// Starts the process of a node on its disk. Does nothing if the process runs, if a fault or an operator keeps the
-    /// node off, or if the node has not arrived yet.
+    /// node down, or before the planned first start of the node.
     pub(super) fn start_process(&mut self, node: u64) {
         let may_start =
             self.now >= self.roster.first_start_millis(node) * MILLISECOND && self.roster.is_enabled(node);
@@ -71,13 +73,20 @@ impl<A: Application> World<A> {
         let process_number = host.last_process_number;
         host.has_write_failed = false;
         host.faults_during_write = DiskFaults::default();
+        // Let the first check of the new process include its partitions.
         host.has_partition_output = true;
-        if let Some(old_release) = self.old_release_of(node) {
-            return self.start_old_release(node, process_number, &old_release);
+        match self.old_release_of(node) {
+            Some(old_release) => self.start_old_release(node, process_number, &old_release),
+            None => self.start_present_release(node, process_number),
         }
+    }
+
+    /// Starts a process that runs this build of the library.
+    fn start_present_release(&mut self, node: u64, process_number: u64) {
         let Some(durable) = self.open_disk(node) else { return };
         let now_millis = self.now / MILLISECOND;
         let now = self.now;
+        // A clone runs the software of the host that it was copied from.
         let original_host = self.original_host(node);
         let feature_level = self.roster.feature_level(original_host, now_millis);
         let app_release = self.roster.app_release(original_host, now_millis);
@@ -96,7 +105,7 @@ impl<A: Application> World<A> {
         let may_have_foreign_database = host.disk.database.may_be_foreign;
         host.clock.restart(now);
         host.feature_level = feature_level;
-        let may_predate_rules = host.has_wrong_program && !has_snapshot_with_rules(&durable);
+        let is_wrong_program_without_rules = host.has_wrong_program && !has_snapshot_with_rules(&durable);
         let local_now = host.clock.local(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
         let has_minimal_driver = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
@@ -117,7 +126,7 @@ impl<A: Application> World<A> {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.on_execute(&self.app, self.roster.id(node), &process.take_executed());
                 if let Some(running_node) = process.node() {
-                    // Clear the flag, so that the checkers do not take the restore of the start for a later one.
+                    // Every start restores a snapshot. Clear that flag, so that the checkers see only later restores.
                     running_node.state_machine().take_restored();
                 }
                 self.host(node).process = Some(process);
@@ -131,12 +140,15 @@ impl<A: Application> World<A> {
                 let peers_to_dial = Vec::new();
                 self.on_started(node, peers_to_dial);
             }
-            // Without rules in the snapshot, the wrong program cannot report other rules. It only fails to decode the state.
-            Err(StartError::Snapshot(_)) if may_predate_rules => self.on_wrong_program_detected(node),
+            // Without rules in the snapshot, the wrong program cannot fail with `OtherRules`. It fails to decode the state.
+            Err(StartError::Snapshot(_)) if is_wrong_program_without_rules => {
+                self.on_wrong_program_detected(node)
+            }
             Err(error) => self.on_start_error(node, error),
         }
     }
 
+    /// Handles a node that refuses to start. A node that the roster retires never starts again.
     #[expect(clippy::wildcard_enum_match_arm, reason = "only damage explains the others")]
     fn on_start_error(&mut self, node: u64, error: StartError) {
         match error {
@@ -150,6 +162,7 @@ impl<A: Application> World<A> {
                 self.on_database_open_error(node, &error.to_string());
             }
             StartError::Removed => self.roster.retire(node),
+            // A lost node has returned, and has learned that the cluster was recovered without it.
             StartError::Superseded(_) if self.roster.has_returned(node) => self.roster.retire(node),
             StartError::NoFoundingRecord if self.checkers.was_wiped(node) => self.roster.retire(node),
             StartError::Outdated(_) => self.on_outdated(node),
@@ -159,10 +172,11 @@ impl<A: Application> World<A> {
 
     fn on_database_open_error(&mut self, node: u64, error: &str) {
         self.on_database_failure(node, error);
+        // The simulated operator has deleted the database if it was of another cluster.
         if self.host(node).disk.database.image().is_empty() {
             self.checkers.on_database_replaced(self.roster.id(node));
         }
-        self.end_process(node, Cut::Killed);
+        self.kill_process(node);
         self.schedule_start(node, OPEN_RETRY_DELAY_MILLIS);
     }
 
@@ -183,7 +197,7 @@ impl<A: Application> World<A> {
         };
         let has_no_partitions = durable.logs.iter().next().is_none();
         if has_no_partitions && self.host(node).wall_clock_error_seconds != 0 {
-            // A new machine starts with a correct clock: it holds no record that could prove the clock wrong.
+            // A new host starts with a correct clock: it holds no record that could prove the clock wrong.
             self.host(node).wall_clock_error_seconds = 0;
             self.checkers.exempt(Exemption::ClockAtFirstRecord);
         }
@@ -223,7 +237,8 @@ impl<A: Application> World<A> {
 
     fn set_priority(&mut self, node: u64) {
         let priority = self.scenario.shape.priority(self.configured_id(node));
-        if priority > 0 && !self.runs_old_release(node) {
+        let is_default_priority = priority == 0;
+        if !is_default_priority && !self.runs_old_release(node) {
             let request = Request::priority(priority);
             self.pass_input(node, Input::Request { id: PRIORITY_REQUEST, from: Caller::Operator, request });
         }
@@ -234,7 +249,7 @@ impl<A: Application> World<A> {
         for peer in peers_to_dial {
             self.schedule_dial(node, peer);
         }
-        for peer in (1..=self.roster.spare_host()).filter(|peer| *peer != node) {
+        for peer in self.roster.hosts().filter(|peer| *peer != node) {
             for address in self.host(peer).dialed_addresses(node) {
                 self.schedule_dial(peer, address);
             }
@@ -242,7 +257,7 @@ impl<A: Application> World<A> {
     }
 
     /// Handles a failure to open the disk. The node retries if a temporary fault explains the failure. Otherwise it
-    /// stays out.
+    /// is retired.
     fn on_disk_open_error(&mut self, node: u64, disk_faults: DiskFaults, error: &str) {
         let is_full = disk_faults.is_full || self.host(node).disk.has_run_out_of_space();
         if disk_faults.is_unreadable || is_full || disk_faults.fails_next_sync {
@@ -252,7 +267,7 @@ impl<A: Application> World<A> {
             return self.schedule_start(node, OPEN_RETRY_DELAY_MILLIS);
         }
         if self.scenario.shape.store == Store::Segments {
-            // A log that cannot be read is quarantined, whatever is wrong with it.
+            // A segment log must always open, because it quarantines itself if it cannot be read.
             self.checkers
                 .record_violation(Rule::Invariant, format!("node {node} cannot open its log: {error}"));
         }
@@ -272,7 +287,7 @@ impl<A: Application> World<A> {
         self.checkers.on_unsupported_rules(self.roster.id(node), was_downgraded, &error.to_string());
     }
 
-    /// Keeps a node off that has noticed that it runs the wrong program, until the fault ends.
+    /// Keeps a node down that has noticed that it runs the wrong program, until the fault ends.
     fn on_wrong_program_detected(&mut self, node: u64) {
         self.host(node).is_kept_down = true;
         self.count_effect(node, FaultKind::WrongProgram);
@@ -284,15 +299,15 @@ impl<A: Application> World<A> {
         self.queue.push(self.now + delay, Event::StartProcess { node });
     }
 
-    /// Restarts a node that has halted, unless it was removed.
+    /// Restarts a node that has halted. The start does nothing if the node is retired or kept down by then.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a restart is the remedy for all others")]
     pub(super) fn on_halted(&mut self, node: u64, halt: &Halt) {
-        self.end_process(node, Cut::Killed);
+        self.kill_process(node);
         match halt {
             Halt::Removed => self.roster.retire(node),
             Halt::Superseded(_) => {
                 reachable!(self.coverage, Superseded);
-                // A disk that has failed may not have recorded that the node is superseded. The node must then stop again.
+                // The node must never start again, unless its failed disk could not record that it is superseded.
                 self.host(node).is_superseded = !self.host(node).has_write_failed;
             }
             Halt::OtherRules(_) if self.host(node).has_wrong_program => self.on_wrong_program_detected(node),
@@ -304,7 +319,24 @@ impl<A: Application> World<A> {
         self.schedule_start(node, HALT_RESTART_DELAY_MILLIS);
     }
 
-    /// Ends the process of a node. Returns what happened to the write in progress.
+    /// Kills the process of a node, if one runs. The host keeps its power.
+    pub(super) fn kill_process(&mut self, node: u64) {
+        self.end_process(node, Cut::Killed);
+    }
+
+    /// Kills the process of a node, which does not start again until a fault ends.
+    pub(super) fn kill_and_keep_down(&mut self, node: u64) {
+        self.host(node).is_kept_down = true;
+        self.kill_process(node);
+    }
+
+    /// Kills the process of a node, and starts the next one after a short delay.
+    pub(super) fn restart_process(&mut self, node: u64) {
+        self.kill_process(node);
+        self.schedule_start(node, RESTART_DELAY_MILLIS);
+    }
+
+    /// Ends the process of a node with a crash. Returns what happened to the write in progress.
     pub(super) fn end_process(&mut self, node: u64, crash_mode: Cut) -> InterruptedWrite {
         let stream_key = process_key(node, self.host(node).last_process_number);
         let mut rng = self.choices.stream(Draw::PowerLoss, stream_key).clone();
@@ -339,17 +371,20 @@ impl<A: Application> World<A> {
         if !self.runs_old_release(node)
             && let Some(task) = self.remove_process(node).and_then(Process::finish)
         {
+            // No node is left to receive the result.
             drop(self.host(node).disk.run(task));
         }
-        self.end_process(node, Cut::Killed);
+        self.kill_process(node);
     }
 
+    /// Takes the process off its host, and drops its connections and its deferred events.
     fn remove_process(&mut self, node: u64) -> Option<Process<A::Machine>> {
         let process = self.host(node).process.take()?;
         self.coverage.hit_many(Mark::ReadByLease, process.reads_by_lease());
         self.trace.draw(|picture| picture.ended(self.now, node));
         self.disconnect(node, &process);
         let host = self.host(node);
+        // The next process does not wait for the work of this one.
         host.busy_until = 0;
         let lost_events = host.deferred_events.take().unwrap_or_default();
         if host.is_paused {
@@ -364,7 +399,7 @@ impl<A: Application> World<A> {
         Some(process)
     }
 
-    /// Lets clients, peers and the operator notice that a process has ended. A graceful shutdown closes its connections.
+    /// Lets clients, peers and the operator notice that a process has ended. Peers notice a graceful shutdown sooner.
     fn disconnect(&mut self, node: u64, ended_process: &Process<A::Machine>) {
         for &attempt in ended_process.requests.values() {
             self.break_connection_soon(attempt);
@@ -374,10 +409,10 @@ impl<A: Application> World<A> {
         if is_graceful {
             self.workload.record_stop(node);
         }
-        for peer in (1..=self.roster.spare_host()).filter(|peer| *peer != node) {
+        for peer in self.roster.hosts().filter(|peer| *peer != node) {
             let detection_millis = if is_graceful { CLOSE_DETECTION_MILLIS } else { CRASH_DETECTION_MILLIS };
             let delay = self.random_delay(link_stream_key(peer, node), detection_millis);
-            let Some(peer_process) = &self.hosts[super::index_of(peer)].process else { continue };
+            let Some(peer_process) = &self.hosts[index_of(peer)].process else { continue };
             for address in peer_process.connections.keys().filter(|address| address.node == node) {
                 self.queue.push(
                     self.now + delay,

@@ -1,13 +1,15 @@
 //! The bandwidth and the send queues of one direction of a connection.
 //!
-//! As in QUIC, a few milliseconds of data are on their way in the order of sending. The rest waits in one queue for each lane,
-//! and a lane with a higher priority interrupts a long message of a lower one. Records and snapshots take turns.
+//! Each message belongs to a [`Lane`], its priority class. A link transmits in *slots* of a few milliseconds. As in QUIC, the
+//! data of the present slot leaves in the order of sending. The rest waits in one queue for each lane, and a lane with a higher
+//! priority interrupts a long message of a lower one. Records and snapshots take turns.
+//!
+//! Times are in nanoseconds.
 
 use std::collections::VecDeque;
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Lane, Message, Reply, Request, SnapshotMessage};
-
 use rivven_cluster::partition::replicas::io::{self, Answer, PartitionRequest, Produce};
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body};
@@ -18,9 +20,9 @@ use super::event::{Attempt, Envelope};
 use crate::cluster::observe::questions::{answers, questions};
 use crate::kit::runtime::{MILLISECOND, SECOND};
 
-/// Longest time for which a message waits behind those of other lanes, in nanoseconds.
+/// Length of a slot, and so the longest time for which a message waits behind those of lower lanes.
 const SLOT_DURATION: u64 = 8 * MILLISECOND;
-/// Longest time for which the acknowledgment of a single batch waits behind records, in nanoseconds.
+/// Longest time for which the acknowledgment of a single batch waits behind records.
 const ACKNOWLEDGMENT_WAIT_MAX: u64 = SECOND;
 /// Maximum number of messages in the queue of a lane, as in the QUIC transport.
 const LANE_MESSAGES_MAX: usize = 1024;
@@ -28,15 +30,14 @@ const LANE_MESSAGES_MAX: usize = 1024;
 const OVERHEAD_BYTES: u64 = 30;
 /// Factor by which the waiting payload, with its copies, may exceed the distinct payload.
 const WASTE_FACTOR_MAX: u64 = 4;
-/// Maximum number of waiting copies of a batch for a follower: the original, and one that follows a new leader epoch.
+/// Maximum number of waiting copies of a batch for a follower: the original, and one that is sent again in a new leader epoch.
 const BATCH_COPIES_MAX: u64 = 2;
 
 /// What a link carries.
 #[derive(Debug)]
 pub(super) enum LinkMessage {
-    /// A message between two node IDs.
     BetweenNodes(Envelope, Message),
-    /// A request of a client, which needs a connection for it by `connect_deadline`.
+    /// A request of a client. If it has no connection by `connect_deadline`, the client gives up.
     Request {
         attempt: Attempt,
         request: Request,
@@ -52,13 +53,14 @@ enum ChunkId {
         index: u64,
         term: u64,
     },
+    /// A part of a snapshot, by the log index of the snapshot and the byte offset of the part.
     SnapshotPart {
         index: u64,
         offset: u64,
     },
     /// A batch for a follower, by its partition and its first offset.
     Batch(PartitionId, Offset),
-    /// A batch for a consumer, by the first bytes of its encoded records.
+    /// A batch for a consumer, by the checksum with which its encoded records begin.
     Consumed {
         client: u64,
         checksum: [u8; 8],
@@ -71,15 +73,22 @@ enum ChunkId {
     },
 }
 
+/// A piece of the payload of a message: an entry, a part of a snapshot, or a batch of records.
+struct Chunk {
+    id: ChunkId,
+    bytes: usize,
+}
+
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no bulk data")]
 impl LinkMessage {
+    /// Returns its length on the wire, in bytes.
     pub(super) fn length(&self) -> u64 {
-        OVERHEAD_BYTES
-            + to_u64(match self {
-                LinkMessage::BetweenNodes(_, message) => codec::encoded_length(message),
-                LinkMessage::Request { request, .. } => codec::encoded_length(request),
-                LinkMessage::Reply(_, reply) => codec::encoded_length(reply),
-            })
+        let encoded_length = match self {
+            LinkMessage::BetweenNodes(_, message) => codec::encoded_length(message),
+            LinkMessage::Request { request, .. } => codec::encoded_length(request),
+            LinkMessage::Reply(_, reply) => codec::encoded_length(reply),
+        };
+        OVERHEAD_BYTES + to_u64(encoded_length)
     }
 
     fn lane(&self) -> Lane {
@@ -87,12 +96,12 @@ impl LinkMessage {
             LinkMessage::BetweenNodes(_, message) => message.lane(),
             LinkMessage::Request { request, .. } if request.is_of_records() => Lane::Records,
             LinkMessage::Reply(_, reply) if reply.is_of_records() => Lane::Records,
+            // All other traffic of clients has the priority of log entries.
             _ => Lane::Log,
         }
     }
 
-    /// Returns the chunks of its payload, with their lengths.
-    fn payload_chunks(&self) -> Vec<(ChunkId, usize)> {
+    fn payload_chunks(&self) -> Vec<Chunk> {
         let mut chunks = Vec::new();
         match self {
             LinkMessage::BetweenNodes(
@@ -101,40 +110,43 @@ impl LinkMessage {
             ) => {
                 for entry in entries {
                     let id = ChunkId::Entry { index: entry.at.index.value(), term: entry.at.term.value() };
-                    chunks.push((id, entry.length()));
+                    chunks.push(Chunk { id, bytes: entry.length() });
                 }
             }
             LinkMessage::BetweenNodes(
                 _,
-                Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes }),
+                Message::Transfer(SnapshotMessage::Part { parcel: snapshot, offset, bytes }),
             ) => {
-                let id = ChunkId::SnapshotPart { index: parcel.at.index.value(), offset: *offset };
-                chunks.push((id, bytes.len()));
+                let id = ChunkId::SnapshotPart { index: snapshot.at.index.value(), offset: *offset };
+                chunks.push(Chunk { id, bytes: bytes.len() });
             }
             LinkMessage::BetweenNodes(_, Message::Records(io::Message::Fetched(deliveries))) => {
                 for delivery in deliveries.iter() {
                     for batch in delivery.records.iter() {
-                        chunks.push((ChunkId::Batch(delivery.partition, batch.first), batch.records.len()));
+                        let id = ChunkId::Batch(delivery.partition, batch.first);
+                        chunks.push(Chunk { id, bytes: batch.records.len() });
                     }
                 }
             }
             LinkMessage::Request { request, .. } => {
-                for (_, partition, question) in questions(request) {
+                // A request may bundle questions to several partitions. `plain` returns one as a request of its own.
+                for (_tag, partition, question) in questions(request) {
                     if let PartitionRequest::Produce(Produce { stamp: Some(stamp), records, .. }) =
                         question.plain()
                     {
                         let producer = stamp.producer.value();
                         let id = ChunkId::Produced { partition, producer, sequence: stamp.sequence };
-                        chunks.push((id, records.len()));
+                        chunks.push(Chunk { id, bytes: records.len() });
                     }
                 }
             }
             LinkMessage::Reply(Attempt { client, .. }, reply) => {
-                for (_, answer) in answers(reply) {
+                for (_tag, answer) in answers(reply) {
                     let Some(Answer::Consumed { batches, .. }) = answer else { continue };
                     for batch in batches {
                         let Some(&checksum) = batch.records.first_chunk() else { continue };
-                        chunks.push((ChunkId::Consumed { client: *client, checksum }, batch.records.len()));
+                        let id = ChunkId::Consumed { client: *client, checksum };
+                        chunks.push(Chunk { id, bytes: batch.records.len() });
                     }
                 }
             }
@@ -163,22 +175,22 @@ pub(super) struct Departure {
 
 /// The result of [`Link::fill_slot`].
 pub(super) struct FilledSlot {
-    /// The messages that end in the window.
+    /// The messages whose last bytes leave in the slot.
     pub(super) departures: Vec<Departure>,
-    /// Start of the next window, if messages still wait.
+    /// Start of the next slot, if messages still wait.
     pub(super) next_slot_at: Option<u64>,
 }
 
-/// One direction of a connection. Times are in nanoseconds.
+/// One direction of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Link {
-    /// Time at which the last byte that is on its way leaves.
+    /// Time until which the link transmits the data that has left its queues.
     busy_until: u64,
     /// The messages that wait.
     lanes: SortedMap<Lane, VecDeque<Queued>>,
     /// Whether [`Link::fill_slot`] will be called.
     is_slot_scheduled: bool,
-    /// Whether snapshots come before records in the present window.
+    /// Whether snapshots come before records in the present slot.
     prefers_snapshot: bool,
     /// Number of copies of each chunk that waits.
     copy_counts: SortedMap<ChunkId, u64>,
@@ -186,7 +198,7 @@ pub(super) struct Link {
     waiting_bytes: u64,
     /// Bytes of these chunks, with one copy of each.
     distinct_bytes: u64,
-    /// A batch for a follower of which more than [`BATCH_COPIES_MAX`] copies have waited at once.
+    /// Partition and first offset of a batch for a follower of which more than [`BATCH_COPIES_MAX`] copies have waited at once.
     repeated_batch: Option<(PartitionId, Offset)>,
 }
 
@@ -216,17 +228,17 @@ impl Link {
         if queue.len() >= LANE_MESSAGES_MAX {
             return SendOutcome::Dropped(message);
         }
-        for (chunk, length) in message.payload_chunks() {
-            let copy_count = self.copy_counts.entry(chunk).or_default();
+        for chunk in message.payload_chunks() {
+            let copy_count = self.copy_counts.entry(chunk.id).or_default();
             *copy_count += 1;
             if *copy_count > BATCH_COPIES_MAX
-                && let ChunkId::Batch(partition, first_offset) = chunk
+                && let ChunkId::Batch(partition, first_offset) = chunk.id
             {
                 self.repeated_batch = Some((partition, first_offset));
             }
-            self.waiting_bytes += to_u64(length);
+            self.waiting_bytes += to_u64(chunk.bytes);
             if *copy_count == 1 {
-                self.distinct_bytes += to_u64(length);
+                self.distinct_bytes += to_u64(chunk.bytes);
             }
         }
         queue.push_back(Queued { remaining_time: duration, message });
@@ -242,14 +254,20 @@ impl Link {
     /// QUIC carries the reads of consumers and backups on other streams than the acknowledgments for producers, so a backlog
     /// of reads can delay an acknowledgment, but cannot block it.
     fn lane_for(&self, message: &LinkMessage) -> Lane {
-        if let LinkMessage::Reply(_, reply) = message
-            && answers(reply).iter().any(|(_, answer)| matches!(answer, Some(Answer::Produced { .. })))
-            && let Some(records_queue) = self.lanes.get(&Lane::Records)
-            && records_queue.iter().map(|queued| queued.remaining_time).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
-        {
+        let LinkMessage::Reply(_, reply) = message else { return message.lane() };
+        let is_acknowledgment =
+            answers(reply).iter().any(|(_tag, answer)| matches!(answer, Some(Answer::Produced { .. })));
+        if is_acknowledgment && self.backlog_time(Lane::Records) > ACKNOWLEDGMENT_WAIT_MAX {
+            // The acknowledgment overtakes the records in the lane with the next higher priority.
             return Lane::Log;
         }
         message.lane()
+    }
+
+    /// Returns the time that the waiting messages of a lane take to transmit.
+    fn backlog_time(&self, lane: Lane) -> u64 {
+        let Some(queue) = self.lanes.get(&lane) else { return 0 };
+        queue.iter().map(|queued| queued.remaining_time).sum()
     }
 
     /// Sends the waiting bytes that fit into the next [`SLOT_DURATION`].
@@ -269,20 +287,20 @@ impl Link {
                 at += queued.remaining_time;
                 departures.push(Departure { at, message: queued.message });
             }
-            // A message that does not fit takes the rest of the window.
+            // A message that does not fit takes the rest of the slot.
             if let Some(queued) = queue.front_mut() {
                 queued.remaining_time -= slot_end - at;
                 at = slot_end;
                 break;
             }
         }
-        for (chunk, length) in departures.iter().flat_map(|departure| departure.message.payload_chunks()) {
-            self.waiting_bytes -= to_u64(length);
-            let copy_count = self.copy_counts.remove(&chunk).unwrap_or_default();
+        for chunk in departures.iter().flat_map(|departure| departure.message.payload_chunks()) {
+            self.waiting_bytes -= to_u64(chunk.bytes);
+            let copy_count = self.copy_counts.remove(&chunk.id).unwrap_or_default();
             if copy_count > 1 {
-                self.copy_counts.insert(chunk, copy_count - 1);
+                self.copy_counts.insert(chunk.id, copy_count - 1);
             } else {
-                self.distinct_bytes = self.distinct_bytes.saturating_sub(to_u64(length));
+                self.distinct_bytes = self.distinct_bytes.saturating_sub(to_u64(chunk.bytes));
             }
         }
         self.busy_until = at;
@@ -304,7 +322,7 @@ impl Link {
         departures
     }
 
-    /// Removes and returns all messages that wait.
+    /// Removes and returns all messages that wait. A call of [`Link::fill_slot`] that is scheduled still follows.
     pub(super) fn clear(&mut self) -> Vec<LinkMessage> {
         let lanes = core::mem::take(&mut self.lanes);
         *self = Link { is_slot_scheduled: self.is_slot_scheduled, ..Link::default() };
@@ -325,14 +343,15 @@ impl Link {
         if !is_wasteful {
             return None;
         }
-        let (chunk, _) = self.copy_counts.iter().max_by_key(|(_, copy_count)| **copy_count)?;
-        let (payload_kind, reorder_note) = match chunk {
+        let (most_copied_chunk, _) = self.copy_counts.iter().max_by_key(|(_, copy_count)| **copy_count)?;
+        // Only for log entries does the description mention that messages are out of order.
+        let (payload_kind, suffix) = match most_copied_chunk {
             ChunkId::Entry { .. } => ("log entries", reorder_note),
             ChunkId::SnapshotPart { .. } => ("snapshot parts", ""),
             ChunkId::Batch(..) | ChunkId::Consumed { .. } | ChunkId::Produced { .. } => ("records", ""),
         };
         Some(format!(
-            "{waiting_bytes} bytes of {payload_kind} wait, of which only {distinct_bytes} are distinct{reorder_note}"
+            "{waiting_bytes} bytes of {payload_kind} wait, of which only {distinct_bytes} are distinct{suffix}"
         ))
     }
 }
@@ -425,6 +444,6 @@ mod tests {
             link.describe_waste(1000, false)
         };
         assert_eq!(waste([1, 2, 3, 4, 5]), None);
-        assert!(waste([1; 5]).is_some_and(|payload_kind| payload_kind.contains("log entries")));
+        assert!(waste([1; 5]).is_some_and(|description| description.contains("log entries")));
     }
 }

@@ -1,36 +1,44 @@
 //! Nodes that return after the cluster was recovered or restored without them. Each must stop, and stay stopped.
+//!
+//! A recovery or a restore begins a new generation of the cluster. A *lineage* is the ID of a cluster with its generation.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::Durable;
 
+use super::World;
 use super::process::Process;
-use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::world::identities::store_owner;
 use crate::kit::runtime::MILLISECOND;
 
-/// Longest time before a lost node returns, in milliseconds.
+/// Longest time before a lost node returns.
 const RETURN_DELAY_MILLIS_MAX: u64 = 6000;
-/// Time after the end of the work in which it must have stopped, in milliseconds.
+/// Time after the end of the workload by which a returned node must have stopped.
 const STOP_DELAY_MILLIS_MAX: u64 = RETURN_DELAY_MILLIS_MAX + 4000;
 
 impl<A: Application> World<A> {
-    /// Lets the members return that a survivor has left behind. Its disk had `survivor_state` before.
+    /// Restarts the members that a recovery or a restore has left behind, if they can detect the new generation.
+    ///
+    /// `survivor_state` is the state from which the host `survivor` was recovered or restored.
     pub(super) fn restart_lost_nodes(&mut self, survivor: u64, survivor_state: &Durable) {
         let end_of_log = LogIndex::new(u64::MAX);
-        let has_lineage = has_lineage_in(survivor_state, end_of_log);
+        let survivor_has_lineage = has_lineage(survivor_state, end_of_log);
         for node in 1..=self.scenario.shape.nodes {
-            if node == survivor || self.scenario.shape.is_successor(node) || !self.checkers.is_member(node) {
+            let joins_survivor_later = self.scenario.shape.is_successor(node);
+            if node == survivor || joins_survivor_later || !self.checkers.is_member(node) {
                 continue;
             }
             let durable = self.host(node).disk.read_durable(&store_owner(node));
-            if has_lineage
+            // Both sides need a lineage to compare, and all nodes must run the present release.
+            let can_detect_new_generation = survivor_has_lineage
                 && self.old_release.is_none()
-                && durable.is_ok_and(|durable| has_lineage_in(&durable, durable.hard_state.commit))
-            {
+                && durable.is_ok_and(|durable| has_lineage(&durable, durable.hard_state.commit));
+            if can_detect_new_generation {
                 self.checkers.ignore_node(node);
                 self.roster.mark_returned(node);
                 self.schedule_start(node, 0..RETURN_DELAY_MILLIS_MAX);
@@ -50,17 +58,15 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Returns whether all nodes that have returned have stopped for good. Checks that this does not take too long.
+    /// Returns whether all nodes that have returned have stopped for good. Records a violation if one is overdue.
     pub(super) fn check_lost_nodes_stopped(&mut self) -> bool {
+        // A node no longer counts as returned once it has stopped for good.
         let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.roster.has_returned(*node)) else {
             return true;
         };
         if self.now / MILLISECOND > self.scenario.shape.work_until + STOP_DELAY_MILLIS_MAX {
-            let role = self.hosts[index_of(node)]
-                .process
-                .as_ref()
-                .and_then(Process::soft_state)
-                .map(|state| state.role);
+            let soft_state = self.host(node).process.as_ref().and_then(Process::soft_state);
+            let role = soft_state.map(|soft_state| soft_state.role);
             let description =
                 format!("node {node} still runs, as {role:?}, beside a later generation of its cluster");
             self.checkers.record_violation(Rule::OneCluster, description);
@@ -69,14 +75,15 @@ impl<A: Application> World<A> {
     }
 }
 
-/// Checks whether the snapshot and the entries up to `last_index` have assigned a lineage (cluster ID).
-fn has_lineage_in(durable: &Durable, last_index: LogIndex) -> bool {
-    let restored = durable.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
-    let Some((mut state, _)) = restored else { return false };
+/// Checks whether the snapshot and the entries up to `last_index` have assigned a lineage.
+fn has_lineage(durable: &Durable, last_index: LogIndex) -> bool {
+    let Some(snapshot) = &durable.snapshot else { return false };
+    let Ok((mut state, _)) = ClusterState::restore(&snapshot.state) else { return false };
     for entry in durable.entries.iter().filter(|entry| entry.at.index <= last_index) {
         if let Some(command) = entry.command()
             && !command.is_empty()
         {
+            // The closure stands in for the application's state machine, whose results do not matter here.
             state.apply(entry.at, command, |_| Bytes::new());
         }
     }

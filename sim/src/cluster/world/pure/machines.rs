@@ -1,26 +1,29 @@
 //! The state machines of the pure world: the time that their calls take, and their faults.
 //!
-//! An offloaded state machine is called when its work would have ended, and the node gets the result at once. Until then the
-//! node goes on without it.
+//! An *offloaded* state machine runs off the node's task. The world calls it at the time at which its work would end, and passes
+//! the result to the node at once. Until then, the node continues without its state machine.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use rivven_cluster::kv::Command;
 use rivven_cluster::node::{Halt, Node, NodeJob, StateMachineFailure};
 use rivven_cluster::state_machine::{Context, StateMachine};
 
-use super::World;
 use super::event::Event;
 use super::process::Process;
+use super::{World, index_of};
 use crate::cluster::app::recorded::INJECTED_FAULT_MESSAGE;
 use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::Rule;
-use crate::cluster::storage::block_device::Cut;
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 
-/// Time after which the driver ends a batch, in nanoseconds.
+/// Time after which the driver ends a job that applies a batch of commands, in nanoseconds.
 const BATCH_TIME_SLICE: u64 = 10 * MILLISECOND;
-/// One in this many calls that apply no command is slow, during the fault.
+/// Limit of the entries or queries of a job that may do all of its work at once.
+const UNLIMITED_STEPS: u64 = u64::MAX;
+/// During a [`Slowdown`], one in this many queries is slow. Every job that applies no command counts as a query.
 const SLOW_QUERY_ONE_IN: u64 = 10;
 
 /// A fault that slows down a state machine. Times are in nanoseconds.
@@ -28,7 +31,7 @@ struct Slowdown {
     fault_id: u64,
     /// Time that each command takes.
     command_time: u64,
-    /// Bound of the random time of a slow call that applies no command.
+    /// Bound of the random time of a slow query.
     query_time_max: u64,
     ends_at: u64,
 }
@@ -51,7 +54,8 @@ impl<A: Application> World<A> {
 
     /// Checks whether an initial member can be misconfigured. That needs the key-value store, and nodes of this build only.
     fn can_misconfigure_member(&self) -> bool {
-        self.app.coordinates() && self.old_release.is_none()
+        let has_key_value_store = self.app.coordinates();
+        has_key_value_store && self.old_release.is_none()
     }
 
     /// Returns what is wrong with an initial member, if a fault has misconfigured it.
@@ -59,14 +63,17 @@ impl<A: Application> World<A> {
         if !self.can_misconfigure_member() {
             return None;
         }
-        self.active_faults().find_map(|window| {
-            let Fault::WrongFounder { node: target, has_other_program } = window.fault else { return None };
-            let mismatch = if has_other_program { Mismatch::Program } else { Mismatch::State };
-            (target == node).then_some(mismatch)
-        })
+        for window in self.active_faults() {
+            if let Fault::WrongFounder { node: target, has_other_program } = window.fault
+                && target == node
+            {
+                return Some(if has_other_program { Mismatch::Program } else { Mismatch::State });
+            }
+        }
+        None
     }
 
-    /// Creates the state machine with which a node starts.
+    /// Creates the state machine with which a node starts. Fails if its database cannot be opened.
     pub(super) fn new_state_machine(
         &mut self,
         node: u64,
@@ -75,26 +82,27 @@ impl<A: Application> World<A> {
         let mismatch = self.initial_member_mismatch(node);
         let has_wrong_program = self.host(node).has_wrong_program || mismatch == Some(Mismatch::Program);
         let state_machine = if has_wrong_program && let Some(impostor) = self.app.impostor() {
+            // The checkers must not see the calls of the other application.
             let is_recording = false;
             Recorded::new(impostor, is_recording)
         } else {
-            let mut state_machine =
-                self.hosts[super::index_of(node)].disk.database.open(&self.app, app_release)?;
+            let mut state_machine = self.hosts[index_of(node)].disk.database.open(&self.app, app_release)?;
+            // If the application has no impostor, a different state stands in for `Mismatch::Program`, too.
             if mismatch.is_some() {
                 let import_command =
                     Command::Put { key: "imported".into(), value: "before the start".into() };
                 state_machine.apply_in(&Context::default(), &import_command.encode());
             }
             let is_recording = true;
-            let state_machine =
-                Recorded::new(state_machine, is_recording).recording_changes(self.has_state_on_disk);
-            state_machine.with_default_methods(self.scenario.shape.has_default_methods)
+            Recorded::new(state_machine, is_recording)
+                .recording_changes(self.has_state_on_disk)
+                .with_default_methods(self.scenario.shape.has_default_methods)
         };
         state_machine.update(|status| status.is_offloaded = self.scenario.shape.offloads);
         Ok(state_machine)
     }
 
-    /// Sets the faults of all state machines that run.
+    /// Turns the faults of all running state machines on or off, as the plan has them at this time.
     pub(super) fn apply_state_machine_faults(&self) {
         let is_poisoned = self.active_faults().any(|window| window.fault == Fault::Poison);
         for (node, host) in (1..).zip(&self.hosts) {
@@ -113,12 +121,12 @@ impl<A: Application> World<A> {
     /// replaces it.
     pub(super) fn restart_misconfigured_member(&mut self, node: u64) {
         if self.initial_member_mismatch(node).is_some() {
-            self.end_process(node, Cut::Killed);
+            self.kill_process(node);
             self.start_process(node);
         }
     }
 
-    /// Starts an initial member with the right program and state on an empty disk. No cluster may have formed with it.
+    /// Starts an initial member with the right program and state on an empty disk. Checks that no cluster has formed yet.
     pub(super) fn correct_initial_member(&mut self, node: u64, window: &Window) {
         if !self.can_misconfigure_member() {
             return;
@@ -128,7 +136,7 @@ impl<A: Application> World<A> {
                 .record_violation(Rule::Formation, format!("a cluster has formed although {}", window.fault));
         }
         self.effects.count(window.id, FaultKind::WrongFounder);
-        self.end_process(node, Cut::Killed);
+        self.kill_process(node);
         self.host(node).disk.wipe();
         self.checkers.on_disk_wiped(node);
         self.start_process(node);
@@ -140,9 +148,10 @@ impl<A: Application> World<A> {
         if self.has_state_on_disk && failure.message != INJECTED_FAULT_MESSAGE {
             return self.on_database_failure(node, &failure.to_string());
         }
-        let is_explained =
+        let is_caused_by_poison =
             failure.message == INJECTED_FAULT_MESSAGE && self.checkers.is_poison(failure.index);
-        if !is_explained || !Halt::StateMachineFailed(failure.clone()).needs_correction() {
+        let asks_for_correction = Halt::StateMachineFailed(failure.clone()).needs_correction();
+        if !is_caused_by_poison || !asks_for_correction {
             self.checkers.record_violation(
                 Rule::Application,
                 format!("node {} halts: {failure}", self.roster.id(node)),
@@ -154,18 +163,21 @@ impl<A: Application> World<A> {
     /// Schedules a job that needs the state machine of a node, for the time at which its work would end.
     pub(super) fn schedule_state_machine_job(&mut self, node: u64, job: NodeJob) {
         let slowdown = self.slowdown_of(node);
-        let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
+        let Some(process) = &mut self.hosts[index_of(node)].process else { return };
+        // The count is 0 for a query.
         let unapplied_count = process.queue_job(job);
         let stream = self.choices.stream(Draw::Execution, node);
         let mut duration = stream.between(20, 300) * MICROSECOND;
-        let mut steps_max = u64::MAX;
+        let mut steps_max = UNLIMITED_STEPS;
         if let Some(Slowdown { fault_id, command_time, query_time_max, ends_at }) = slowdown {
             self.effects.count(fault_id, FaultKind::SlowMachine);
+            // A job takes at least one step, even if a command is longer than the time slice.
             let commands_per_slice = (BATCH_TIME_SLICE / command_time.max(1)).max(1);
             steps_max = unapplied_count.clamp(1, commands_per_slice);
             let query_time =
                 if stream.chance(1, SLOW_QUERY_ONE_IN) { stream.below(query_time_max) } else { 0 };
             let extra_time = if unapplied_count > 0 { steps_max * command_time } else { query_time };
+            // The delay ends with the fault.
             duration += extra_time.min(ends_at - self.now);
         }
         self.queue.push(
@@ -177,13 +189,14 @@ impl<A: Application> World<A> {
     /// Returns the fault that slows down the state machine of a node, if one is active.
     fn slowdown_of(&self, node: u64) -> Option<Slowdown> {
         for window in self.active_faults() {
-            if let Fault::SlowMachine { node: target, command, query } = window.fault
+            if let Fault::SlowMachine { node: target, command: command_millis, query: query_millis_max } =
+                window.fault
                 && target == node
             {
                 return Some(Slowdown {
                     fault_id: window.id,
-                    command_time: command * MILLISECOND,
-                    query_time_max: query * MILLISECOND,
+                    command_time: command_millis * MILLISECOND,
+                    query_time_max: query_millis_max * MILLISECOND,
                     ends_at: window.ends * MILLISECOND,
                 });
             }
@@ -191,14 +204,14 @@ impl<A: Application> World<A> {
         None
     }
 
-    /// Passes the calls that a node has made to a state on disk to the checkers.
+    /// Tells the checkers which calls a node has made to its database, if its state is on disk.
     pub(super) fn record_database_changes(&mut self, node: u64) {
-        if let Some(running_node) = self.hosts[super::index_of(node)].node() {
+        if let Some(running_node) = self.hosts[index_of(node)].node() {
             self.checkers.record_database_calls(self.roster.id(node), running_node);
         }
     }
 
-    /// Makes the calls of a task, for at most `steps_max` entries or queries, and passes the result to the node.
+    /// Runs the queued job of a node, for at most `steps_max` entries or queries, and passes the result to the node.
     pub(super) fn run_state_machine_job(&mut self, node: u64, steps_max: u64) {
         let Some(process) = &mut self.host(node).process else { return };
         let Some(result) = process.run_job(steps_max) else { return };

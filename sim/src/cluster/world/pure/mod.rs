@@ -6,7 +6,7 @@
 //! ```text
 //!            ┌────────────── Queue: (time, event) ──────────────┐
 //!            │                                                  │
-//!   Message ─┤► network:  bandwidth and queue ─► faults ─► fate │
+//!   Message ─┤► network:  bandwidth and queue ─► faults         │
 //!   Datagram ┤► gossip:   same faults, own random draws         │
 //!   Timer ───┤► nodes:    skewed clock ─► Node ─► outputs ──────┤► more events
 //!   WriteDone┤► disks:    batches, or a faulty real store       │
@@ -98,11 +98,20 @@ use crate::kit::runtime::choice::{Choices, Draw};
 use crate::kit::runtime::event_queue::Queue;
 use crate::kit::trace::Trace;
 
-/// Time at which the leader gets the first commands of the backlog, in nanoseconds.
+/// Time at which the leader gets the first filler commands of a run with a backlog, in nanoseconds.
 const BACKLOG_START: u64 = 6000 * MILLISECOND;
 
 /// Range of the delay with which the first process of a node starts, in milliseconds.
 const FIRST_START_DELAY_MILLIS: Range<u64> = 0..200;
+
+/// Distance between the keys of the random streams of two consecutive fault IDs.
+const FAULT_KEY_FACTOR: u64 = 10_000;
+/// Key from which the random streams of clients are numbered.
+const CLIENT_KEY_BASE: u64 = 10_000;
+
+// Names of the child seeds for the faults of the two networks. Every run depends on them, so they never change.
+const NETWORK_SEED_NAME: &str = "weather";
+const GOSSIP_SEED_NAME: &str = "gossip weather";
 
 /// Runs a scenario with an application, to its end or to the first violation.
 ///
@@ -113,6 +122,7 @@ pub fn run(scenario: Scenario, app: impl Application, options: Options) -> Repor
     run_erased(scenario, Erased::new(app), options)
 }
 
+/// Not generic and never inlined, so that the world is compiled in this crate.
 #[inline(never)]
 fn run_erased(scenario: Scenario, app: Erased<'_>, options: Options) -> Report {
     World::new(scenario, app, options).run()
@@ -125,17 +135,18 @@ fn index_of(number: u64) -> usize {
 
 /// Returns the key of the random stream of a fault that is not tied to a path.
 fn fault_stream_key(fault_id: u64) -> u64 {
-    fault_id * 10_000
+    fault_id * FAULT_KEY_FACTOR
 }
 
 /// Returns the key of the random stream for the delays of a client. The key of a node is its number.
 fn client_stream_key(client: u64) -> u64 {
-    10_000 + client
+    CLIENT_KEY_BASE + client
 }
 
 /// Returns the key of the random stream for the delays of the link from one node to another.
 fn link_stream_key(node: u64, peer: u64) -> u64 {
-    // The key consists of the decimal digits of both numbers, in a range that no node or client uses.
+    // The key consists of the decimal digits of both numbers, in a range that no node or client uses:
+    // 123 for the link from 2 to 3, and 101_203 for the link from 12 to 3.
     let have_one_digit = node.max(peer) < 10;
     if have_one_digit { 100 + node * 10 + peer } else { 100_000 + node * 100 + peer }
 }
@@ -151,8 +162,9 @@ pub struct World<A: Application> {
     app: A,
     /// What is installed on each host.
     roster: Roster,
-    /// Internal limits of the library, as this run sets them. They apply while the guard from `enter` lives.
+    /// Internal limits of the library, as this run sets them. They apply while the guard from [`Knobs::enter`] lives.
     knobs: Knobs,
+    /// Progress of the phases after the faults, in which the cluster must recover.
     phases: Phases,
     seed: Seed,
     /// Simulated time since the start, in nanoseconds.
@@ -163,7 +175,7 @@ pub struct World<A: Application> {
     gossip_faults: NetworkFaults,
     /// The random streams of the world, by purpose and key.
     choices: Choices,
-    /// The hosts in the order of their numbers. The last one is the spare host.
+    /// The hosts in the order of their numbers. The last one is a spare, for a clone or a node that joins.
     hosts: Vec<Host<A::Machine>>,
     /// The clients that send the calls of the application.
     clients: Vec<Client<A::Memory>>,
@@ -177,7 +189,7 @@ pub struct World<A: Application> {
     links: SortedMap<Path, Link>,
     /// Index in the plan of the gray failure that is in effect.
     gray_failure_index: Option<usize>,
-    /// The targeted faults that wait for their steps.
+    /// The targeted faults that have begun, and wait for a certain step of the nodes.
     armed_faults: Vec<ArmedFault>,
     /// Time of the last election.
     last_election_at: u64,
@@ -194,7 +206,7 @@ pub struct World<A: Application> {
     coverage: Coverage,
     /// Forced recoveries that have begun, by the index of the fault in the plan.
     forced_recoveries: BTreeSet<usize>,
-    /// Host names that are valid at this time.
+    /// The simulated DNS.
     names: Names,
     /// The host of which the spare one is a clone.
     cloned_host: Option<u64>,
@@ -203,7 +215,7 @@ pub struct World<A: Application> {
     event_count: u64,
     election_count: u64,
     restart_count: u64,
-    /// Number of commands of the backlog that were proposed.
+    /// Number of filler commands that were proposed.
     proposed_backlog_count: u64,
     is_over: bool,
     /// Whether the application keeps its state on disk.
@@ -216,18 +228,22 @@ impl<A: Application> World<A> {
     /// Creates a world at the start of a scenario.
     pub fn new(mut scenario: Scenario, app: A, options: Options) -> World<A> {
         let has_state_on_disk = has_state_on_disk(&app);
-        scenario.shape.offloads |= has_state_on_disk;
+        if has_state_on_disk {
+            // A state machine that blocks on a disk must run off the node's task.
+            scenario.shape.offloads = true;
+        }
         let seed = scenario.root();
         let shape = &scenario.shape;
-        let network_faults = shape.network(seed.child("weather", 0));
-        let gossip_faults = shape.network(seed.child("gossip weather", 0));
-        let hosts_with_spare = shape.nodes + 1;
-        let hosts = (1..=hosts_with_spare).map(|_| Host::new(shape.store, shape.tidies)).collect();
+        let network_faults = shape.network(seed.child(NETWORK_SEED_NAME, 0)).without_duplicates_for_clients();
+        let gossip_faults = shape.network(seed.child(GOSSIP_SEED_NAME, 0));
+        let spare_host = shape.nodes + 1;
+        let is_compaction_enabled = shape.tidies;
+        let hosts = (1..=spare_host).map(|_| Host::new(shape.store, is_compaction_enabled)).collect();
         let mut checkers = Checkers::of(&scenario, &app, options.ignored);
         if options.release.is_some() {
+            // Nodes of an earlier release run without disk faults.
             checkers.exempt(Exemption::SoundReleases);
         }
-        let network_faults = network_faults.without_duplicates_for_clients();
         let mut world = World {
             clients: Vec::new(),
             roster: Roster::new(&scenario, &app),
@@ -305,10 +321,10 @@ impl<A: Application> World<A> {
         self.report()
     }
 
-    /// Handles all events before `at`. Returns whether more events follow.
-    pub fn play_until(&mut self, at: Duration) -> bool {
-        let at = saturating_u64(at.as_nanos());
-        while self.queue.next_at().is_some_and(|next| next < at) {
+    /// Handles all events before the time `end`. Returns `false` if the run is over.
+    pub fn play_until(&mut self, end: Duration) -> bool {
+        let end_nanos = saturating_u64(end.as_nanos());
+        while self.queue.next_at().is_some_and(|event_at| event_at < end_nanos) {
             if !self.step() {
                 return false;
             }
@@ -321,8 +337,8 @@ impl<A: Application> World<A> {
     /// running processes.
     pub fn redraw(&mut self, seed: Seed) {
         self.seed = seed;
-        self.network_faults.redraw(seed.child("weather", 0));
-        self.gossip_faults.redraw(seed.child("gossip weather", 0));
+        self.network_faults.redraw(seed.child(NETWORK_SEED_NAME, 0));
+        self.gossip_faults.redraw(seed.child(GOSSIP_SEED_NAME, 0));
         self.choices = Choices::new(seed.child("choices", 0));
         self.reseed_clients();
         self.workload.redraw(seed.child("programs", 0));
@@ -385,8 +401,8 @@ impl<A: Application> World<A> {
         if self.scenario.shape.records_flights && self.old_release.is_none() {
             self.queue.push(0, Event::ReplayFlights);
         }
-        for (at, node) in self.roster.version_changes() {
-            self.queue.push(at * MILLISECOND, Event::ChangeVersion { node });
+        for (at_millis, node) in self.roster.version_changes() {
+            self.queue.push(at_millis * MILLISECOND, Event::ChangeVersion { node });
         }
         self.schedule_faults();
         self.queue.push(self.scenario.shape.work_until * MILLISECOND, Event::CheckEnd);
@@ -405,7 +421,8 @@ impl<A: Application> World<A> {
                 return;
             }
             if let Some(deferred_events) = &mut host.deferred_events {
-                return deferred_events.push(event);
+                deferred_events.push(event);
+                return;
             }
         }
         match event {

@@ -1,4 +1,6 @@
-//! The network of the pure world: decides the fate of each message, and connects the nodes.
+//! The network of the pure world: delivers, delays or drops each message, and connects the nodes.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use core::ops::Range;
 
@@ -30,20 +32,22 @@ impl<A: Application> World<A> {
     pub(super) fn send_message(&mut self, sender_host: u64, to: &Peer, message: Message) -> Option<u64> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
         let reports_unreachable = message.lane() != Lane::Records;
-        let sender = self.configured_id(sender_host);
-        let lineage = self.host(sender_host).node().and_then(|node| node.lineage());
+        let sender_id = self.configured_id(sender_host);
+        let lineage = self.host(sender_host).node().and_then(|running_node| running_node.lineage());
         let route = self.host(sender_host).process.as_ref().and_then(|process| process.route(to));
-        // A message that a gray failure drops counts as sent, because the sender does not notice the loss.
-        let mut is_sent = route.is_some();
-        if let Some((dialed_host, receiver_id)) = route
-            && let Some(receiving_host) = self.receiving_host(dialed_host, receiver_id, &message)
-        {
-            let envelope = Envelope { sender, receiver: receiver_id, lineage };
-            is_sent = self.transmit(
-                Path { from: sender_host, to: receiving_host },
-                LinkMessage::BetweenNodes(envelope, message),
-            );
-        }
+        let is_sent = if let Some((dialed_host, receiver_id)) = route {
+            match self.receiving_host(dialed_host, receiver_id, &message) {
+                Some(receiving_host) => {
+                    let path = Path { from: sender_host, to: receiving_host };
+                    let envelope = Envelope { sender: sender_id, receiver: receiver_id, lineage };
+                    self.transmit(path, LinkMessage::BetweenNodes(envelope, message))
+                }
+                // A gray failure drops the message, which the sender does not notice.
+                None => true,
+            }
+        } else {
+            false
+        };
         match to {
             Peer::Node(receiver_id) if reports_unreachable && !is_sent => Some(receiver_id.value()),
             Peer::Node(_) | Peer::Address(_) => None,
@@ -59,7 +63,7 @@ impl<A: Application> World<A> {
             return true;
         }
         let Path { from, to } = path;
-        // An earlier release has the flow control of its time, which this tree cannot change.
+        // Wasted bandwidth is no violation for an earlier release, whose flow control can no longer be fixed.
         let runs_old_release = from != CLIENT_HOST && self.runs_old_release(from);
         let link = self.links.entry(path).or_default();
         match link.send(self.now, kbits_per_second, link_message) {
@@ -72,11 +76,9 @@ impl<A: Application> World<A> {
                 let causes_reordering = |window: &Window| {
                     matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
                 };
+                let is_reordered = self.network_faults.active().iter().any(causes_reordering);
                 if !runs_old_release
-                    && let Some(description) = link.describe_waste(
-                        kbits_per_second,
-                        self.network_faults.active().iter().any(causes_reordering),
-                    )
+                    && let Some(description) = link.describe_waste(kbits_per_second, is_reordered)
                 {
                     let receiver =
                         if to == CLIENT_HOST { "the clients".to_owned() } else { format!("host {to}") };
@@ -107,8 +109,9 @@ impl<A: Application> World<A> {
 
     /// Sends the queued requests and replies between the clients and a node that shuts down gracefully.
     ///
-    /// The QUIC server waits until its clients have all replies and know which requests it has not read. Here, such a
-    /// request finds no process. Queued records are still lost, so producers and consumers have to retry.
+    /// The QUIC server waits until its clients have all replies and know which requests it has not read. Here, an unread
+    /// request arrives after the process has ended, and is refused. Queued records are still lost, so producers and
+    /// consumers have to retry.
     pub(super) fn flush_client_links(&mut self, node: u64) {
         let deadline = self.now + CLOSE_TIMEOUT;
         for path in [Path { from: node, to: CLIENT_HOST }, Path { from: CLIENT_HOST, to: node }] {
@@ -128,41 +131,49 @@ impl<A: Application> World<A> {
         }
     }
 
+    /// Drops a message. A client notices the loss of its request or reply as a broken connection.
     fn discard(&mut self, link_message: &LinkMessage) {
         if let LinkMessage::Request { attempt, .. } | LinkMessage::Reply(attempt, _) = link_message {
             self.break_connection_soon(*attempt);
         }
     }
 
-    /// Decides whether a message is delivered, lost, damaged or duplicated. Its last byte leaves at `at`.
-    fn on_departure(&mut self, path: Path, at: u64, link_message: LinkMessage) {
+    /// Decides whether a message is delivered, lost, damaged or duplicated. Its last byte leaves at `leaves_at`.
+    fn on_departure(&mut self, path: Path, leaves_at: u64, link_message: LinkMessage) {
         let Path { from, to } = path;
         let LinkMessage::BetweenNodes(envelope, message) = link_message else {
-            return self.deliver_client_message(path, at, link_message);
+            return self.deliver_client_message(path, leaves_at, link_message);
         };
         let outcome = self.decide_outcome(from, to, || length_of(&message));
-        let Fate::Delivered { delay, overtakes, again: duplicate_delay, damage, misdelivered_to } = outcome
+        let Fate::Delivered {
+            delay: delay_micros,
+            overtakes,
+            again: duplicate_delay_micros,
+            damage,
+            misdelivered_to,
+        } = outcome
         else {
             return;
         };
-        // A wrong receiver with a lower feature level would drop the message. Skip it, or the checkers would blame the
-        // sender.
+        let earliest_arrival = leaves_at + delay_micros * MICROSECOND;
+        // A wrong receiver with a lower feature level would drop the message. It gets no copy, or the checkers would
+        // blame the sender.
         if let Some(Host(wrong_host)) = misdelivered_to
             && level_of(&message) <= self.host(wrong_host).feature_level
         {
             let envelope = Envelope { receiver: self.configured_id(wrong_host), ..envelope };
             let event = Event::Message { envelope, to: wrong_host, message: message.clone() };
-            self.queue.push(at + delay * MICROSECOND, event);
+            self.queue.push(earliest_arrival, event);
         }
         let Some(message) = apply_damage(message, damage) else { return };
-        if let Some(duplicate_delay) = duplicate_delay {
+        if let Some(duplicate_delay_micros) = duplicate_delay_micros {
             self.queue.push(
-                at + duplicate_delay * MICROSECOND,
+                leaves_at + duplicate_delay_micros * MICROSECOND,
                 Event::Message { envelope, to, message: message.clone() },
             );
         }
-        let at = self.arrivals.schedule((Host(from), Host(to)), at + delay * MICROSECOND, overtakes);
-        self.queue.push(at, Event::Message { envelope, to, message });
+        let arrives_at = self.arrivals.schedule((Host(from), Host(to)), earliest_arrival, overtakes);
+        self.queue.push(arrives_at, Event::Message { envelope, to, message });
     }
 
     /// Returns the arrival time of a packet of a stream, or `None` if it is lost. It is neither damaged nor repeated, since
@@ -174,11 +185,11 @@ impl<A: Application> World<A> {
         length: impl FnOnce() -> usize,
     ) -> Option<u64> {
         match self.decide_outcome(from, to, length) {
-            Fate::Delivered { delay, overtakes, damage: None, .. } => Some(self.arrivals.schedule(
-                (Host(from), Host(to)),
-                leaves_at + delay * MICROSECOND,
-                overtakes,
-            )),
+            Fate::Delivered { delay: delay_micros, overtakes, damage: None, .. } => {
+                let earliest_arrival = leaves_at + delay_micros * MICROSECOND;
+                Some(self.arrivals.schedule((Host(from), Host(to)), earliest_arrival, overtakes))
+            }
+            // QUIC drops a damaged packet.
             Fate::Delivered { .. } | Fate::Dropped(_) => None,
         }
     }
@@ -208,13 +219,14 @@ impl<A: Application> World<A> {
         let input = Input::Message { from: node_id(sender), message };
         let supported_level = self.host(receiving_host).feature_level;
         if required_level > supported_level {
-            // The receiver drops a message that its version cannot decode.
+            // The receiver cannot decode the message and drops it. The checkers still see it, to blame the sender.
             if self.host(receiving_host).process.is_some() {
                 self.checkers.on_input(self.roster.id(receiving_host), &input);
             }
             return;
         }
-        // The QUIC server announces the lineage that the stream of a message has named.
+        // As the QUIC server does, tell the receiver the lineage (cluster ID and generation) of the sender whenever it differs
+        // from that of the previous message. Earlier releases do not get this input.
         if let Some(process) = &mut self.host(receiving_host).process
             && process.node().is_some()
             && process.announced_lineage != lineage
@@ -235,6 +247,7 @@ impl<A: Application> World<A> {
         }
         let reached_host = self.dialed_host(node, address.node);
         let now = self.now;
+        // If no host is reached, the handshake is still sent toward the named host.
         let peer = reached_host.unwrap_or(address.node);
         let is_listening =
             reached_host.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
@@ -245,12 +258,14 @@ impl<A: Application> World<A> {
                 && self.arrival_time(Path { from: peer, to: node }, now, handshake_length).is_some();
         if !is_listening || !works_both_ways || !self.names.resolves(address) {
             let delay = self.random_delay(link_stream_key(node, peer), REDIAL_DELAY_MILLIS);
-            return self.queue.push(now + delay, Event::Dial { node, process_number, address });
+            self.queue.push(now + delay, Event::Dial { node, process_number, address });
+            return;
         }
         let peer_id = self.configured_id(peer);
-        let previous_id =
-            self.host(node).process.as_mut().and_then(|process| process.connections.insert(address, peer_id));
+        let Some(process) = &mut self.host(node).process else { return };
+        let previous_id = process.connections.insert(address, peer_id);
         if previous_id.is_some_and(|previous_id| previous_id != peer_id) {
+            // Another node has taken over the address.
             self.pass_input(node, link_down(address));
         }
         if address.is_alias() {
@@ -271,7 +286,7 @@ impl<A: Application> World<A> {
         self.queue.push(self.now + delay, Event::Dial { node, process_number, address });
     }
 
-    /// Closes the connection of a node to an address and stops dialling it.
+    /// Closes the connection of a node to an address and stops dialing it.
     pub(super) fn hang_up(&mut self, node: u64, address: Address) {
         if let Some(process) = &mut self.host(node).process {
             process.dialed_addresses.remove(&address);
@@ -282,7 +297,7 @@ impl<A: Application> World<A> {
     pub(super) fn on_connection_lost(&mut self, node: u64, process_number: u64, address: Address) {
         let peer = address.node;
         if self.host(peer).process.is_some() && self.names.resolves(address) {
-            // The peer has restarted, and the node has dialled it again since.
+            // The peer has restarted, and the node has dialed it again since.
             return;
         }
         if let Some(process) = &mut self.host(node).process {
@@ -301,6 +316,7 @@ pub(super) fn link_down(address: Address) -> Input {
     }
 }
 
+/// Returns the length of the encoded message in bytes. One that cannot be encoded counts as too long for any path.
 fn length_of(message: &Message) -> usize {
     Frame::Message(message.clone()).encode().map_or(usize::MAX, |bytes| bytes.len())
 }

@@ -1,4 +1,8 @@
 //! The steps of the nodes of the pure world: passes inputs to them, and carries out their outputs.
+//!
+//! A *step* consists of one input or a batch of inputs, the timers that are due, and all outputs that follow from them.
+//!
+//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use rivven_cluster::id::Term;
 use rivven_cluster::node::{Caller, Event as NodeEvent, Input, Output, Request};
@@ -19,7 +23,7 @@ use crate::kit::faults::FaultKind;
 use crate::kit::trace::Record;
 use crate::reachable;
 
-/// Number of the driver's duty to pass on the result of every task (`docs/develop/custom-driver.md`).
+/// Number of the duty "pass on the result of every task" in the list of `docs/develop/custom-driver.md`.
 const PASS_RESULTS_DUTY: u8 = 9;
 
 impl<A: Application> World<A> {
@@ -42,21 +46,23 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Passes an input to a node, if it runs.
+    /// Passes an input to a node, if it runs. Unlike [`deliver`](Self::deliver), it does not complete the step.
     pub(super) fn pass_input(&mut self, node: u64, input: impl Into<DriverInput>) {
         self.pass_driver_input(node, input.into());
     }
 
+    /// The part of [`pass_input`](Self::pass_input) that is compiled only once for all types of inputs.
     fn pass_driver_input(&mut self, node: u64, driver_input: DriverInput) {
         let world_now = self.now;
         let host = &mut self.hosts[index_of(node)];
         let local_now = host.clock.local(world_now);
         let Some(process) = &mut host.process else { return };
         if let Some(input) = driver_input.observed() {
-            if matches!(
+            let is_transfer_request = matches!(
                 input,
                 Input::Request { from: Caller::Operator, request: Request::HandOver { .. }, .. }
-            ) {
+            );
+            if is_transfer_request {
                 self.last_transfer_request_at = world_now;
             }
             self.checkers.on_input(self.roster.id(node), input);
@@ -77,13 +83,15 @@ impl<A: Application> World<A> {
         }
         self.trace.record(world_now, &Record::Timeout { node, now: local_now.as_nanos() });
         process.handle_timeout(local_now);
+        // A drift has had an effect once a timer has fired by the drifting clock.
         if let Some(fault_index) = host.clock_drift_fault_index {
             let window = &self.scenario.faults[fault_index];
             self.effects.count(window.id, window.fault.kind());
         }
     }
 
-    /// Carries out all outputs of a node. Then charges its work, checks its state, and sets its timer.
+    /// Carries out all outputs of a node. Then keeps it busy for as long as its work takes, checks its state, and sets its
+    /// timer.
     pub(super) fn drain_outputs(&mut self, node: u64) {
         let mut unreachable_peers = Vec::new();
         let mut output_count = 0;
@@ -94,9 +102,7 @@ impl<A: Application> World<A> {
                 }
                 self.carry_out_action(node, action, &mut unreachable_peers);
             }
-            let has_minimal_driver =
-                self.host(node).process.as_ref().is_some_and(|process| process.has_minimal_driver);
-            if has_minimal_driver {
+            if self.has_minimal_driver(node) {
                 // Reporting an unreachable peer is optional for a driver.
                 break;
             }
@@ -121,6 +127,12 @@ impl<A: Application> World<A> {
         self.schedule_timer_or_stop(node);
     }
 
+    /// Checks whether the driver of a node skips its optional duties, and delays the others if it may.
+    fn has_minimal_driver(&self, node: u64) -> bool {
+        self.hosts[index_of(node)].process.as_ref().is_some_and(|process| process.has_minimal_driver)
+    }
+
+    /// Carries out an action. If it is a message that cannot be sent, adds the ID of its receiver to `unreachable_peers`.
     fn carry_out_action(&mut self, node: u64, action: DriverAction, unreachable_peers: &mut Vec<u64>) {
         match action {
             DriverAction::Output(output) => {
@@ -130,17 +142,18 @@ impl<A: Application> World<A> {
                     self.carry_out_output(node, output, unreachable_peers);
                 }
             }
-            DriverAction::Task(task, output) => {
-                self.observe_work(node, output.as_ref());
-                self.start_task(node, task, output);
+            DriverAction::Task { task, observed_output } => {
+                self.observe_task_or_job(node, observed_output.as_ref());
+                self.start_task(node, task, observed_output);
             }
-            DriverAction::Job(job, output) => {
-                self.observe_work(node, output.as_ref());
-                self.start_job(node, job, output);
+            DriverAction::Job { job, observed_output } => {
+                self.observe_task_or_job(node, observed_output.as_ref());
+                self.start_job(node, job, observed_output);
             }
             DriverAction::ReadWallClock => {
                 let input = self.read_wall_clock(node);
-                if self.host(node).process.as_ref().is_some_and(|process| process.has_minimal_driver) {
+                if self.has_minimal_driver(node) {
+                    // A driver may answer late. The delay of a disk operation serves as a short random delay.
                     self.deliver_after_disk_delay(node, input);
                 } else {
                     self.pass_input(node, input);
@@ -154,9 +167,9 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Observes the output that stands for a task or a job, if it has one. A targeted fault cannot make such an output
-    /// get lost.
-    fn observe_work(&mut self, node: u64, output: Option<&Output>) {
+    /// Observes the output that stands for a task or a job, if it has one. It can trigger a targeted fault, but is
+    /// never lost.
+    fn observe_task_or_job(&mut self, node: u64, output: Option<&Output>) {
         if let Some(output) = output {
             self.observe_output(node, output);
             self.trigger_faults_at_output(node, output);
@@ -173,11 +186,15 @@ impl<A: Application> World<A> {
 
     fn carry_out_output(&mut self, node: u64, output: Output, unreachable_peers: &mut Vec<u64>) {
         match output {
-            // Only a node of an earlier release has these four. It has its own disk.
+            // Only a node of an earlier release has these four outputs. It does the work itself, on its own files.
             Output::Write(batch) => self.begin_write(node, &batch, None),
             Output::BuildSnapshot | Output::Read { .. } => {}
             Output::SaveSnapshot(_) => self.deliver_after_disk_delay(node, Input::SnapshotSaved),
-            Output::Send { to, message } => unreachable_peers.extend(self.send_message(node, &to, message)),
+            Output::Send { to, message } => {
+                if let Some(unreachable_peer) = self.send_message(node, &to, message) {
+                    unreachable_peers.push(unreachable_peer);
+                }
+            }
             Output::Reply { id, reply } => self.send_reply(node, id, reply),
             Output::Dial(name) => self.schedule_dial(node, Address::of(&name)),
             Output::HangUp(name) => self.hang_up(node, Address::of(&name)),
@@ -187,15 +204,16 @@ impl<A: Application> World<A> {
                     self.on_elected(node, soft_state.term);
                 }
             }
+            // Gossip has detected two hosts with one node ID.
             Output::Event(NodeEvent::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) => {
                 self.count_effect_of_kind(FaultKind::Clone);
             }
             Output::Event(NodeEvent::SnapshotUnreadable { .. }) => {
                 self.count_effect(node, FaultKind::FailingRestore)
             }
-            Output::Event(NodeEvent::SnapshotRepaired { at, .. }) => {
+            Output::Event(NodeEvent::SnapshotRepaired { at: index, .. }) => {
                 reachable!(self.coverage, SnapshotRepaired);
-                self.host(node).disk.on_snapshot_repaired(at);
+                self.host(node).disk.on_snapshot_repaired(index);
             }
             // A hung disk withholds the result of a write, so the node is right to report that it is missing.
             Output::Event(NodeEvent::DutyViolated { duty: PASS_RESULTS_DUTY, .. })
@@ -210,7 +228,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Counts the election of `node`, and passes the leases of the other nodes to the checkers.
+    /// Counts the election of `node`, and passes the read leases that nodes hold now to the checkers.
     fn on_elected(&mut self, node: u64, term: Term) {
         self.election_count += 1;
         self.last_election_at = self.now;
@@ -225,7 +243,7 @@ impl<A: Application> World<A> {
         self.checkers.check_election_against_leases(self.roster.id(node), term, &leases);
     }
 
-    /// Sets the timer for the next deadline of a node, unless it has halted or left.
+    /// Sets the timer for the next deadline of a node, or ends its process if it has halted or shut down.
     fn schedule_timer_or_stop(&mut self, node: u64) {
         if let Some(halt) = self.host(node).process.as_ref().and_then(Process::halted).cloned() {
             return self.on_halted(node, &halt);
@@ -236,21 +254,22 @@ impl<A: Application> World<A> {
         }
         let host = &mut self.hosts[index_of(node)];
         let Some(process) = &mut host.process else { return };
-        let Some(deadline) = process.deadline() else { return };
-        let at = host.clock.world(deadline).max(self.now);
-        if process.next_timer_at.is_none_or(|timer_at| timer_at > at) {
-            process.next_timer_at = Some(at);
-            self.queue.push(at, Event::Timer { node, process_number: process.number });
+        let Some(local_deadline) = process.deadline() else { return };
+        let world_deadline = host.clock.world(local_deadline).max(self.now);
+        let has_timer_by_deadline = process.next_timer_at.is_some_and(|timer_at| timer_at <= world_deadline);
+        if !has_timer_by_deadline {
+            process.next_timer_at = Some(world_deadline);
+            self.queue.push(world_deadline, Event::Timer { node, process_number: process.number });
         }
     }
 
     pub(super) fn on_timer(&mut self, node: u64) {
         let now = self.now;
-        if let Some(process) = &mut self.host(node).process {
-            // The timer is no longer set, unless it is for a later time.
-            if process.next_timer_at.is_some_and(|timer_at| timer_at <= now) {
-                process.next_timer_at = None;
-            }
+        // This event may be left over from an earlier deadline, in which case the present timer stays set.
+        if let Some(process) = &mut self.host(node).process
+            && process.next_timer_at.is_some_and(|timer_at| timer_at <= now)
+        {
+            process.next_timer_at = None;
         }
         self.complete_step(node);
     }

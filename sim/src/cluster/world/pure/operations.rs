@@ -11,7 +11,6 @@ use super::World;
 use super::event::Event;
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
-use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::offline::SurvivorState;
 use crate::cluster::world::database::Binary;
 use crate::cluster::world::hosts::clock::wall_at;
@@ -64,8 +63,7 @@ impl<A: Application> World<A> {
             Fault::TwoNames => self.names.use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
-                    self.host(node).is_kept_down = true;
-                    self.end_process(node, Cut::Killed);
+                    self.kill_and_keep_down(node);
                 }
             }
             _ => {}
@@ -76,7 +74,7 @@ impl<A: Application> World<A> {
     pub(super) fn end_operation(&mut self, fault_index: usize, window: &Window) {
         match &window.fault {
             Fault::Recovery { node } if self.forced_recoveries.contains(&fault_index) => {
-                self.end_process(*node, Cut::Killed);
+                self.kill_process(*node);
                 let wall_clock = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 if !self.hosts[super::index_of(*node)].disk.can_continue_alone(binary, &store_owner(*node)) {
@@ -90,7 +88,7 @@ impl<A: Application> World<A> {
             Fault::Restore { node } => {
                 let Some(backup) = self.backups.remove(&fault_index) else { return };
                 self.lose_all_but(*node);
-                self.end_process(*node, Cut::Killed);
+                self.kill_process(*node);
                 let wall_clock = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 let survivor_state = self.hosts[super::index_of(*node)].disk.restore_with_binary(
@@ -102,7 +100,7 @@ impl<A: Application> World<A> {
                 self.continue_alone(*node, window, survivor_state);
             }
             Fault::Clone { .. } => {
-                self.end_process(self.roster.spare_host(), Cut::Killed);
+                self.kill_process(self.roster.spare_host());
                 self.roster.disable(self.roster.spare_host());
             }
             Fault::WrongDatabase { node, by } => self.replace_database(*node, *by, window),
@@ -134,7 +132,7 @@ impl<A: Application> World<A> {
         }
         match &window.fault {
             Fault::Restore { node } => {
-                self.end_process(*node, Cut::Killed);
+                self.kill_process(*node);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 // The restore begins with a backup. The end of the fault restores it.
                 match self.hosts[super::index_of(*node)].disk.back_up_with_binary(binary, &store_owner(*node))
@@ -172,7 +170,7 @@ impl<A: Application> World<A> {
             if node == survivor || self.scenario.shape.is_successor(node) {
                 continue;
             }
-            self.end_process(node, Cut::Killed);
+            self.kill_process(node);
             self.roster.retire(node);
             let host = self.host(node);
             host.is_paused = false;
@@ -224,7 +222,7 @@ impl<A: Application> World<A> {
 
     /// Replaces the disk of a node by an empty or a damaged one, and restarts the node.
     pub(super) fn replace_disk(&mut self, node: u64, window: &Window) {
-        self.end_process(node, Cut::Killed);
+        self.kill_process(node);
         if window.fault.kind() == FaultKind::FounderDamaged {
             self.checkers.mark_damaged(node);
             if let Err(error) = self.host(node).disk.quarantine() {
@@ -254,7 +252,7 @@ impl<A: Application> World<A> {
     /// Clones the machine of a stopped node and starts both copies. Both vote under one ID, which Raft does not
     /// tolerate. The only requirement is that one of them reports the conflict.
     fn clone_host(&mut self, node: u64) {
-        self.end_process(node, Cut::Killed);
+        self.kill_process(node);
         let spare_host = self.roster.spare_host();
         let image = self.host(node).disk.image();
         let last_process_number = self.host(node).last_process_number;

@@ -65,7 +65,7 @@ impl<A: Application> World<A> {
 
     /// Checks all nodes once more, and returns whether the run can end.
     fn try_end(&mut self, are_clients_idle: bool) -> bool {
-        for node in 1..=self.roster.spare_host() {
+        for node in self.roster.hosts() {
             self.host(node).has_partition_output = true;
             let output_count = 0;
             self.check_node(node, output_count);

@@ -54,7 +54,7 @@ impl<A: Application> World<A> {
             return false;
         };
         let peer = match to {
-            Peer::Node(id) => (1..=self.roster.spare_host()).find(|host| self.roster.id(*host) == id.value()),
+            Peer::Node(id) => self.roster.hosts().find(|host| self.roster.id(*host) == id.value()),
             Peer::Address(name) => {
                 let host = Address::of(name).node;
                 (host <= self.roster.spare_host()).then_some(host)
@@ -94,7 +94,7 @@ impl<A: Application> World<A> {
                 Victim::Node => self.cut_power_soon(host),
                 Victim::Peer => self.cut_power_soon(peer.unwrap_or(host)),
                 Victim::Leader => {
-                    let leader = (1..=self.roster.spare_host()).find(|host| self.is_leader(*host));
+                    let leader = self.roster.hosts().find(|host| self.is_leader(*host));
                     self.cut_power_soon(leader.unwrap_or(host));
                 }
                 Victim::Message => is_lost = true,

@@ -10,7 +10,6 @@ use super::process::Process;
 use crate::cluster::app::Application;
 use crate::cluster::releases::Release;
 use crate::cluster::releases::protocol::Refusal;
-use crate::cluster::storage::block_device::Cut;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::identities::store_owner;
 use crate::cluster::world::names::Address;
@@ -75,7 +74,7 @@ impl<A: Application> World<A> {
     /// Restarts a node with the other version, on the same disk.
     pub(super) fn change_version(&mut self, node: u64) {
         if self.roster.is_enabled(node) && !self.host(node).is_kept_down {
-            self.end_process(node, Cut::Killed);
+            self.kill_process(node);
             let delay_millis = 100..500;
             self.schedule_start(node, delay_millis);
         }

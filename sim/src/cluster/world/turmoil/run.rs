@@ -292,7 +292,7 @@ impl Run {
             Fault::BitRot { node } => {
                 self.crash(sim, *node, Cut::Killed);
                 let mut rng = self.shared.site.seed.stream("bit rot", window.id);
-                let flip_count = lock(&self.hardware(*node).disk).rot(&mut rng);
+                let flip_count = lock(&self.hardware(*node).disk).flip_bits(&mut rng);
                 if flip_count > 0 {
                     lock(&self.shared.site.checkers).on_damage(*node);
                     self.count_effect(*node, kind);
