@@ -171,7 +171,7 @@ impl Checkers {
 
     /// Checks the calls of the application's clients, in any run.
     pub(super) fn check_liveness(&mut self, shape: &Shape, history: &History) {
-        self.count_all(Rule::Liveness, to_u64(required_calls(shape, history).count()));
+        self.count_checks(Rule::Liveness, to_u64(required_calls(shape, history).count()));
         self.record_verdict(Liveness::check(shape, history));
         for call in required_calls(shape, history) {
             if lacks_session(call) {

@@ -47,7 +47,7 @@ impl Checkers {
     pub(super) fn advance_model(&mut self, entry: Entry) {
         let Some(model) = &mut self.model else { return };
         let replayed = Replayed {
-            cluster: self.replayed_log.state_at(entry.at.index),
+            cluster_state: self.replayed_log.state_at(entry.at.index),
             metadata_command: self.replayed_log.last_metadata_command(),
             members: self.committed.members_at(entry.at.index),
             coordination: self.coordination.as_ref(),

@@ -151,10 +151,10 @@ impl Committed {
     fn is_durable_on_quorum(&self, at: Position, logs: &LogMatching, disks: &DurablePromise) -> bool {
         // A membership change needs a quorum of the membership before it. Any other entry may also be committed by the membership
         // before that one, until the leader has applied the last change.
-        let is_membership_change = logs.change(at).is_some();
+        let is_membership_change = logs.membership_change(at).is_some();
         let membership_count = if is_membership_change { 1 } else { 2 };
         let mut latest_memberships = self.memberships.range(..at.index).rev().take(membership_count);
-        let has_entry = |node: &NodeId| disks.has_held(node.value(), at.index, at.term);
+        let has_entry = |node: &NodeId| disks.has_had_entry(node.value(), at.index, at.term);
         latest_memberships.any(|(_, membership)| {
             let nodes_with_entry = membership.members().filter(has_entry).collect();
             membership.is_quorum(&nodes_with_entry)
@@ -163,7 +163,7 @@ impl Committed {
 
     /// Updates the membership if the entry is a valid membership change.
     fn apply_membership_change(&mut self, at: Position, logs: &LogMatching) {
-        let Some(change) = logs.change(at) else { return };
+        let Some(change) = logs.membership_change(at) else { return };
         let Ok(new_membership) = self.members().after(change, at.term) else { return };
         self.memberships.insert(at.index, new_membership);
         for node in change.demoted() {

@@ -21,10 +21,10 @@ impl Checkers {
         let verdict = self.access.on_output(node, output);
         self.record_verdict(verdict);
         self.steps.on_output(node, output);
-        self.machines.on_output(node, output);
+        self.state_machines.on_output(node, output);
         self.compaction.on_output(node, output);
         if let Output::Reply { id, reply } = output {
-            self.count_if(Rule::Clients, matches!(reply, Reply::Rejected(_)));
+            self.count_check_if(Rule::Clients, matches!(reply, Reply::Rejected(_)));
             let verdict = self.conservation.on_reply(node, *id);
             // A release without access control sends an extra reply: to the input with which the driver announces a sender.
             if self.features.supports(node, ACCESS_CONTROL) {
@@ -55,7 +55,7 @@ impl Checkers {
 
     /// Checks a Raft message that `node` sends.
     fn check_raft_message(&mut self, node: u64, message: &raft::Message) {
-        self.count_if(Rule::Disruption, matches!(message.body, Body::Vote(_)));
+        self.count_check_if(Rule::Disruption, matches!(message.body, Body::Vote(_)));
         let verdict = self.disruption.on_send(node, message);
         self.record_verdict(verdict);
         // A follower that has just heard from its leader votes for no other node. A clock fault excuses a broken promise,
@@ -85,13 +85,13 @@ impl Checkers {
         local_time: Instant,
     ) {
         // The checkers follow only the first cluster.
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return;
         }
-        self.is_disk_full.insert(node, process.accepts_only_deletions());
+        self.nodes_with_full_disk.insert(node, process.accepts_only_deletions());
         let lease_term = process.read_lease(local_time);
         let lease = lease_term.zip(process.membership());
-        self.count_if(Rule::ReadLeases, lease.is_some());
+        self.count_check_if(Rule::ReadLeases, lease.is_some());
 
         let is_following_with_full_disk = || {
             let Some(replicas) = process.replicas() else { return false };
@@ -115,7 +115,7 @@ impl Checkers {
 
         let verdict = self.steps.on_step_end(node, process, local_time);
         self.record_verdict(verdict);
-        let verdict = self.machines.on_step_end(node, process, local_time);
+        let verdict = self.state_machines.on_step_end(node, process, local_time);
         self.record_verdict(verdict);
         let verdict = self.compaction.on_step_end(node, process.first_entry(), self.now);
         self.record_verdict(verdict);

@@ -23,7 +23,7 @@ impl Checkers {
             return None;
         }
         let metadata = newest_metadata(&self.replayed_log, &self.metadata)?;
-        self.groups.backlog(metadata, running_nodes, &self.records)
+        self.groups.describe_backlog(metadata, running_nodes, &self.records)
     }
 
     /// Returns whether some partition has its only complete copies on running nodes that an operator wants to remove.
@@ -77,7 +77,7 @@ impl Checkers {
                 return Err(format!("node {node} has not executed what others have, from {index} on"));
             }
         }
-        let has_full_disk = |node: u64| self.is_disk_full.get(&node).copied().unwrap_or(false);
+        let has_full_disk = |node: u64| self.nodes_with_full_disk.get(&node).copied().unwrap_or(false);
         if let Some(node) = running_nodes.iter().find(|node| has_full_disk(**node)) {
             return Err(format!("node {node} still accepts only deletions"));
         }
@@ -105,7 +105,7 @@ impl Checkers {
 
     /// Describes metadata, a placement or records that have not settled yet.
     fn unsettled_partitions(&mut self, shape: &Shape, running_nodes: &BTreeSet<u64>) -> Option<String> {
-        if let Some(problem) = self.metadata.unsettled(running_nodes, self.removed_nodes()) {
+        if let Some(problem) = self.metadata.describe_unsettled(running_nodes, self.removed_nodes()) {
             return Some(problem);
         }
         // `relieve_after` is the downtime after which the replicas of a node are replaced. 0 means never.
@@ -134,7 +134,7 @@ impl Checkers {
     ///
     /// That is the timeout of a blocked placement plan, or else that of a producer if the workload `may_produce` records.
     pub(crate) fn awaited_timeout(&self, may_produce: bool) -> Option<Duration> {
-        if self.metadata.awaits_plan(&self.removed_nodes().collect()) {
+        if self.metadata.has_blocked_plan(&self.removed_nodes().collect()) {
             // The controller waits for `plan_patience` before it cancels the plan, and as long again before it makes the next one.
             return Some(2 * controller::Settings::default().plan_patience);
         }

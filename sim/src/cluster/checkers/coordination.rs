@@ -81,9 +81,9 @@ pub struct Coordination {
     /// Index up to which the log was read.
     last_read_index: LogIndex,
     /// Feature level before the entry at `last_read_index`.
-    level: u16,
+    feature_level: u16,
     /// Highest index that some state machine has applied.
-    highest_applied: LogIndex,
+    highest_applied_index: LogIndex,
     /// Whether an entry is missing, so that nothing can be checked. That happens if a joining node gets a snapshot of
     /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
     is_incomplete: bool,
@@ -94,20 +94,20 @@ pub struct Coordination {
     watches: Watches,
     locks: MutualExclusion,
     /// Session of each transaction that has one, by the index of the transaction.
-    sessions: SortedMap<LogIndex, LogIndex>,
+    transaction_sessions: SortedMap<LogIndex, LogIndex>,
     /// The entries that were read, from which the branch of a survivor is replayed.
-    log: Vec<CommittedCommand>,
+    command_entries: Vec<CommandEntry>,
     /// `None` until a forced recovery.
     lost_branch: Option<LostBranch>,
     /// Index at which this branch began. What the state machines report up to there belongs to no branch.
     base_index: LogIndex,
 }
 
-struct CommittedCommand {
+struct CommandEntry {
     index: LogIndex,
     content: Bytes,
     /// Feature level before the entry.
-    level: u16,
+    feature_level: u16,
 }
 
 /// The branch of the log that ended with a forced recovery.
@@ -136,16 +136,17 @@ impl Coordination {
         Coordination { last_read_index: BIRTH.index, ..Coordination::default() }
     }
 
-    /// Begins the branch of a survivor with the state `durable`, whose log continues at `base_index`. The lost branch ends at `last_index`.
-    pub fn on_recovery(&mut self, durable: &Durable, last_index: LogIndex, base_index: LogIndex) {
+    /// Begins the branch of a survivor with the state `survivor_state`, whose log continues at `base_index`. The lost branch ends at `lost_last_index`.
+    pub fn on_recovery(&mut self, survivor_state: &Durable, lost_last_index: LogIndex, base_index: LogIndex) {
         let lost_checker = core::mem::replace(self, Coordination::new());
-        let snapshot_index = durable.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
-        for entry in lost_checker.log.iter().filter(|entry| entry.index <= snapshot_index) {
-            self.level = entry.level;
+        let snapshot_index =
+            survivor_state.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
+        for entry in lost_checker.command_entries.iter().filter(|entry| entry.index <= snapshot_index) {
+            self.feature_level = entry.feature_level;
             self.apply_entry(entry.index, &entry.content);
         }
         let restored =
-            durable.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
+            survivor_state.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
         let has_read_up_to_snapshot =
             !lost_checker.is_incomplete && lost_checker.last_read_index >= snapshot_index;
         if !has_read_up_to_snapshot || restored.is_none() {
@@ -153,9 +154,9 @@ impl Coordination {
         }
         // The cluster state is replayed only to learn the feature level before each entry.
         let mut state = restored.map(|(state, _)| state).unwrap_or_default();
-        for entry in &durable.entries {
+        for entry in &survivor_state.entries {
             let Some(command) = entry.command().filter(|command| !command.is_empty()) else { continue };
-            self.level = state.metadata().feature_level();
+            self.feature_level = state.metadata().feature_level();
             self.apply_entry(entry.at.index, command);
             state.apply(entry.at, command, |_| Bytes::new());
         }
@@ -166,7 +167,7 @@ impl Coordination {
         self.last_read_index = base_index;
         self.base_index = base_index;
         self.now_ns = lost_checker.now_ns;
-        self.lost_branch = Some(LostBranch { checker: Box::new(lost_checker), last_index });
+        self.lost_branch = Some(LostBranch { checker: Box::new(lost_checker), last_index: lost_last_index });
     }
 
     /// Sets the simulated time, in nanoseconds since the run began.
@@ -174,8 +175,8 @@ impl Coordination {
         self.now_ns = now_ns;
     }
 
-    /// Reads the committed entry at `index`. `level` is the feature level before it.
-    pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>, level: u16) {
+    /// Reads the committed entry at `index`. `feature_level` is the feature level before it.
+    pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>, feature_level: u16) {
         if index <= self.last_read_index {
             return;
         }
@@ -183,7 +184,7 @@ impl Coordination {
             self.is_incomplete = true;
         }
         self.last_read_index = index;
-        self.level = level;
+        self.feature_level = feature_level;
         // A new leader begins its term with an empty entry.
         if !self.is_incomplete
             && let Some(Content::Command(entry)) = content
@@ -195,21 +196,25 @@ impl Coordination {
 
     /// Applies an entry to the models of the sessions, the keys and the locks.
     fn apply_entry(&mut self, index: LogIndex, entry: &Bytes) {
-        self.log.push(CommittedCommand { index, content: entry.clone(), level: self.level });
-        for session in self.leases.advance_time(index, entry, self.level, self.now_ns) {
+        self.command_entries.push(CommandEntry {
+            index,
+            content: entry.clone(),
+            feature_level: self.feature_level,
+        });
+        for session in self.leases.advance_time(index, entry, self.feature_level, self.now_ns) {
             self.transactions.on_session_end(index, session);
         }
-        if self.leases.evicts_session(entry, self.level) {
+        if self.leases.evicts_session(entry, self.feature_level) {
             self.is_incomplete = true;
         }
         let Some((ticket, command)) = command_in(entry) else {
-            return self.leases.open_or_terminate(index, entry, self.level);
+            return self.leases.open_or_terminate(index, entry, self.feature_level);
         };
         if let Some(ticket) = ticket {
-            if !self.leases.admit_caller(entry, &ticket, command, self.level) {
+            if !self.leases.admit_caller(entry, &ticket, command, self.feature_level) {
                 return;
             }
-            match self.leases.apply_command(index, &ticket, command, self.level) {
+            match self.leases.apply_command(index, &ticket, command, self.feature_level) {
                 CommandEffect::Executes => {}
                 CommandEffect::Ends => return self.transactions.on_session_end(index, ticket.session),
                 CommandEffect::Nothing => return,
@@ -220,10 +225,11 @@ impl Coordination {
         if has_simulator_ticket {
             return;
         }
-        let applied = Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.level };
+        let applied =
+            Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.feature_level };
         if let Some(transaction) = decode_transaction(command) {
             if let Some(session) = applied.session {
-                self.sessions.insert(index, session);
+                self.transaction_sessions.insert(index, session);
             }
             self.locks.on_transaction(index, &transaction);
             self.transactions.execute(applied, transaction);
@@ -234,7 +240,7 @@ impl Coordination {
 
     /// Records a command that a state machine has executed.
     pub fn on_execute(&mut self, executed: &Executed) {
-        self.highest_applied = self.highest_applied.max(executed.index);
+        self.highest_applied_index = self.highest_applied_index.max(executed.index);
         if executed.index > self.base_index && is_modelled_transaction(&executed.command) {
             self.transactions.record_answer(executed.index, &executed.answer);
         }
@@ -242,7 +248,7 @@ impl Coordination {
 
     /// Records that a state machine has learned of the end of a session.
     pub fn on_session_end(&mut self, end: SessionEnd) {
-        self.highest_applied = self.highest_applied.max(end.index);
+        self.highest_applied_index = self.highest_applied_index.max(end.index);
         if end.index > self.base_index {
             self.leases.record_end(end);
         }
@@ -277,7 +283,7 @@ impl Coordination {
     /// Returns a session that still has to end, although no client uses it any more. The leader ends it without being
     /// asked. The sessions of other clients may last for hours.
     pub fn unexpired_session(&self) -> Option<LogIndex> {
-        if self.is_incomplete || self.level < LEASES {
+        if self.is_incomplete || self.feature_level < LEASES {
             return None;
         }
         self.leases.short_lived_session(Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX))
@@ -289,7 +295,7 @@ impl Coordination {
     }
 
     /// Returns the open sessions with their lifetimes.
-    pub(super) fn sessions(&self) -> impl Iterator<Item = (&LogIndex, &Duration)> + Clone {
+    pub(super) fn session_lifetimes(&self) -> impl Iterator<Item = (&LogIndex, &Duration)> + Clone {
         self.leases.lifetimes()
     }
 
@@ -303,10 +309,10 @@ impl Coordination {
     }
 
     /// Returns the number of observations that each rule checks, or `None` if an entry is missing.
-    pub fn checked_counts(&self) -> Option<BTreeMap<Rule, u64>> {
+    pub fn observation_counts_by_rule(&self) -> Option<BTreeMap<Rule, u64>> {
         let mut counts = match &self.lost_branch {
             // An incomplete branch is not checked, so it counts nothing.
-            Some(branch) => branch.checker.checked_counts().unwrap_or_default(),
+            Some(branch) => branch.checker.observation_counts_by_rule().unwrap_or_default(),
             None => BTreeMap::new(),
         };
         for (rule, count) in &self.observation_counts {
@@ -343,7 +349,7 @@ impl Coordination {
             self.transactions.first_transaction().is_some_and(|first| first.level >= SYSTEM_KEYS)
                 && !shape.knobs.contains_key(&Knob::ChangeGroups);
         verdicts.extend([
-            self.leases.check(self.last_read_index, self.highest_applied),
+            self.leases.check(self.last_read_index, self.highest_applied_index),
             self.leases.check_no_early_expiry(try_excuse),
             if knows_compacted_keys {
                 self.watches.check_rejections(changes, self.last_read_index)
@@ -351,9 +357,9 @@ impl Coordination {
                 Ok(())
             },
             groups::check_owners(changes),
-            groups::check_commits(changes, &self.sessions),
+            groups::check_commits(changes, &self.transaction_sessions),
             self.leases.check_delays(healthy_since_ns, delay_max),
-            self.transactions.check(self.last_read_index, self.highest_applied),
+            self.transactions.check(self.last_read_index, self.highest_applied_index),
             self.watches.check(changes, self.last_read_index),
             self.locks.check(changes, self.last_read_index, &mut |at| try_excuse(lifetime_max, at)),
         ]);

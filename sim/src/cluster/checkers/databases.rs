@@ -19,7 +19,7 @@ use crate::cluster::storage::block_device::Device;
 #[derive(Debug, PartialEq)]
 pub struct Contents {
     /// Number of calls that have reached the database.
-    calls: u64,
+    call_count: u64,
     /// Index of the last call.
     pub(super) index: LogIndex,
     rows: BTreeMap<Bytes, Bytes>,
@@ -28,8 +28,8 @@ pub struct Contents {
 impl Contents {
     /// Reads the database of a state machine. Returns `None` if it has none, or if that is incomplete or fails.
     pub fn of(machine: &impl StateMachine) -> Option<Contents> {
-        let (calls, index, rows) = machine.stored()?.contents()?;
-        Some(Contents { calls, index, rows })
+        let (call_count, index, rows) = machine.stored()?.contents()?;
+        Some(Contents { call_count, index, rows })
     }
 }
 
@@ -37,25 +37,25 @@ impl Contents {
 #[derive(Default)]
 pub struct Databases {
     /// For each entry, the longest sequence of calls that any node has made.
-    calls: SortedMap<LogIndex, Vec<(Context, Change)>>,
+    calls_by_index: SortedMap<LogIndex, Vec<(Context, Change)>>,
     /// Nodes that have applied a command since they last restored a snapshot, and since their disks were changed.
     nodes_with_state: BTreeSet<u64>,
     /// Index before which no further call reaches a database, because the cluster has continued with a survivor's rows.
-    adopted_until: LogIndex,
+    adoption_index: LogIndex,
 }
 
 impl Databases {
     /// Records calls that a node has made.
-    pub(crate) fn record_calls(&mut self, node: u64, changes: &[(Context, Change)]) {
-        if !changes.is_empty() {
+    pub(crate) fn record_calls(&mut self, node: u64, calls: &[(Context, Change)]) {
+        if !calls.is_empty() {
             self.nodes_with_state.insert(node);
         }
-        for entry_calls in changes.chunk_by(|(one, _), (other, _)| one.index == other.index) {
+        for entry_calls in calls.chunk_by(|(one, _), (other, _)| one.index == other.index) {
             let (context, _) = &entry_calls[0];
-            if context.index < self.adopted_until {
+            if context.index < self.adoption_index {
                 continue;
             }
-            let recorded_calls = self.calls.entry(context.index).or_default();
+            let recorded_calls = self.calls_by_index.entry(context.index).or_default();
             if recorded_calls.len() < entry_calls.len() {
                 *recorded_calls = entry_calls.to_vec();
             }
@@ -80,16 +80,21 @@ impl Databases {
 
     /// Forgets the calls after an index, because the cluster continues with a node that may lack them.
     pub fn forget_after(&mut self, index: LogIndex) {
-        self.calls.split_off(&index.next().max(self.adopted_until));
+        self.calls_by_index.split_off(&index.next().max(self.adoption_index));
     }
 
     /// Keeps only the calls that a survivor's rows have. The log continues at `log_continues_at`.
-    pub fn adopt(&mut self, app: &impl Application, rows: &Contents, log_continues_at: LogIndex) {
+    pub fn adopt(
+        &mut self,
+        app: &impl Application,
+        survivor_contents: &Contents,
+        log_continues_at: LogIndex,
+    ) {
         let last_entry_call_count =
-            self.replay(app, rows).map_or(0, |(_, last_entry_call_count)| last_entry_call_count);
-        self.calls.split_off(&rows.index.next());
-        self.calls.entry(rows.index).or_default().truncate(last_entry_call_count);
-        self.adopted_until = log_continues_at;
+            self.replay(app, survivor_contents).map_or(0, |(_, last_entry_call_count)| last_entry_call_count);
+        self.calls_by_index.split_off(&survivor_contents.index.next());
+        self.calls_by_index.entry(survivor_contents.index).or_default().truncate(last_entry_call_count);
+        self.adoption_index = log_continues_at;
     }
 
     /// Replays the calls that `contents` claims to include on a new database. Returns the contents of the new database, and the
@@ -99,16 +104,16 @@ impl Databases {
         // The version of the state machine's rules, which starts at 1.
         let mut version = 1;
         let mut last_entry_call_count = 0;
-        for (context, change) in self.calls.range(..=contents.index).flat_map(|(_, calls)| calls) {
+        for (context, change) in self.calls_by_index.range(..=contents.index).flat_map(|(_, calls)| calls) {
             // A survivor raises its rows to the version of its log.
-            let is_raised_by_survivor = version < context.version && context.index == self.adopted_until;
+            let is_raised_by_survivor = version < context.version && context.index == self.adoption_index;
             version = context.version;
             let changes: &[&Change] =
                 if is_raised_by_survivor { &[&Change::VersionRaised, change] } else { &[change] };
             for change in changes {
                 // The database may have only the first calls of its last entry.
-                let is_in_database =
-                    context.index < contents.index || Contents::of(&reference)?.calls < contents.calls;
+                let is_in_database = context.index < contents.index
+                    || Contents::of(&reference)?.call_count < contents.call_count;
                 if is_in_database {
                     change.replay(context, &mut reference);
                     if context.index == contents.index {
@@ -128,13 +133,13 @@ impl Databases {
         }
         let claim = format!(
             "after a crash, the journal of node {node} says that its database is at index {}, after {} calls",
-            found.index, found.calls
+            found.index, found.call_count
         );
         let mut keys = expected.rows.keys().chain(found.rows.keys());
         let Some(key) = keys.find(|key| expected.rows.get(*key) != found.rows.get(*key)) else {
             return broken(
                 Rule::Database,
-                format!("{claim}, but the log has {} calls up to there", expected.calls),
+                format!("{claim}, but the log has {} calls up to there", expected.call_count),
             );
         };
         let describe_value = |contents: &Contents| {

@@ -25,7 +25,7 @@ pub struct Disruption {
     /// By leader and follower.
     catch_up_rounds: SortedMap<(u64, u64), CatchUpRound>,
     /// Position of the latest membership change that a leader has proposed.
-    last_change_at: Option<Position>,
+    last_proposal_at: Option<Position>,
     /// The latest proposed membership change, until it is checked.
     unchecked_proposal: Option<ProposedChange>,
 }
@@ -80,9 +80,9 @@ impl Disruption {
     pub fn track_proposals(&mut self, node: u64, entries: &[Entry]) {
         for Entry { at, content, .. } in entries {
             if let Content::Change(change) = content
-                && self.last_change_at.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
+                && self.last_proposal_at.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
             {
-                self.last_change_at = Some(*at);
+                self.last_proposal_at = Some(*at);
                 self.unchecked_proposal =
                     Some(ProposedChange { leader: node, term: at.term, change: change.clone() });
             }
@@ -126,7 +126,7 @@ impl Disruption {
     }
 
     /// Checks that the leader of a term has heard from a quorum, also of a membership that it has just proposed.
-    pub fn check_leader(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
+    pub fn check_leader(&mut self, node: u64, term: Term, membership: &Membership) -> Verdict {
         // `Change::Leave`, which leaves joint consensus, is not checked.
         let proposal = self.unchecked_proposal.take_if(|proposal| {
             proposal.leader == node && proposal.term == term && proposal.change != Change::Leave
@@ -156,20 +156,22 @@ impl Disruption {
         }
         let is_responsive =
             |member: &NodeId| !self.unanswered_heartbeats.get(&(node, member.value())).is_some_and(is_silent);
-        let responsive_members = members.members().filter(is_responsive).collect();
-        if !members.is_quorum(&responsive_members) {
+        let responsive_members = membership.members().filter(is_responsive).collect();
+        if !membership.is_quorum(&responsive_members) {
             return broken(
                 Rule::Disruption,
                 format!("node {node} leads term {term} after {heartbeats_max} heartbeats without a quorum"),
             );
         }
         if let Some(proposal) = proposal
-            && let Ok(next_members) = members.after(&proposal.change, term)
-            && !next_members.is_quorum(&responsive_members)
+            && let Ok(next_membership) = membership.after(&proposal.change, term)
+            && !next_membership.is_quorum(&responsive_members)
         {
             return broken(
                 Rule::Disruption,
-                format!("node {node} proposes {next_members:?}, although only {responsive_members:?} answer"),
+                format!(
+                    "node {node} proposes {next_membership:?}, although only {responsive_members:?} answer"
+                ),
             );
         }
         Ok(())

@@ -128,7 +128,7 @@ impl DurablePromise {
     }
 
     /// Checks whether `node` has an entry of this index and term, or had it before its disk was emptied.
-    pub fn has_held(&self, node: u64, index: LogIndex, term: Term) -> bool {
+    pub fn has_had_entry(&self, node: u64, index: LogIndex, term: Term) -> bool {
         // Entries that a snapshot replaces count as well, since a snapshot contains only committed entries.
         let has_entry_on = |durable: &Durable| {
             let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index);
@@ -272,8 +272,8 @@ fn term_at(durable: &Durable, index: LogIndex) -> Option<Term> {
     if index == snapshot_at.index {
         return Some(snapshot_at.term);
     }
-    let position = index.value().checked_sub(snapshot_at.index.value() + 1)?;
-    durable.entries.get(usize::try_from(position).ok()?).map(|entry| entry.at.term)
+    let entry_offset = index.value().checked_sub(snapshot_at.index.value() + 1)?;
+    durable.entries.get(usize::try_from(entry_offset).ok()?).map(|entry| entry.at.term)
 }
 
 fn has_reached_term(durable: &Durable, term: Term) -> bool {
@@ -289,8 +289,8 @@ fn has_voted(durable: &Durable, term: Term, candidate: u64) -> bool {
 
 fn has_log_up_to(durable: &Durable, index: LogIndex) -> bool {
     let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
-    let end = durable.entries.last().map_or(snapshot_index, |entry| entry.at.index);
-    index <= end
+    let last_index = durable.entries.last().map_or(snapshot_index, |entry| entry.at.index);
+    index <= last_index
 }
 
 #[cfg(test)]

@@ -24,25 +24,25 @@ pub enum Justification {
         sentence: &'static str,
     },
     /// The promise holds, and is not checked until the known issue with this title is fixed.
-    Open(&'static str),
+    KnownIssue(&'static str),
 }
 
 impl fmt::Display for Justification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Justification::Manual { page, .. } => write!(f, "see docs/{page}.md"),
-            Justification::Open(issue) => write!(f, "open: {issue}"),
+            Justification::KnownIssue(issue) => write!(f, "open: {issue}"),
         }
     }
 }
 
 // The known issues that justify several exemptions.
-const OPERATIONS: Justification =
-    Justification::Open("Most cluster operations are not simulated amid other faults");
-const WIDER_RULES: Justification =
-    Justification::Open("Some invariants are suspended where the promise still holds");
+const ISOLATED_OPERATIONS: Justification =
+    Justification::KnownIssue("Most cluster operations are not simulated amid other faults");
+const SUSPENDED_INVARIANTS: Justification =
+    Justification::KnownIssue("Some invariants are suspended where the promise still holds");
 const SECOND_BOOTSTRAP: Justification =
-    Justification::Open("Without `init`, only timing prevents a second bootstrap");
+    Justification::KnownIssue("Without `init`, only timing prevents a second bootstrap");
 
 const fn guarantee(sentence: &'static str) -> Justification {
     Justification::Manual { page: "guarantees", sentence }
@@ -86,7 +86,7 @@ macro_rules! exemptions {
 exemptions! {
     RevertedDisk "a disk loses synced data unnoticed, and most rules end"
         guarantee("A disk reverts to an older state unnoticed, or loses its last write within 20 ms of the sync."),
-    ClonedHost "two processes share an ID, and most rules end" WIDER_RULES,
+    ClonedHost "two processes share an ID, and most rules end" SUSPENDED_INVARIANTS,
     LostWrites "writes beyond the log of a survivor may be lost"
         guarantee("lose the writes that the surviving node or the backup lacks"),
     SteadyClocks "clocks are steady under lease reads"
@@ -95,17 +95,17 @@ exemptions! {
         guarantee("Time-based retention needs correct wall clocks."),
     OldFeatureLevel "nodes at an earlier feature level lack features"
         compatibility("New features stay off"),
-    DeposedLeader "a node is ready by the word of a deposed leader" WIDER_RULES,
+    DeposedLeader "a node is ready by the word of a deposed leader" SUSPENDED_INVARIANTS,
     NoSpareReplica "an operator stops a node that a partition needs"
         limit("A topic needs more replicas than `min_in_sync` to accept writes"),
     FounderMissing "a cluster cannot form without one of its founders"
         limit("all initial members must be running until the cluster has formed"),
     StrandedNewcomer "a joining node knows only lost nodes"
         limit("A joining node needs the address of a running member."),
-    TooFewReplicas "a call fails whose topic lacks healthy replicas" WIDER_RULES,
-    LateHalt "a faulty leader halts late, and the others get time to recover" WIDER_RULES,
+    TooFewReplicas "a call fails whose topic lacks healthy replicas" SUSPENDED_INVARIANTS,
+    LateHalt "a faulty leader halts late, and the others get time to recover" SUSPENDED_INVARIANTS,
     LostBeforeDiscovery "a client's only node fails before it has named the members"
-        Justification::Open("A client is stranded if its only address fails before it has learned the members"),
+        Justification::KnownIssue("A client is stranded if its only address fails before it has learned the members"),
     NotIdempotent "a change of the leader leaves an outcome unknown without `acks=all`"
         guarantee("a leader change can lose a record or leave its outcome unknown"),
     SerialBatches "below level 5, a record times out behind others that wait for a slow follower"
@@ -120,7 +120,7 @@ exemptions! {
         limit("A full session table rejects new sessions."),
     RecordsMayBeLost "records that the winner of an unclean election lacks are lost, and may be processed twice"
         guarantee("loses the records that the elected replica lacks"),
-    LostNodesStayAway "a lost node without a lineage never returns, nor one in the turmoil world" WIDER_RULES,
+    LostNodesStayAway "a lost node without a lineage never returns, nor one in the turmoil world" SUSPENDED_INVARIANTS,
     SplitBrain "a second bootstrap without a founding record is judged briefly, by one rule" SECOND_BOOTSTRAP,
     FounderWipedInCalm "a founder without a founding record is wiped only while all members run" SECOND_BOOTSTRAP,
     QuorumWiped "a run ends whose founder was wiped before two other nodes voted"
@@ -129,52 +129,52 @@ exemptions! {
         guarantee("Raft state is destroyed on a majority of the voters, or a record on all in-sync replicas, before it is repaired."),
     DamagedNodeExcused "a node with a damaged disk may quarantine its store, or refuse to start"
         guarantee("A node whose damaged disk may have lost Raft state stays out of the cluster"),
-    PreparedOperation "an operation gets all nodes, or a period without faults" OPERATIONS,
+    PreparedOperation "an operation gets all nodes, or a period without faults" ISOLATED_OPERATIONS,
     WrongProgramSnapshot "a wrong program waits until the log names the right one, or its snapshot ends most rules"
-        Justification::Open("A wrong binary can save a snapshot in the directory of a new node"),
-    SoundReleases "nodes of earlier releases meet no disk fault or maintenance" OPERATIONS,
-    BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" OPERATIONS,
+        Justification::KnownIssue("A wrong binary can save a snapshot in the directory of a new node"),
+    SoundReleases "nodes of earlier releases meet no disk fault or maintenance" ISOLATED_OPERATIONS,
+    BackupsAvoidLoss "a run with a loss of data takes no backup of the running cluster" ISOLATED_OPERATIONS,
     SurvivorLacksState "a node without its state is not backed up, and as a survivor it ends the run"
-        Justification::Open("A node that is short of space deletes its on-disk state before it has the new copy"),
+        Justification::KnownIssue("A node that is short of space deletes its on-disk state before it has the new copy"),
     SpaceAdded "an operator adds space for a state that the quorum awaits, if its estimate does not fit"
-        Justification::Open("A node can refuse an on-disk state that would fit"),
+        Justification::KnownIssue("A node can refuse an on-disk state that would fit"),
     QuorumFetches "calls fail while a large state that the quorum awaits crosses a slow link"
         guarantee("Commands and queries need a quorum of voters that run, reach each other and have their state."),
-    UnboundedStorage "memory has no bound" WIDER_RULES,
+    UnboundedStorage "memory has no bound" SUSPENDED_INVARIANTS,
     AccessSuspended "a client without access is denied, loses its lease, or does not learn an outcome"
         guarantee("Such a client can lose its leases, and a write in flight can end with an unknown outcome."),
     OutdatedPolicy "a node with a slow disk denies records after the access has returned"
-        Justification::Open("A node with a slow disk applies a policy change late"),
-    ForgeryDropped "a node that has halted, lags or lacks its state drops a forged message without counting it" WIDER_RULES,
-    CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" WIDER_RULES,
-    UnevenClocks "a lease or a promise ends early during which a clock has jumped or drifted" WIDER_RULES,
-    RecordAges "the ages of records are not judged after a clock fault, or in the turmoil world" WIDER_RULES,
-    SlowProgress "a cluster gets more time to settle while a transfer advances, or a job is delayed" WIDER_RULES,
-    DefaultTimeouts "with the defaults, a busy run with topics gets a producer's timeout, and a plan that needs a lost node or leader gets two of its own" WIDER_RULES,
-    LargeRun "records and topics are not judged among thousands of partitions" WIDER_RULES,
-    IncompleteLog "a result is not judged that depends on an unseen entry or an eviction" WIDER_RULES,
-    CalmHosts "on trial, hosts are fast enough for their timeouts, and no node is replaced by its image" WIDER_RULES,
-    EndsWhenServed "off trial, a run ends after two seconds of service, and the calls of programs may fail" WIDER_RULES,
-    PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" WIDER_RULES,
-    LightLoad "the load is light where the limits of Raft are tiny" WIDER_RULES,
+        Justification::KnownIssue("A node with a slow disk applies a policy change late"),
+    ForgeryDropped "a node that has halted, lags or lacks its state drops a forged message without counting it" SUSPENDED_INVARIANTS,
+    CarefulClients "clients replace ageing sessions, and the barriers of failed rounds" SUSPENDED_INVARIANTS,
+    UnevenClocks "a lease or a promise ends early during which a clock has jumped or drifted" SUSPENDED_INVARIANTS,
+    RecordAges "the ages of records are not judged after a clock fault, or in the turmoil world" SUSPENDED_INVARIANTS,
+    SlowProgress "a cluster gets more time to settle while a transfer advances, or a job is delayed" SUSPENDED_INVARIANTS,
+    DefaultTimeouts "with the defaults, a busy run with topics gets a producer's timeout, and a plan that needs a lost node or leader gets two of its own" SUSPENDED_INVARIANTS,
+    LargeRun "records and topics are not judged among thousands of partitions" SUSPENDED_INVARIANTS,
+    IncompleteLog "a result is not judged that depends on an unseen entry or an eviction" SUSPENDED_INVARIANTS,
+    CalmHosts "on trial, hosts are fast enough for their timeouts, and no node is replaced by its image" SUSPENDED_INVARIANTS,
+    EndsWhenServed "off trial, a run ends after two seconds of service, and the calls of programs may fail" SUSPENDED_INVARIANTS,
+    PlacementLeftAlone "topics have three replicas, and stay in place, during a procedure" SUSPENDED_INVARIANTS,
+    LightLoad "the load is light where the limits of Raft are tiny" SUSPENDED_INVARIANTS,
     ClockAtFirstRecord "a node without records starts with a correct wall clock"
-        Justification::Open("A wall clock that is behind at a node's first record can make retention delete it early"),
+        Justification::KnownIssue("A wall clock that is behind at a node's first record can make retention delete it early"),
     LostNodesUnreachable "clients do not reach a lost node that has returned"
         guarantee("accept writes before they meet the new cluster"),
-    SparedDisk "scrubs, repairs, tidying and databases meet only some of the disk faults" OPERATIONS,
-    UncheckedRead "a read is not judged that precedes the first entry or transaction, the ledger or a group's first record" WIDER_RULES,
-    UncheckedCopy "a replica, database or backup that has lost data once is not judged complete" WIDER_RULES,
+    SparedDisk "scrubs, repairs, tidying and databases meet only some of the disk faults" ISOLATED_OPERATIONS,
+    UncheckedRead "a read is not judged that precedes the first entry or transaction, the ledger or a group's first record" SUSPENDED_INVARIANTS,
+    UncheckedCopy "a replica, database or backup that has lost data once is not judged complete" SUSPENDED_INVARIANTS,
     EarlyFault "the first feature level is not judged after an early fault"
         compatibility("unless an initial member stops in the first 10 s"),
-    SlowSnapshot "a caller stops waiting for a snapshot" WIDER_RULES,
-    SlowHandOver "on slow disks, a cluster need not have a leader soon after an operator's transfer" WIDER_RULES,
+    SlowSnapshot "a caller stops waiting for a snapshot" SUSPENDED_INVARIANTS,
+    SlowHandOver "on slow disks, a cluster need not have a leader soon after an operator's transfer" SUSPENDED_INVARIANTS,
     OwnerlessLease "at level 5, a restricted client loses a lease from before access control"
         compatibility("Restricting a client ends the leases that it opened below level 5."),
 }
 
 impl Exemption {
     /// Returns the exemptions that follow from the plan of a run.
-    pub(super) fn of_plan(scenario: &Scenario) -> impl Iterator<Item = Exemption> {
+    pub(super) fn of_scenario(scenario: &Scenario) -> impl Iterator<Item = Exemption> {
         use FaultKind::{Ailment, Decay, FailedSync, FounderDamaged, FounderEmptied, FullDisk, Misdirection};
         use FaultKind::{ReadErrors, Recovery, Restore, WallClock, WrongDatabase, WrongFounder};
         let shape = &scenario.shape;
@@ -191,7 +191,7 @@ impl Exemption {
         let wipes_initial_member = has_fault(|kind| matches!(kind, FounderEmptied | FounderDamaged));
         let is_turmoil = scenario.world == WorldKind::Turmoil;
         // An interval or a time of zero turns its feature off.
-        let has_records = shape.beat_interval > 0;
+        let has_partitions = shape.beat_interval > 0;
         let starts_on_earlier_release = shape.upgrade_at > 0;
         // Each exemption, and whether it applies to this run.
         let candidates = [
@@ -213,14 +213,14 @@ impl Exemption {
                 has_fault(|kind| matches!(kind, FailedSync | FullDisk | ReadErrors | Misdirection)),
             ),
             (Exemption::LightLoad, shape.has_tiny_limits()),
-            (Exemption::RecordAges, has_records && is_turmoil),
+            (Exemption::RecordAges, has_partitions && is_turmoil),
             (Exemption::UncheckedRead, shape.uses_transactions() || shape.program == Program::MapUpgrade),
             (Exemption::UnboundedStorage, true),
             (Exemption::CarefulClients, true),
             (Exemption::LargeRun, shape.has_many_partitions()),
             (Exemption::CalmHosts, shape.trial.is_some()),
             (Exemption::EndsWhenServed, shape.trial.is_none()),
-            (Exemption::PlacementLeftAlone, has_records && has_fault(FaultKind::is_procedure)),
+            (Exemption::PlacementLeftAlone, has_partitions && has_fault(FaultKind::is_procedure)),
         ];
         candidates.into_iter().filter(|(_, applies)| *applies).map(|(exemption, _)| exemption)
     }
@@ -239,7 +239,7 @@ mod tests {
                     sentence,
                 } => (page, sentence.to_owned()),
                 Justification::Manual { page, .. } => panic!("{exemption:?}: {page}.md cannot excuse a seed"),
-                Justification::Open(title) => ("known-issues", format!("| **{title}")),
+                Justification::KnownIssue(title) => ("known-issues", format!("| **{title}")),
             };
             assert!(read(page).contains(&quotation), "{exemption:?}: {page}.md does not say: {quotation}");
         }

@@ -26,13 +26,13 @@ const BATCHED_FORWARDS_LEVEL: u16 = 2;
 /// Remembers the feature levels of the nodes.
 #[derive(Default)]
 pub struct Features {
-    nodes: SortedMap<u64, SupportedLevels>,
+    supported_levels: SortedMap<u64, SupportedLevels>,
     /// Nodes that have been members.
     members: BTreeSet<u64>,
     /// Cluster time before which no command may run at a lower level than all initial members support; zero if that is not checked.
     first_level_checked_until: Duration,
     /// Latest version of the state machine that all initial members support.
-    version: u16,
+    initial_version: u16,
 }
 
 /// The feature level that the process of a node supports, and the highest that the node ever supported.
@@ -83,8 +83,8 @@ impl Features {
         let first_level_checked_until =
             if is_checked { Duration::from_millis(shape.election_min) } else { Duration::ZERO };
         let first_release = 1;
-        let version = *app.machine_of(first_release).rules().versions().end();
-        Features { first_level_checked_until, version, ..Features::default() }
+        let initial_version = *app.machine_of(first_release).rules().versions().end();
+        Features { first_level_checked_until, initial_version, ..Features::default() }
     }
 
     /// Returns whether the level of the first commands is checked.
@@ -94,7 +94,7 @@ impl Features {
 
     /// Checks that a new cluster runs its first commands at the latest level and version. `level` and `version` are those before the entry.
     pub fn on_commit(&self, content: Option<&Content>, level: u16, version: u16, now: Duration) -> Verdict {
-        let is_below_latest = level < FEATURE_LEVEL || version < self.version;
+        let is_below_latest = level < FEATURE_LEVEL || version < self.initial_version;
         if !is_below_latest || now >= STARTUP_PERIOD {
             return Ok(());
         }
@@ -112,8 +112,8 @@ impl Features {
 
     /// Records the feature level that a new process of `node` supports.
     pub fn on_start(&mut self, node: u64, supported_level: u16) {
-        let highest = self.nodes.get(&node).map_or(0, |levels| levels.highest);
-        self.nodes.insert(
+        let highest = self.supported_levels.get(&node).map_or(0, |levels| levels.highest);
+        self.supported_levels.insert(
             node,
             SupportedLevels { current: supported_level, highest: highest.max(supported_level) },
         );
@@ -121,17 +121,17 @@ impl Features {
 
     /// Checks whether the process of `node` supports the latest feature level.
     pub fn supports_latest_level(&self, node: u64) -> bool {
-        self.nodes.get(&node).is_some_and(|levels| levels.current == FEATURE_LEVEL)
+        self.supported_levels.get(&node).is_some_and(|levels| levels.current == FEATURE_LEVEL)
     }
 
     /// Checks whether the process of `node` supports this feature level.
     pub fn supports(&self, node: u64, level: u16) -> bool {
-        self.nodes.get(&node).is_some_and(|levels| levels.current >= level)
+        self.supported_levels.get(&node).is_some_and(|levels| levels.current >= level)
     }
 
     /// Checks that `node`, which has not halted, supports the feature level of its state.
     pub fn check_level(&self, node: u64, level: u16) -> Verdict {
-        let Some(levels) = self.nodes.get(&node) else { return Ok(()) };
+        let Some(levels) = self.supported_levels.get(&node) else { return Ok(()) };
         let supported_level = levels.current;
         if supported_level >= level {
             return Ok(());
@@ -149,7 +149,7 @@ impl Features {
 
     /// Checks that `node` supports a message that it receives.
     pub fn on_receive(&self, node: u64, message: &Message) -> Verdict {
-        let Some(levels) = self.nodes.get(&node) else { return Ok(()) };
+        let Some(levels) = self.supported_levels.get(&node) else { return Ok(()) };
         let supported_level = levels.current;
         let required_level = level_of(message);
         if required_level <= supported_level || levels.is_rolled_back() {
@@ -162,8 +162,8 @@ impl Features {
     }
 
     /// Checks a report of `node` that the cluster uses a feature level that it does not support.
-    pub fn check_outdated(&self, node: u64) -> Verdict {
-        match self.nodes.get(&node) {
+    pub fn check_outdated_report(&self, node: u64) -> Verdict {
+        match self.supported_levels.get(&node) {
             Some(levels) if levels.is_rolled_back() => Ok(()),
             _ if !self.members.contains(&node) => Ok(()),
             _ => broken(Rule::Features, format!("the level was raised over the head of node {node}")),
@@ -179,18 +179,18 @@ mod tests {
 
     #[test]
     fn unsupported_message_is_a_violation_unless_the_receiver_was_rolled_back() {
-        let news = Message::Forwards { term: Term::new(1), wanted: Vec::new() };
-        let later = 2;
+        let message = Message::Forwards { term: Term::new(1), wanted: Vec::new() };
+        let later_level = 2;
         let mut checker = Features::default();
         checker.on_start(1, FEATURE_LEVEL_FIRST);
-        assert_eq!(checker.check_outdated(1), Ok(()), "it is new");
+        assert_eq!(checker.check_outdated_report(1), Ok(()), "it is new");
         checker.on_join(1);
-        assert!(checker.on_receive(1, &news).is_err());
-        assert!(checker.check_outdated(1).is_err());
-        checker.on_start(1, later);
-        assert_eq!(checker.on_receive(1, &news), Ok(()));
-        assert!(checker.check_outdated(1).is_err(), "it understands everything");
+        assert!(checker.on_receive(1, &message).is_err());
+        assert!(checker.check_outdated_report(1).is_err());
+        checker.on_start(1, later_level);
+        assert_eq!(checker.on_receive(1, &message), Ok(()));
+        assert!(checker.check_outdated_report(1).is_err(), "it understands everything");
         checker.on_start(1, FEATURE_LEVEL_FIRST);
-        assert_eq!((checker.on_receive(1, &news), checker.check_outdated(1)), (Ok(()), Ok(())));
+        assert_eq!((checker.on_receive(1, &message), checker.check_outdated_report(1)), (Ok(()), Ok(())));
     }
 }

@@ -11,7 +11,7 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct FencingTokens {
     /// The first process that used each token.
-    holders: SortedMap<Term, Process>,
+    first_holders: SortedMap<Term, Process>,
     /// Number of processes that each node has started.
     start_counts: SortedMap<u64, u64>,
     /// Highest token that was used before the cluster continued with one node.
@@ -22,7 +22,7 @@ pub struct FencingTokens {
 struct Process {
     node: u64,
     /// Counts the starts of that node.
-    incarnation: u64,
+    start_count: u64,
 }
 
 impl FencingTokens {
@@ -34,8 +34,8 @@ impl FencingTokens {
     /// Checks the token that the leader `node` uses.
     pub fn check_token(&mut self, node: u64, token: Term) -> Verdict {
         let process =
-            Process { node, incarnation: self.start_counts.get(&node).copied().unwrap_or_default() };
-        let first_holder = *self.holders.entry(token).or_insert(process);
+            Process { node, start_count: self.start_counts.get(&node).copied().unwrap_or_default() };
+        let first_holder = *self.first_holders.entry(token).or_insert(process);
         if token > self.highest_before_recovery && first_holder == process {
             return Ok(());
         }
@@ -60,7 +60,7 @@ impl FencingTokens {
 
     /// Records that the cluster continues with one node.
     pub fn on_recovery(&mut self) {
-        let highest_token = self.holders.last_key_value().map(|(token, _)| *token);
+        let highest_token = self.first_holders.last_key_value().map(|(token, _)| *token);
         self.highest_before_recovery = highest_token.unwrap_or_default().max(self.highest_before_recovery);
     }
 }

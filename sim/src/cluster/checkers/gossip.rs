@@ -20,7 +20,7 @@ pub struct Gossip {
     /// Nodes that have gossiped since their last check.
     unchecked_nodes: BTreeSet<u64>,
     /// Nodes whose wall clocks were wrong. They may restart with a lower epoch if no peer accepts theirs.
-    wrong_wall_clocks: BTreeSet<u64>,
+    nodes_with_clock_fault: BTreeSet<u64>,
 }
 
 impl Gossip {
@@ -33,7 +33,7 @@ impl Gossip {
 
     /// Records that the wall clock of `node` becomes wrong or right again.
     pub fn on_wall_clock_change(&mut self, node: u64) {
-        self.wrong_wall_clocks.insert(node);
+        self.nodes_with_clock_fault.insert(node);
     }
 
     /// Records that a batch of `node` is durable. The first one contains its boot number.
@@ -68,7 +68,7 @@ impl Gossip {
             let Some(previous_view) = self.views.insert((node, id), view) else { continue };
             let (previous_epoch, previous_state) = previous_view;
             let is_revived = !previous_state.is_live() && member.state.is_live();
-            if id.value() == node && self.wrong_wall_clocks.contains(&node) {
+            if id.value() == node && self.nodes_with_clock_fault.contains(&node) {
                 continue;
             }
             // Views are ordered by epoch, and then by state: alive, suspect, dead, left.

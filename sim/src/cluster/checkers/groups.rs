@@ -72,7 +72,7 @@ pub struct Groups {
     /// The processed records, each with whether its position was committed.
     processed: SortedMap<PartitionId, SortedMap<Offset, bool>>,
     /// Values of the records that the group has processed, or may have.
-    values: BTreeSet<Bytes>,
+    processed_values: BTreeSet<Bytes>,
     /// The finished positions by member name and partition number, and then by the last index of the log at that time.
     finished_positions: SortedMap<(String, u32), SortedMap<LogIndex, RecordPosition>>,
 }
@@ -95,7 +95,7 @@ impl Groups {
                 return Ok(());
             }
             Delivery::Values(values) => {
-                self.values.extend(values);
+                self.processed_values.extend(values);
                 return Ok(());
             }
             Delivery::Expected { begins_at_end } => {
@@ -184,34 +184,45 @@ impl Groups {
         Ok(())
     }
 
-    /// Describes a record that the group has yet to process. `running` are the running nodes.
-    pub fn backlog(&self, metadata: &Metadata, running: &BTreeSet<u64>, records: &Records) -> Option<String> {
+    /// Describes a record that the group has yet to process. `running_nodes` are the running nodes.
+    pub fn describe_backlog(
+        &self,
+        metadata: &Metadata,
+        running_nodes: &BTreeSet<u64>,
+        records: &Records,
+    ) -> Option<String> {
         let begins_at_end = self.begins_at_end?;
         let (topic, topic_record) = metadata.topic_named(FIRST_TOPIC)?;
         (0..).take(topic_record.partitions.len()).find_map(|number| {
-            self.partition_backlog(PartitionId { topic, number }, begins_at_end, metadata, running, records)
+            self.describe_partition_backlog(
+                PartitionId { topic, number },
+                begins_at_end,
+                metadata,
+                running_nodes,
+                records,
+            )
         })
     }
 
     /// Describes the first record of a partition that the group has yet to process.
-    fn partition_backlog(
+    fn describe_partition_backlog(
         &self,
         id: PartitionId,
         begins_at_end: bool,
         metadata: &Metadata,
-        running: &BTreeSet<u64>,
+        running_nodes: &BTreeSet<u64>,
         records: &Records,
     ) -> Option<String> {
-        if let Some(remaining_records) = records.records_after_loss(metadata, running, id)
+        if let Some(remaining_records) = records.records_after_loss(metadata, running_nodes, id)
             && !begins_at_end
         {
             let (missing_offset, _) =
-                remaining_records.into_iter().find(|(_, value)| !self.values.contains(value))?;
+                remaining_records.into_iter().find(|(_, value)| !self.processed_values.contains(value))?;
             return Some(format!(
                 "the group has not processed the record at {missing_offset} of {id}, which has lost others"
             ));
         }
-        let readable = records.readable(metadata, running, id)?;
+        let readable_offsets = records.readable(metadata, running_nodes, id)?;
         if begins_at_end && self.may_have_lost_commits {
             // The group may have begun at the end a second time.
             return None;
@@ -221,17 +232,17 @@ impl Groups {
         // A group that begins at the end may skip the records before its first one, but only in partitions that had records then.
         let is_newer_than_group =
             self.initial_partitions.get(&id.topic).is_some_and(|initial| !initial.contains(&id.number));
-        let start = if begins_at_end && !is_newer_than_group {
+        let first_required = if begins_at_end && !is_newer_than_group {
             let first_processed = *processed.keys().next()?;
-            readable.start.max(first_processed)
+            readable_offsets.start.max(first_processed)
         } else {
-            readable.start
+            readable_offsets.start
         };
-        let missing_offset = (start.value()..readable.end.value())
+        let missing_offset = (first_required.value()..readable_offsets.end.value())
             .find(|offset| !processed.contains_key(&Offset::new(*offset)))?;
         Some(format!(
             "the group has not processed the record at {missing_offset} of {id}, which ends at {}",
-            readable.end
+            readable_offsets.end
         ))
     }
 }
@@ -261,8 +272,11 @@ pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
     Ok(())
 }
 
-/// Checks that only members commit positions (KIP-447). `sessions` has the session of each transaction that has one.
-pub fn check_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, LogIndex>) -> Verdict {
+/// Checks that only members commit positions (KIP-447). `transaction_sessions` has the session of each transaction that has one.
+pub fn check_commits(
+    changes: &[Change<Entry>],
+    transaction_sessions: &SortedMap<LogIndex, LogIndex>,
+) -> Verdict {
     let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
     let member_keys = keys.members();
     let position_keys = keys.positions();
@@ -270,7 +284,7 @@ pub fn check_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, L
     for Change { at, key, after, .. } in changes {
         if member_keys.contains(key) {
             member_sessions.insert(key, after.as_ref().and_then(|entry| entry.session));
-        } else if let Some(session) = sessions.get(at)
+        } else if let Some(session) = transaction_sessions.get(at)
             && position_keys.contains(key)
             && !member_sessions.values().any(|member_session| *member_session == Some(*session))
         {
@@ -291,10 +305,10 @@ mod tests {
     fn committing_a_record_twice_is_a_violation() {
         let mut groups = Groups::default();
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
-        let mut passes = |start, end, how| {
+        let mut passes = |start, end, guarantee| {
             let offsets = Offset::new(start)..Offset::new(end);
             groups
-                .on_delivery(Delivery::Processed { partition, offsets, guarantee: how }, &Records::default())
+                .on_delivery(Delivery::Processed { partition, offsets, guarantee }, &Records::default())
                 .is_ok()
         };
         assert!(

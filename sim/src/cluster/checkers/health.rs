@@ -22,7 +22,7 @@ pub struct Health {
     /// Time at which each node last led, or received a message of Raft.
     last_contact_at: SortedMap<u64, Duration>,
     /// Time of the last committed change of the metadata.
-    pub(super) placement_changed_at: Duration,
+    pub(super) metadata_changed_at: Duration,
     /// Time of the last committed change of the members.
     pub(super) members_changed_at: Duration,
     /// Replication factor of each topic. It changes without a metadata command.
@@ -43,44 +43,46 @@ impl Health {
     }
 
     /// Records the replication factors after a committed entry.
-    pub(super) fn record_factors(&mut self, metadata: &Metadata, now: Duration) {
+    pub(super) fn record_replication_factors(&mut self, metadata: &Metadata, now: Duration) {
         let factors = || metadata.topics().map(|(_, topic)| topic.spec.replicas);
         if !factors().eq(self.replication_factors.iter().copied()) {
             self.replication_factors = factors().collect();
-            self.placement_changed_at = now;
+            self.metadata_changed_at = now;
         }
     }
 
     /// Returns the members that may rightly count as ready in a call that began at this time.
-    pub(super) fn active_members(&self, members: &Membership, began: Duration) -> BTreeSet<NodeId> {
+    pub(super) fn active_members(&self, membership: &Membership, called_at: Duration) -> BTreeSet<NodeId> {
         let is_active = |node: &NodeId| {
-            let is_running = self.last_step_at.get(&node.value()).is_some_and(|at| *at >= began);
-            let is_in_contact =
-                self.last_contact_at.get(&node.value()).is_some_and(|at| *at + CATCH_UP_VALIDITY >= began);
+            let is_running = self.last_step_at.get(&node.value()).is_some_and(|at| *at >= called_at);
+            let is_in_contact = self
+                .last_contact_at
+                .get(&node.value())
+                .is_some_and(|at| *at + CATCH_UP_VALIDITY >= called_at);
             is_running && is_in_contact
         };
-        members.members().filter(is_active).collect()
+        membership.members().filter(is_active).collect()
     }
 }
 
 /// Checks an answer. `metadata` is given if it was the same throughout the call.
-pub(super) fn check(
-    health: &ClusterHealth,
-    active: &BTreeSet<NodeId>,
-    members: &Membership,
+pub(super) fn check_report(
+    report: &ClusterHealth,
+    active_members: &BTreeSet<NodeId>,
+    membership: &Membership,
     metadata: Option<&Metadata>,
 ) -> Verdict {
-    let problem = match members.members().find(|node| !active.contains(node)) {
+    let problem = match membership.members().find(|node| !active_members.contains(node)) {
         Some(node) => Some(format!("node {node} is out")),
-        None => metadata.and_then(under_replicated_partition),
+        None => metadata.and_then(describe_under_replication),
     };
     if let Some(reason) = problem
-        && health.is_healthy()
+        && report.is_healthy()
     {
         return broken(Rule::Health, format!("the cluster is healthy, although {reason}"));
     }
-    for MemberHealth { node, .. } in health.members.iter().filter(|member| member.stop_obstacle.is_none()) {
-        if let Some(reason) = stop_obstacle(*node, active, members, metadata) {
+    for MemberHealth { node, .. } in report.members.iter().filter(|member| member.stop_obstacle.is_none()) {
+        if let Some(reason) = describe_stop_obstacle(*node, active_members, membership, metadata) {
             return broken(Rule::Health, format!("node {node} can be stopped, although {reason}"));
         }
     }
@@ -88,38 +90,38 @@ pub(super) fn check(
 }
 
 /// Describes a partition that lacks a leader or a complete copy.
-pub(super) fn under_replicated_partition(metadata: &Metadata) -> Option<String> {
-    let (id, record) = metadata.all_partitions().find(|(id, record)| {
+pub(super) fn describe_under_replication(metadata: &Metadata) -> Option<String> {
+    let (id, partition) = metadata.all_partitions().find(|(id, partition)| {
         let factor = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
-        record.leader.is_none()
-            || record.in_sync.len() < factor.max(record.replicas.len())
-            || super::placement::could_span_more_racks(metadata, &record.replicas)
+        partition.leader.is_none()
+            || partition.in_sync.len() < factor.max(partition.replicas.len())
+            || super::placement::could_span_more_racks(metadata, &partition.replicas)
     })?;
-    Some(format!("{id} lacks a copy: {record:?}"))
+    Some(format!("{id} lacks a copy: {partition:?}"))
 }
 
 /// Describes why the cluster cannot spare a node.
-fn stop_obstacle(
+fn describe_stop_obstacle(
     node: NodeId,
-    active: &BTreeSet<NodeId>,
-    members: &Membership,
+    active_members: &BTreeSet<NodeId>,
+    membership: &Membership,
     metadata: Option<&Metadata>,
 ) -> Option<String> {
     let other_active_members: BTreeSet<NodeId> =
-        active.iter().copied().filter(|other| *other != node).collect();
-    if !members.is_quorum(&other_active_members) {
-        return Some(format!("{other_active_members:?} are no quorum of {members:?}"));
+        active_members.iter().copied().filter(|other| *other != node).collect();
+    if !membership.is_quorum(&other_active_members) {
+        return Some(format!("{other_active_members:?} are no quorum of {membership:?}"));
     }
     let metadata = metadata?;
     metadata.partitions_of(node).find_map(|id| {
-        let record = metadata.partition(id)?;
+        let partition = metadata.partition(id)?;
         let topic = metadata.topic(id.topic)?;
         let remaining_in_sync =
-            record.in_sync.iter().filter(|other| other_active_members.contains(other)).count();
-        if remaining_in_sync >= record.min_in_sync(topic.spec.min_in_sync) {
+            partition.in_sync.iter().filter(|other| other_active_members.contains(other)).count();
+        if remaining_in_sync >= partition.min_in_sync(topic.spec.min_in_sync) {
             return None;
         }
-        Some(format!("too few other replicas are in sync for {id}: {record:?}"))
+        Some(format!("too few other replicas are in sync for {id}: {partition:?}"))
     })
 }
 
@@ -130,9 +132,14 @@ mod tests {
     #[test]
     fn node_that_the_quorum_needs_cannot_be_stopped() {
         let all = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
-        let can_stop = |active: &[NodeId]| {
-            stop_obstacle(all[0], &active.iter().copied().collect(), &Membership::of_voters(all), None)
-                .is_none()
+        let can_stop = |active_members: &[NodeId]| {
+            describe_stop_obstacle(
+                all[0],
+                &active_members.iter().copied().collect(),
+                &Membership::of_voters(all),
+                None,
+            )
+            .is_none()
         };
         assert_eq!([can_stop(&all), can_stop(&all[..2])], [true, false]);
     }

@@ -22,7 +22,7 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::app::SessionEnd;
 
 /// Index of the enum variant that opens a session, in the encoding of a log entry.
-const OPEN_SESSION_KIND: u32 = 2;
+const OPEN_SESSION_TAG: u32 = 2;
 /// First byte of an entry that begins with its caller.
 const CALLER_TAG: u8 = 7;
 
@@ -84,50 +84,57 @@ struct EndedSession {
 impl Leases {
     /// Returns the open sessions with their lifetimes.
     pub(super) fn lifetimes(&self) -> impl Iterator<Item = (&LogIndex, &Duration)> + Clone {
-        self.open_sessions.iter().map(|(session, state)| (session, &state.lifetime))
+        self.open_sessions.iter().map(|(session_id, session)| (session_id, &session.lifetime))
     }
 
     /// Reads the time in the committed entry at `index`. Returns the sessions that end there, in order. `now_ns` is the
     /// simulated time in nanoseconds.
-    pub fn advance_time(&mut self, index: LogIndex, entry: &[u8], level: u16, now_ns: u64) -> Vec<LogIndex> {
+    pub fn advance_time(
+        &mut self,
+        index: LogIndex,
+        entry: &[u8],
+        feature_level: u16,
+        now_ns: u64,
+    ) -> Vec<LogIndex> {
         let entry_time = time_in(entry).map(|time| time.elapsed()).unwrap_or_default();
         self.cluster_time = self.cluster_time.max(entry_time);
-        let expired = self.open_sessions.iter().filter(|(_, state)| state.expires_at <= self.cluster_time);
+        let expired =
+            self.open_sessions.iter().filter(|(_, session)| session.expires_at <= self.cluster_time);
         let mut expired: Vec<(Duration, LogIndex)> =
-            expired.map(|(session, state)| (state.expires_at, *session)).collect();
+            expired.map(|(session_id, session)| (session.expires_at, *session_id)).collect();
         expired.sort_unstable();
         // From this feature level on, one entry ends only a limited number of sessions. `Knob::or` returns the limit of this run.
-        if level >= LEASES {
+        if feature_level >= LEASES {
             expired.truncate(Knob::SessionsPerEntry.or(ENDED_AT_ONCE));
         }
-        for (expires_at, session) in &expired {
-            let lifetime = self.open_sessions.remove(session).expect("it was open").lifetime;
-            if level >= LEASES {
+        for (expires_at, session_id) in &expired {
+            let lifetime = self.open_sessions.remove(session_id).expect("it was open").lifetime;
+            if feature_level >= LEASES {
                 let ended = EndedSession {
                     lifetime,
                     delay: self.cluster_time - *expires_at,
                     committed_at_ns: now_ns,
                 };
-                self.expected_ends.insert(SessionEnd { session: *session, index }, ended);
+                self.expected_ends.insert(SessionEnd { session: *session_id, index }, ended);
             }
         }
-        expired.into_iter().map(|(_, session)| session).collect()
+        expired.into_iter().map(|(_, session_id)| session_id).collect()
     }
 
     /// Checks whether an entry ends a session that may be in use, as a full table does below feature level 4.
-    pub fn evicts_session(&self, entry: &[u8], level: u16) -> bool {
-        level < SESSIONS_END
+    pub fn evicts_session(&self, entry: &[u8], feature_level: u16) -> bool {
+        feature_level < SESSIONS_END
             && self.open_sessions.len() >= Knob::Sessions.or(usize::MAX)
             && opens_session(entry)
     }
 
     /// Applies an entry without a command: it opens a session unless the table is full, or it terminates sessions.
-    pub fn open_or_terminate(&mut self, index: LogIndex, entry: &[u8], level: u16) {
+    pub fn open_or_terminate(&mut self, index: LogIndex, entry: &[u8], feature_level: u16) {
         if let Some(Termination { sessions, release, .. }) = Termination::in_entry(entry) {
-            for (_, state) in self.open_sessions.iter_mut().filter(|(id, _)| sessions.contains(id)) {
-                state.is_terminated = true;
+            for (_, session) in self.open_sessions.iter_mut().filter(|(id, _)| sessions.contains(id)) {
+                session.is_terminated = true;
                 if release == Release::UnsafeImmediate {
-                    state.expires_at = state.expires_at.min(self.cluster_time);
+                    session.expires_at = session.expires_at.min(self.cluster_time);
                 }
             }
         }
@@ -136,11 +143,11 @@ impl Leases {
         let owner = caller.map(|caller| caller.principal);
         let is_restricted = caller.is_some_and(|caller| caller.is_restricted);
         let capacity = Knob::Sessions.or(LEASES_MAX);
-        let live_sessions = self.open_sessions.values().filter(|state| !state.is_terminated);
+        let live_sessions = self.open_sessions.values().filter(|session| !session.is_terminated);
         let mut used_slots = live_sessions.clone().count();
-        if is_restricted && level >= ACCESS_CHANGES {
+        if is_restricted && feature_level >= ACCESS_CHANGES {
             // The sessions of a restricted client count twice, and a sixteenth of the table is reserved for others.
-            used_slots += live_sessions.filter(|state| state.owner == owner).count() + capacity / 16;
+            used_slots += live_sessions.filter(|session| session.owner == owner).count() + capacity / 16;
         }
         if used_slots < capacity {
             let expires_at = self.cluster_time + lifetime;
@@ -162,32 +169,38 @@ impl Leases {
 
     /// Returns whether the caller of an entry may use the session in the ticket. The first caller of a session without an owner
     /// becomes its owner, or its claimant if that caller is restricted. A refused entry can still renew the session.
-    pub fn admit_caller(&mut self, entry: &[u8], ticket: &Ticket, command: &[u8], level: u16) -> bool {
-        let Some(state) = self.open_sessions.get_mut(&ticket.session) else { return false };
-        if state.expires_at <= self.cluster_time || state.is_terminated {
+    pub fn admit_caller(
+        &mut self,
+        entry: &[u8],
+        ticket: &Ticket,
+        command: &[u8],
+        feature_level: u16,
+    ) -> bool {
+        let Some(session) = self.open_sessions.get_mut(&ticket.session) else { return false };
+        if session.expires_at <= self.cluster_time || session.is_terminated {
             return false;
         }
         let (caller, _) = split_caller(entry);
         let Some(EntryCaller { principal: caller, is_restricted }) = caller else { return true };
-        match state.owner {
+        match session.owner {
             Some(owner) => {
                 let are_both_unnamed = owner.name().is_none() && caller.name().is_none();
                 return owner == caller || (are_both_unnamed && !is_restricted);
             }
-            None if level < ACCESS_CHANGES => return !is_restricted,
-            None if !is_restricted => state.owner = Some(caller),
+            None if feature_level < ACCESS_CHANGES => return !is_restricted,
+            None if !is_restricted => session.owner = Some(caller),
             // In the remaining cases, a restricted client uses a session without an owner. It may renew it, but not end it.
             None if command.is_empty() && ticket.number == Ticket::END => return false,
             None if command.is_empty() => {
-                state.expires_at = self.cluster_time + state.lifetime;
+                session.expires_at = self.cluster_time + session.lifetime;
                 return false;
             }
-            None if state.claimant.is_some() => return state.claimant == Some(caller),
+            None if session.claimant.is_some() => return session.claimant == Some(caller),
             None => {
                 // The claimant cannot repeat the commands that were executed before its claim.
-                state.claimant = Some(caller);
-                state.oldest_number =
-                    state.executed_numbers.last().map_or(state.oldest_number, |last| last + 1);
+                session.claimant = Some(caller);
+                session.oldest_number =
+                    session.executed_numbers.last().map_or(session.oldest_number, |last| last + 1);
             }
         }
         true
@@ -199,32 +212,34 @@ impl Leases {
         index: LogIndex,
         ticket: &Ticket,
         command: &[u8],
-        level: u16,
+        feature_level: u16,
     ) -> CommandEffect {
         let cluster_time = self.cluster_time;
-        let Some(state) = self.open_sessions.get_mut(&ticket.session) else { return CommandEffect::Nothing };
-        if state.expires_at <= cluster_time {
+        let Some(session) = self.open_sessions.get_mut(&ticket.session) else {
+            return CommandEffect::Nothing;
+        };
+        if session.expires_at <= cluster_time {
             return CommandEffect::Nothing;
         }
-        state.expires_at = cluster_time + state.lifetime;
-        if !command.is_empty() || level >= SESSIONS_END {
-            state.oldest_number = state.oldest_number.max(ticket.oldest);
-            state.executed_numbers = state.executed_numbers.split_off(&state.oldest_number);
+        session.expires_at = cluster_time + session.lifetime;
+        if !command.is_empty() || feature_level >= SESSIONS_END {
+            session.oldest_number = session.oldest_number.max(ticket.oldest);
+            session.executed_numbers = session.executed_numbers.split_off(&session.oldest_number);
         }
         if !command.is_empty() {
             let is_new =
-                ticket.number >= state.oldest_number && !state.executed_numbers.contains(&ticket.number);
+                ticket.number >= session.oldest_number && !session.executed_numbers.contains(&ticket.number);
             if is_new {
-                state.executed_numbers.insert(ticket.number);
+                session.executed_numbers.insert(ticket.number);
             }
             // A session keeps a limited number of answers. A command whose answer is dropped cannot be repeated.
-            if state.executed_numbers.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
-                state.oldest_number =
-                    state.executed_numbers.pop_first().map_or(state.oldest_number, |oldest| oldest + 1);
+            if session.executed_numbers.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
+                session.oldest_number =
+                    session.executed_numbers.pop_first().map_or(session.oldest_number, |oldest| oldest + 1);
             }
             return if is_new { CommandEffect::Executes } else { CommandEffect::Nothing };
         }
-        if level >= SESSIONS_END && ticket.number == Ticket::END {
+        if feature_level >= SESSIONS_END && ticket.number == Ticket::END {
             self.open_sessions.remove(&ticket.session);
             let end = SessionEnd { session: ticket.session, index };
             self.expected_ends.insert(
@@ -254,19 +269,19 @@ impl Leases {
     }
 
     /// Records that a client may rely on a session until a simulated time, in nanoseconds.
-    pub fn record_reliance(&mut self, session: LogIndex, until_ns: u64) {
-        self.relied_until_ns.insert(session, until_ns);
+    pub fn record_reliance(&mut self, session_id: LogIndex, until_ns: u64) {
+        self.relied_until_ns.insert(session_id, until_ns);
     }
 
     /// Checks that no session has expired before the time that its client was promised.
     ///
     /// `try_excuse` tells whether a lease with this lifetime may have ended early at this time, because of a wrong clock.
     pub fn check_no_early_expiry(&self, try_excuse: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
-        for (SessionEnd { session, index }, ended) in &self.expected_ends {
+        for (SessionEnd { session: session_id, index }, ended) in &self.expected_ends {
             if ended.committed_at_ns == ENDED_BY_CLIENT {
                 continue;
             }
-            let Some(&relied_until_ns) = self.relied_until_ns.get(session) else { continue };
+            let Some(&relied_until_ns) = self.relied_until_ns.get(session_id) else { continue };
             if relied_until_ns < ended.committed_at_ns {
                 continue;
             }
@@ -275,7 +290,7 @@ impl Leases {
             }
             let early_by = Duration::from_nanos(relied_until_ns - ended.committed_at_ns);
             let description = format!(
-                "session {session} expired at index {index}, {early_by:?} before its client expected that"
+                "session {session_id} expired at index {index}, {early_by:?} before its client expected that"
             );
             return broken(Rule::Leases, description);
         }
@@ -286,8 +301,8 @@ impl Leases {
     pub fn short_lived_session(&self, lifetime_max: Duration) -> Option<LogIndex> {
         self.open_sessions
             .iter()
-            .find(|(_, state)| state.lifetime <= lifetime_max)
-            .map(|(session, _)| *session)
+            .find(|(_, session)| session.lifetime <= lifetime_max)
+            .map(|(session_id, _)| *session_id)
     }
 
     /// Returns the indexes at which sessions have ended.
@@ -301,31 +316,31 @@ impl Leases {
     }
 
     /// Compares the ends in the log with those that the state machines have learned of. The log was read up to `last_read_index`, and
-    /// some state machine has applied it up to `applied`.
-    pub fn check(&self, last_read_index: LogIndex, applied: LogIndex) -> Verdict {
+    /// some state machine has applied it up to `applied_index`.
+    pub fn check(&self, last_read_index: LogIndex, applied_index: LogIndex) -> Verdict {
         if let Some(end) = self
             .notified_ends
             .iter()
             .find(|end| end.index <= last_read_index && !self.expected_ends.contains_key(*end))
         {
-            let SessionEnd { session, index } = end;
+            let SessionEnd { session: session_id, index } = end;
             let expected =
-                self.expected_ends.keys().find(|ended| ended.session == *session).map(|ended| ended.index);
+                self.expected_ends.keys().find(|ended| ended.session == *session_id).map(|ended| ended.index);
             let description = format!(
-                "session {session} ended at index {index}, by the times in the log it ends at {expected:?}"
+                "session {session_id} ended at index {index}, by the times in the log it ends at {expected:?}"
             );
             return broken(Rule::Leases, description);
         }
-        let checked_until = last_read_index.min(applied);
+        let checked_until = last_read_index.min(applied_index);
         match self
             .expected_ends
             .keys()
             .find(|end| end.index <= checked_until && !self.notified_ends.contains(*end))
         {
             None => Ok(()),
-            Some(SessionEnd { session, index }) => {
+            Some(SessionEnd { session: session_id, index }) => {
                 let description =
-                    format!("no state machine has learned that session {session} ended at index {index}");
+                    format!("no state machine has learned that session {session_id} ended at index {index}");
                 broken(Rule::Leases, description)
             }
         }
@@ -338,8 +353,9 @@ impl Leases {
             |ended: &EndedSession| ended.committed_at_ns >= healthy_since_ns && ended.delay > delay_max;
         match self.expected_ends.iter().find(|(_, ended)| is_late(ended)) {
             None => Ok(()),
-            Some((SessionEnd { session, .. }, EndedSession { delay, .. })) => {
-                let description = format!("session {session} of a healthy cluster ended {delay:?} too late");
+            Some((SessionEnd { session: session_id, .. }, EndedSession { delay, .. })) => {
+                let description =
+                    format!("session {session_id} of a healthy cluster ended {delay:?} too late");
                 broken(Rule::Leases, description)
             }
         }
@@ -372,7 +388,7 @@ fn opens_session(entry: &[u8]) -> bool {
 pub(super) fn lifetime_in(entry: &[u8]) -> Option<Duration> {
     let (_, body) = split_caller(entry);
     let (kind, _cluster_time, lifetime_ms): (u32, u64, u64) = codec::decode(body).ok()?;
-    (kind == OPEN_SESSION_KIND).then_some(Duration::from_millis(lifetime_ms))
+    (kind == OPEN_SESSION_TAG).then_some(Duration::from_millis(lifetime_ms))
 }
 
 #[cfg(test)]
@@ -395,9 +411,9 @@ mod tests {
     /// has the time `ends`.
     fn log(ends: Duration) -> Leases {
         let mut leases = Leases::default();
-        let state = Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(1)));
-        leases.advance_time(SESSION, &state, LEASES, 0);
-        leases.open_or_terminate(SESSION, &state, LEASES);
+        let open_entry = Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(1)));
+        leases.advance_time(SESSION, &open_entry, LEASES, 0);
+        leases.open_or_terminate(SESSION, &open_entry, LEASES);
         let ticket = Ticket { session: SESSION, number: 1, oldest: 1 };
         let renewal = Proposal::Once { ticket, command: Bytes::new() }.seal(at(seconds(2)));
         assert_eq!(leases.advance_time(LogIndex::new(3), &renewal, LEASES, 0), []);

@@ -20,13 +20,13 @@ const HEARTBEATS_WITHOUT_FETCH_MAX: u64 = 25;
 /// Remembers the connections of each node.
 #[derive(Default)]
 pub struct Links {
-    nodes: SortedMap<u64, NodeLinks>,
+    nodes: SortedMap<u64, NodeState>,
     /// Whether a forced recovery has lost nodes. The survivor sends those only its lineage, so any message then counts as a hello.
-    pub(super) has_lost_nodes: bool,
+    pub(super) is_after_forced_recovery: bool,
 }
 
 #[derive(Default)]
-struct NodeLinks {
+struct NodeState {
     links: SortedMap<PeerName, Link>,
     /// Addresses that were sent no hello yet, with the number of writes since their links came up.
     awaiting_hello: SortedMap<PeerName, u64>,
@@ -39,7 +39,7 @@ struct NodeLinks {
     /// Whether the last step has applied an entry. The node's watchers then get an answer, even an empty one.
     has_just_applied: bool,
     /// Applied index at the end of the last step.
-    applied: LogIndex,
+    applied_index: LogIndex,
     /// Number of heartbeats to the controller since the last fetch, while a fetch was due.
     heartbeats_since_fetch: u64,
 }
@@ -51,14 +51,14 @@ struct Link {
     is_up: bool,
 }
 
-impl NodeLinks {
+impl NodeState {
     /// Returns whether a long poll for metadata changes has waited since an earlier step, and nothing was applied meanwhile.
-    fn is_idle_poll(&self, id: RequestId, applied: LogIndex) -> bool {
-        applied == self.applied && !self.has_just_applied && !self.step_requests.contains(&id)
+    fn has_poll_waited_idle(&self, id: RequestId, applied_index: LogIndex) -> bool {
+        applied_index == self.applied_index && !self.has_just_applied && !self.step_requests.contains(&id)
     }
 
     /// Checks whether there have been links to `node`, and all of them are down.
-    fn has_lost(&self, node: NodeId) -> bool {
+    fn is_disconnected_from(&self, node: NodeId) -> bool {
         let links = || self.links.values().filter(|link| link.peer == node);
         links().next().is_some() && links().all(|link| !link.is_up)
     }
@@ -73,36 +73,39 @@ impl Links {
     /// Checks an input of `node`. `is_member` tells whether its disk belongs to a cluster.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no link")]
     pub fn on_input(&mut self, node: u64, input: &Input, is_member: impl FnOnce() -> bool) -> Verdict {
-        let state = self.nodes.entry(node).or_default();
+        let node_state = self.nodes.entry(node).or_default();
         match input {
-            Input::Link { name, state: LinkState::Up { node: peer } } => {
-                state.requests_since_link_change.clear();
+            Input::Link { name: address, state: LinkState::Up { node: peer } } => {
+                node_state.requests_since_link_change.clear();
                 let link = Link { peer: *peer, is_up: true };
-                let previous = state.links.insert(name.clone(), link);
+                let previous = node_state.links.insert(address.clone(), link);
                 let is_new = previous != Some(link);
                 if is_new && peer.value() != node && is_member() {
-                    state.awaiting_hello.insert(name.clone(), 0);
+                    node_state.awaiting_hello.insert(address.clone(), 0);
                 }
             }
-            Input::Link { name, .. } => {
-                state.requests_since_link_change.clear();
-                state.links.entry(name.clone()).and_modify(|link| link.is_up = false);
-                state.awaiting_hello.remove(name);
+            Input::Link { name: address, .. } => {
+                node_state.requests_since_link_change.clear();
+                node_state.links.entry(address.clone()).and_modify(|link| link.is_up = false);
+                node_state.awaiting_hello.remove(address);
             }
             Input::Request { id, .. } => {
-                state.requests_since_link_change.insert(*id);
-                state.step_requests.insert(*id);
+                node_state.requests_since_link_change.insert(*id);
+                node_state.step_requests.insert(*id);
             }
             Input::Written(_) => {
-                for write_count in state.awaiting_hello.values_mut() {
+                for write_count in node_state.awaiting_hello.values_mut() {
                     *write_count += 1;
                 }
-                if let Some((name, _)) = state
+                if let Some((address, _)) = node_state
                     .awaiting_hello
                     .iter()
                     .find(|(_, write_count)| **write_count > WRITES_BEFORE_HELLO_MAX)
                 {
-                    return broken(Rule::Formation, format!("node {node} does not greet the node at {name}"));
+                    return broken(
+                        Rule::Formation,
+                        format!("node {node} does not greet the node at {address}"),
+                    );
                 }
             }
             _ => {}
@@ -113,32 +116,38 @@ impl Links {
     /// Checks an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no link")]
     pub fn on_output(&mut self, node: u64, output: &Output) -> Verdict {
-        let state = self.nodes.entry(node).or_default();
+        let node_state = self.nodes.entry(node).or_default();
         match output {
-            Output::Send { to: Peer::Address(name), message }
-                if matches!(message, Message::Formation(_)) || self.has_lost_nodes =>
+            Output::Send { to: Peer::Address(address), message }
+                if matches!(message, Message::Formation(_)) || self.is_after_forced_recovery =>
             {
-                state.awaiting_hello.remove(name);
+                node_state.awaiting_hello.remove(address);
             }
             Output::Send { message: Message::Records(io::Message::Fetch(_)), .. } => {
-                state.heartbeats_since_fetch = 0
+                node_state.heartbeats_since_fetch = 0
             }
-            Output::Send { message: Message::Beat(_), .. } => state.heartbeats_since_fetch += 1,
-            Output::HangUp(name) => {
-                state.links.remove(name);
-                state.awaiting_hello.remove(name);
+            Output::Send { message: Message::Beat(_), .. } => node_state.heartbeats_since_fetch += 1,
+            Output::HangUp(address) => {
+                node_state.links.remove(address);
+                node_state.awaiting_hello.remove(address);
             }
-            Output::Event(Event::Standing(soft_state)) => state.is_leaderless = soft_state.leader.is_none(),
+            Output::Event(Event::Standing(soft_state)) => {
+                node_state.is_leaderless = soft_state.leader.is_none()
+            }
             Output::Reply {
                 id,
                 reply: Reply::Rejected(Rejection::NotLeader { leader: Some(leader), .. }),
-            } if state.requests_since_link_change.contains(id) && state.has_lost(*leader) => {
+            } if node_state.requests_since_link_change.contains(id)
+                && node_state.is_disconnected_from(*leader) =>
+            {
                 let description =
                     format!("node {node} redirects a client to node {leader}, which it has lost");
                 return broken(Rule::Clients, description);
             }
             Output::Reply { id, reply: Reply::Followed { commands, applied } }
-                if commands.is_empty() && state.is_leaderless && state.is_idle_poll(*id, *applied) =>
+                if commands.is_empty()
+                    && node_state.is_leaderless
+                    && node_state.has_poll_waited_idle(*id, *applied) =>
             {
                 let description =
                     format!("node {node} has no leader, and reports that the metadata is unchanged");
@@ -151,11 +160,11 @@ impl Links {
 
     /// Checks that a follower keeps fetching, even without space for records: it must learn what retention has deleted.
     pub fn check_fetching(&mut self, node: u64, is_following: impl FnOnce() -> bool) -> Verdict {
-        let state = self.nodes.entry(node).or_default();
-        if state.heartbeats_since_fetch > 0 && !is_following() {
-            state.heartbeats_since_fetch = 0;
+        let node_state = self.nodes.entry(node).or_default();
+        if node_state.heartbeats_since_fetch > 0 && !is_following() {
+            node_state.heartbeats_since_fetch = 0;
         }
-        match state.heartbeats_since_fetch {
+        match node_state.heartbeats_since_fetch {
             ..=HEARTBEATS_WITHOUT_FETCH_MAX => Ok(()),
             heartbeats => broken(
                 Rule::Records,
@@ -165,14 +174,14 @@ impl Links {
     }
 
     /// Records that a step of `node` has ended, with this applied index. If it `has_more_work`, answers may still be queued.
-    pub fn on_step_end(&mut self, node: u64, applied: LogIndex, has_more_work: bool) {
-        let state = self.nodes.entry(node).or_default();
-        let has_applied = state.applied != applied;
-        state.applied = applied;
-        state.has_just_applied = has_applied || (has_more_work && state.has_just_applied);
-        state.requests_since_link_change.clear();
+    pub fn on_step_end(&mut self, node: u64, applied_index: LogIndex, has_more_work: bool) {
+        let node_state = self.nodes.entry(node).or_default();
+        let has_applied = node_state.applied_index != applied_index;
+        node_state.applied_index = applied_index;
+        node_state.has_just_applied = has_applied || (has_more_work && node_state.has_just_applied);
+        node_state.requests_since_link_change.clear();
         if !has_more_work {
-            state.step_requests.clear();
+            node_state.step_requests.clear();
         }
     }
 }

@@ -19,9 +19,9 @@ pub struct LogMatching {
     /// The durable log of each node.
     logs: SortedMap<u64, HashedLog>,
     /// The log prefix that ends at each position.
-    prefixes: SortedMap<Position, FirstWrite>,
+    first_writes: SortedMap<Position, FirstWrite>,
     /// Membership changes that any node has written.
-    changes: SortedMap<Position, Change>,
+    membership_changes: SortedMap<Position, Change>,
 }
 
 /// The hash of a log prefix, and the first node that has written it.
@@ -35,7 +35,7 @@ struct FirstWrite {
 #[derive(Default)]
 struct HashedLog {
     /// Index of the snapshot.
-    start: u64,
+    snapshot_index: u64,
     /// Prefix of the snapshot, followed by one prefix per entry.
     prefixes: Vec<Prefix>,
 }
@@ -53,30 +53,30 @@ impl LogMatching {
     /// Records the log that `node` started with.
     pub fn on_start(&mut self, node: u64, durable: &Durable) -> Verdict {
         self.logs.insert(node, HashedLog::default());
-        self.append(node, durable.snapshot.as_ref(), &durable.entries)
+        self.check_write(node, durable.snapshot.as_ref(), &durable.entries)
     }
 
     /// Checks a batch that is durable on `node`.
     pub fn on_written(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
-        self.append(node, batch.snapshot.as_ref(), &batch.entries)
+        self.check_write(node, batch.snapshot.as_ref(), &batch.entries)
     }
 
-    fn append(&mut self, node: u64, snapshot: Option<&Snapshot>, entries: &[Entry]) -> Verdict {
+    fn check_write(&mut self, node: u64, snapshot: Option<&Snapshot>, entries: &[Entry]) -> Verdict {
         let log = self.logs.entry(node).or_default();
         if let Some(snapshot) = snapshot {
             // A snapshot gets the hash of the log prefix that it replaces, if any node has written that prefix.
-            let known_hash = self.prefixes.get(&snapshot.at).map(|first_write| first_write.hash);
-            log.restart_at(snapshot, known_hash);
+            let known_hash = self.first_writes.get(&snapshot.at).map(|first_write| first_write.hash);
+            log.reset_to(snapshot, known_hash);
         }
         for entry in entries {
             if let Content::Change(change) = &entry.content {
-                self.changes.insert(entry.at, change.clone());
+                self.membership_changes.insert(entry.at, change.clone());
             }
             let Some(hash) = log.append(entry) else {
                 return broken(Rule::LogMatching, format!("node {node} writes {:?} after a gap", entry.at));
             };
             let FirstWrite { node: first_node, hash: first_hash } =
-                *self.prefixes.entry(entry.at).or_insert(FirstWrite { node, hash });
+                *self.first_writes.entry(entry.at).or_insert(FirstWrite { node, hash });
             if hash != first_hash {
                 let description =
                     format!("the logs of nodes {first_node} and {node} differ up to {:?}", entry.at);
@@ -90,34 +90,34 @@ impl LogMatching {
     pub fn prefixes_of(&self, durable: &Durable) -> Vec<(LogIndex, Prefix)> {
         let Some(snapshot) = &durable.snapshot else { return Vec::new() };
         let mut log = HashedLog::default();
-        log.restart_at(snapshot, self.prefixes.get(&snapshot.at).map(|first_write| first_write.hash));
+        log.reset_to(snapshot, self.first_writes.get(&snapshot.at).map(|first_write| first_write.hash));
         for entry in durable.entries.iter() {
             log.append(entry);
         }
-        let indexes = (log.start..).map(LogIndex::new);
+        let indexes = (log.snapshot_index..).map(LogIndex::new);
         indexes.zip(log.prefixes).collect()
     }
 
     /// Returns the membership change at this position, if there is one.
-    pub fn change(&self, at: Position) -> Option<&Change> {
-        self.changes.get(&at)
+    pub fn membership_change(&self, at: Position) -> Option<&Change> {
+        self.membership_changes.get(&at)
     }
 
     /// Returns the index at which the log of `node` begins: its birth or a snapshot.
     pub fn first_index(&self, node: u64) -> LogIndex {
-        LogIndex::new(self.logs.get(&node).map_or(0, |log| log.start))
+        LogIndex::new(self.logs.get(&node).map_or(0, |log| log.snapshot_index))
     }
 
     /// Returns the log prefix of `node` up to an index.
     pub fn prefix(&self, node: u64, index: LogIndex) -> Option<Prefix> {
         let log = self.logs.get(&node)?;
-        log.prefixes.get(log.position(index)?).copied()
+        log.prefixes.get(log.offset_of(index)?).copied()
     }
 }
 
 impl HashedLog {
-    fn restart_at(&mut self, snapshot: &Snapshot, known_hash: Option<u64>) {
-        self.start = snapshot.at.index.value();
+    fn reset_to(&mut self, snapshot: &Snapshot, known_hash: Option<u64>) {
+        self.snapshot_index = snapshot.at.index.value();
         let term = snapshot.at.term;
         let hash = known_hash.unwrap_or_else(|| xxh3_64_with_seed(&snapshot.state, term.value()));
         self.prefixes = vec![Prefix { term, hash }];
@@ -125,20 +125,20 @@ impl HashedLog {
 
     /// Adds an entry and removes the entries from its index on. Returns the hash of the new prefix, or `None` if the entry leaves a gap.
     fn append(&mut self, entry: &Entry) -> Option<u64> {
-        let position = self.position(entry.at.index)?;
-        let previous_prefix = self.prefixes.get(position.checked_sub(1)?)?;
+        let offset = self.offset_of(entry.at.index)?;
+        let previous_prefix = self.prefixes.get(offset.checked_sub(1)?)?;
         let hash = xxh3_64_with_seed(
             &codec::encode(&entry.content),
             previous_prefix.hash ^ entry.at.term.value().rotate_left(32),
         );
-        self.prefixes.truncate(position);
+        self.prefixes.truncate(offset);
         self.prefixes.push(Prefix { term: entry.at.term, hash });
         Some(hash)
     }
 
     /// Returns the position of a log index in `prefixes`, or `None` if it is before the snapshot.
-    fn position(&self, index: LogIndex) -> Option<usize> {
-        usize::try_from(index.value().checked_sub(self.start)?).ok()
+    fn offset_of(&self, index: LogIndex) -> Option<usize> {
+        usize::try_from(index.value().checked_sub(self.snapshot_index)?).ok()
     }
 }
 

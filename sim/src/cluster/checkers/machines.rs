@@ -28,20 +28,20 @@ const OVERTAKING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Remembers the last step of each node.
 #[derive(Default)]
-pub struct Machines {
+pub struct StateMachines {
     /// Apply lag from which a leader appends no command: the longest election timeout. `None` if that is not known.
     apply_lag_max: Option<Duration>,
-    nodes: SortedMap<u64, Process>,
+    processes: SortedMap<u64, Process>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Process {
     /// End of the log after the previous step, if no admitted command waited to be appended.
-    last_index: Option<LogIndex>,
+    previous_last_index: Option<LogIndex>,
     /// Index of a command that the node has appended and sent in this step.
-    appended_index: Option<LogIndex>,
+    sent_command_index: Option<LogIndex>,
     /// The last timers that the node has written to its log.
-    burst: Option<TimerBurst>,
+    latest_burst: Option<TimerBurst>,
     /// The burst before `burst`, if that one began in this step.
     previous_burst: Option<TimerBurst>,
     /// The last command that the node has written in this step, with its cluster time.
@@ -57,7 +57,7 @@ struct Process {
 #[derive(Clone, Copy)]
 struct TimerBurst {
     /// Position of the last entry.
-    last: Position,
+    last_entry_at: Position,
     time: Option<ClusterTime>,
     entry_count: u64,
 }
@@ -70,7 +70,7 @@ struct OverdueTimer {
     /// Number of commands that have overtaken the timer.
     overtaking_count: u64,
     /// The last command that `overtaking_count` includes.
-    last: WrittenCommand,
+    last_overtaking: WrittenCommand,
 }
 
 #[derive(Clone, Copy)]
@@ -79,27 +79,28 @@ struct WrittenCommand {
     time: Duration,
 }
 
-impl Machines {
+impl StateMachines {
     /// Creates the checker for nodes with this longest election timeout.
-    pub fn new(election_max: Duration) -> Machines {
-        Machines { apply_lag_max: Some(election_max), nodes: SortedMap::new() }
+    pub fn new(election_timeout_max: Duration) -> StateMachines {
+        StateMachines { apply_lag_max: Some(election_timeout_max), processes: SortedMap::new() }
     }
 
     /// Records that a process of `node` started.
     pub fn on_start(&mut self, node: u64) {
-        self.nodes.remove(&node);
+        self.processes.remove(&node);
     }
 
     /// Records an output of `node`.
     pub fn on_output(&mut self, node: u64, output: &Output) {
-        let process = self.nodes.entry(node).or_default();
+        let process = self.processes.entry(node).or_default();
         if let Output::Send {
             message: Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. }),
             ..
         } = output
         {
-            let is_new = |entry: &&Entry| process.last_index.is_some_and(|last| entry.at.index > last);
-            process.appended_index =
+            let is_new =
+                |entry: &&Entry| process.previous_last_index.is_some_and(|last| entry.at.index > last);
+            process.sent_command_index =
                 entries.iter().filter(is_new).find(|entry| is_command(entry)).map(|entry| entry.at.index);
         } else if let Output::Write(batch) = output {
             for entry in &batch.entries {
@@ -117,8 +118,8 @@ impl Machines {
         running_node: &Node<Recorded<M>>,
         local_time: Instant,
     ) -> Verdict {
-        let process = self.nodes.entry(node).or_default();
-        process.last_index = match running_node.indexes() {
+        let process = self.processes.entry(node).or_default();
+        process.previous_last_index = match running_node.indexes() {
             Some(indexes) if running_node.commands_waiting() == 0 => Some(indexes.last),
             Some(_) | None => None,
         };
@@ -133,8 +134,8 @@ impl Machines {
             }
         }
         process.check_timer_burst(node, running_node)?;
-        process.check_overdue(node, running_node)?;
-        let Some(index) = process.appended_index.take() else { return Ok(()) };
+        process.check_overdue_timer(node, running_node)?;
+        let Some(index) = process.sent_command_index.take() else { return Ok(()) };
         // The lag is checked only while the state machine has a task outstanding.
         if running_node.pending_task().is_none() {
             return Ok(());
@@ -167,7 +168,11 @@ impl Process {
     }
 
     /// Checks that a leader does not keep appending commands instead of a timer that it knows to be due.
-    fn check_overdue<M: StateMachine>(&mut self, node: u64, running_node: &Node<Recorded<M>>) -> Verdict {
+    fn check_overdue_timer<M: StateMachine>(
+        &mut self,
+        node: u64,
+        running_node: &Node<Recorded<M>>,
+    ) -> Verdict {
         let written_command = self.written_command.take();
         let fires_timers = running_node.standing().is_some_and(|soft_state| soft_state.role == Role::Leader)
             && running_node.metadata().feature_level() >= TIMERS;
@@ -186,11 +191,13 @@ impl Process {
         let overdue = self.overdue_timer.get_or_insert(OverdueTimer {
             deadline,
             overtaking_count: 1,
-            last: written_command,
+            last_overtaking: written_command,
         });
-        if overdue.last.index <= indexes.applied && overdue.last.time + OVERTAKING_INTERVAL <= time {
+        if overdue.last_overtaking.index <= indexes.applied
+            && overdue.last_overtaking.time + OVERTAKING_INTERVAL <= time
+        {
             overdue.overtaking_count += 1;
-            overdue.last = written_command;
+            overdue.last_overtaking = written_command;
         }
         if overdue.overtaking_count > OVERTAKING_COMMANDS_MAX {
             let description = format!("node {node} has not fired the timer for {deadline:?} by {time:?}");
@@ -200,12 +207,13 @@ impl Process {
     }
 
     fn record_timer(&mut self, at: Position, time: Option<ClusterTime>) {
-        match &mut self.burst {
-            Some(burst) if burst.last.term == at.term && burst.time == time => {
-                *burst = TimerBurst { last: at, time, entry_count: burst.entry_count + 1 }
+        match &mut self.latest_burst {
+            Some(burst) if burst.last_entry_at.term == at.term && burst.time == time => {
+                *burst = TimerBurst { last_entry_at: at, time, entry_count: burst.entry_count + 1 }
             }
             Some(_) | None => {
-                self.previous_burst = self.burst.replace(TimerBurst { last: at, time, entry_count: 1 })
+                self.previous_burst =
+                    self.latest_burst.replace(TimerBurst { last_entry_at: at, time, entry_count: 1 })
             }
         }
     }
@@ -215,10 +223,10 @@ impl Process {
         let Some(previous_burst) = self.previous_burst.take() else { return Ok(()) };
         let Some(soft_state) = running_node.standing() else { return Ok(()) };
         let Some(indexes) = running_node.indexes() else { return Ok(()) };
-        if soft_state.role != Role::Leader || previous_burst.last.term != soft_state.term {
+        if soft_state.role != Role::Leader || previous_burst.last_entry_at.term != soft_state.term {
             return Ok(());
         }
-        if let Some(burst) = self.burst
+        if let Some(burst) = self.latest_burst
             && burst.entry_count > 2 * previous_burst.entry_count
         {
             let description = format!(
@@ -227,10 +235,10 @@ impl Process {
             );
             return broken(Rule::Resources, description);
         }
-        if previous_burst.last.index > indexes.applied {
+        if previous_burst.last_entry_at.index > indexes.applied {
             let description = format!(
                 "node {node} appends a timer before it has applied the one at {}",
-                previous_burst.last.index
+                previous_burst.last_entry_at.index
             );
             return broken(Rule::Resources, description);
         }

@@ -16,7 +16,7 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct MetadataRules {
     /// The metadata after the command at each index.
-    first_states: SortedMap<LogIndex, FirstState>,
+    first_hashes: SortedMap<LogIndex, FirstHash>,
     /// Leader in each leader epoch; `None` for an epoch without a leader.
     leaders: SortedMap<(PartitionId, LeaderEpoch), Option<NodeId>>,
     /// Last epochs of each partition that each node had.
@@ -26,14 +26,14 @@ pub struct MetadataRules {
     /// Newest metadata of any node, and the index of its last command.
     newest: Option<(LogIndex, Metadata)>,
     /// Hash of the metadata of each running node.
-    hashes: SortedMap<u64, u64>,
+    current_hashes: SortedMap<u64, u64>,
     /// Whether the cluster continues with one node whose metadata was not checked yet.
     is_recovering: bool,
 }
 
 /// The hash of the metadata at an index, and the first node that had it.
 #[derive(Clone, Copy)]
-struct FirstState {
+struct FirstHash {
     hash: u64,
     node: u64,
 }
@@ -43,46 +43,46 @@ impl MetadataRules {
     pub fn on_start(&mut self, node: u64) {
         self.epochs.retain(|(owner, _), _| *owner != node);
         self.unchecked_changes.remove(&node);
-        self.hashes.remove(&node);
+        self.current_hashes.remove(&node);
     }
 
     /// Records that the cluster continues with one node, which has the committed log up to `common_prefix_end`.
     pub fn on_recovery(&mut self, common_prefix_end: LogIndex) {
-        self.first_states.split_off(&common_prefix_end.next());
+        self.first_hashes.split_off(&common_prefix_end.next());
         self.epochs.clear();
         self.unchecked_changes.clear();
-        self.hashes.clear();
+        self.current_hashes.clear();
         self.newest = None;
         self.is_recovering = true;
     }
 
     /// Records that `node` has applied the command at this index, or has installed a snapshot of it.
-    pub fn on_change(&mut self, node: u64, at: LogIndex) {
-        self.unchecked_changes.insert(node, at);
+    pub fn on_change(&mut self, node: u64, index: LogIndex) {
+        self.unchecked_changes.insert(node, index);
     }
 
     /// Checks the metadata of `node`. Also returns whether it has changed since the last check.
     pub fn on_drained(&mut self, node: u64, metadata: &Metadata) -> (Verdict, bool) {
-        let Some(at) = self.unchecked_changes.remove(&node) else { return (Ok(()), false) };
+        let Some(index) = self.unchecked_changes.remove(&node) else { return (Ok(()), false) };
         let hash = xxh3_64(&codec::encode(metadata));
-        self.hashes.insert(node, hash);
+        self.current_hashes.insert(node, hash);
         if self.is_recovering {
             self.is_recovering = false;
             // Partitions that the node does not know are gone. A topic that grows again assigns the same partition
             // numbers again.
             self.leaders.retain(|(id, _), _| metadata.partition(*id).is_some());
         }
-        let verdict = self.check(node, at, hash, metadata);
-        if self.newest.as_ref().is_none_or(|(newest_index, _)| *newest_index < at) {
-            self.newest = Some((at, metadata.clone()));
+        let verdict = self.check(node, index, hash, metadata);
+        if self.newest.as_ref().is_none_or(|(newest_index, _)| *newest_index < index) {
+            self.newest = Some((index, metadata.clone()));
         }
         (verdict, true)
     }
 
-    fn check(&mut self, node: u64, at: LogIndex, hash: u64, metadata: &Metadata) -> Verdict {
+    fn check(&mut self, node: u64, index: LogIndex, hash: u64, metadata: &Metadata) -> Verdict {
         let violation =
-            |description: String| broken(Rule::Metadata, format!("node {node} at {at}: {description}"));
-        let first = *self.first_states.entry(at).or_insert(FirstState { hash, node });
+            |description: String| broken(Rule::Metadata, format!("node {node} at {index}: {description}"));
+        let first = *self.first_hashes.entry(index).or_insert(FirstHash { hash, node });
         if first.hash != hash {
             return violation(format!("its metadata is not that of node {} at the same index", first.node));
         }
@@ -122,7 +122,7 @@ impl MetadataRules {
 
     /// Checks whether the run waits for a placement plan that cannot proceed: a plan is active or needed, while some node is not
     /// active or a partition that is being reassigned has no leader.
-    pub(crate) fn awaits_plan(&self, removed: &BTreeSet<u64>) -> bool {
+    pub(crate) fn has_blocked_plan(&self, removed_nodes: &BTreeSet<u64>) -> bool {
         let Some(metadata) = self.newest() else { return false };
         if metadata.last_plan().is_none() {
             return false;
@@ -134,29 +134,29 @@ impl MetadataRules {
         if !lacks_node && !lacks_leader {
             return false;
         }
-        metadata.plan().is_some() || undrained_partition(metadata, removed).is_some()
+        metadata.plan().is_some() || describe_undrained_partition(metadata, removed_nodes).is_some()
     }
 
-    /// Returns a description of what is missing at the end of the run. `running` are the running nodes.
-    pub fn unsettled(
+    /// Returns a description of what is missing at the end of the run. `running_nodes` are the running nodes.
+    pub fn describe_unsettled(
         &self,
-        running: &BTreeSet<u64>,
-        removed: impl IntoIterator<Item = u64>,
+        running_nodes: &BTreeSet<u64>,
+        removed_nodes: impl IntoIterator<Item = u64>,
     ) -> Option<String> {
         let Some((newest_index, metadata)) = &self.newest else {
             return Some("no node has begun a session".to_owned());
         };
         let hash = xxh3_64(&codec::encode(metadata));
-        if let Some(node) = running.iter().find(|node| self.hashes.get(node) != Some(&hash)) {
+        if let Some(node) = running_nodes.iter().find(|node| self.current_hashes.get(node) != Some(&hash)) {
             return Some(format!("node {node} has not the metadata of {newest_index}"));
         }
         let state_of =
             |node: u64| NodeId::new(node).and_then(|node| metadata.node(node)).map(|record| record.state);
-        if let Some(node) = running.iter().find(|node| state_of(**node) != Some(NodeState::Active)) {
+        if let Some(node) = running_nodes.iter().find(|node| state_of(**node) != Some(NodeState::Active)) {
             return Some(format!("node {node} is {:?}, and there", state_of(*node)));
         }
-        let removed: BTreeSet<u64> = removed.into_iter().collect();
-        if let Some(node) = removed.iter().find(|node| state_of(**node) == Some(NodeState::Active)) {
+        let removed_nodes: BTreeSet<u64> = removed_nodes.into_iter().collect();
+        if let Some(node) = removed_nodes.iter().find(|node| state_of(**node) == Some(NodeState::Active)) {
             return Some(format!("node {node} is active, and was removed"));
         }
         if let Some(plan) = metadata.plan() {
@@ -172,7 +172,7 @@ impl MetadataRules {
                 plan.id
             ));
         }
-        if let Some(description) = undrained_partition(metadata, &removed) {
+        if let Some(description) = describe_undrained_partition(metadata, &removed_nodes) {
             return Some(description);
         }
         let is_active = |node: &NodeId| state_of(node.value()) == Some(NodeState::Active);
@@ -199,12 +199,12 @@ impl MetadataRules {
 
 /// Returns a description of a partition that should have moved: it is still on a draining or removed node, although
 /// other nodes could take it.
-fn undrained_partition(metadata: &Metadata, removed: &BTreeSet<u64>) -> Option<String> {
+fn describe_undrained_partition(metadata: &Metadata, removed_nodes: &BTreeSet<u64>) -> Option<String> {
     let accepts_replicas =
         |(_, record): &(NodeId, &NodeRecord)| record.state == NodeState::Active && !record.is_draining;
     let accepting_node_count = metadata.nodes().filter(accepts_replicas).count();
     let is_leaving =
-        |(node, record): &(NodeId, &NodeRecord)| record.is_draining || removed.contains(&node.value());
+        |(node, record): &(NodeId, &NodeRecord)| record.is_draining || removed_nodes.contains(&node.value());
     for (node, _) in metadata.nodes().filter(is_leaving) {
         let could_move = |id: &PartitionId| {
             let min_in_sync = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
@@ -355,15 +355,15 @@ pub(super) mod tests {
     fn metadata_converges_with_all_nodes_active_and_no_reassignments() {
         let (at, state) = metadata();
         let mut rules = MetadataRules::default();
-        assert!(rules.unsettled(&BTreeSet::from([1]), []).is_some(), "nothing was ever seen");
+        assert!(rules.describe_unsettled(&BTreeSet::from([1]), []).is_some(), "nothing was ever seen");
         for node in 1..=3 {
             rules.on_change(node, at);
             assert_eq!(rules.on_drained(node, &state), (Ok(()), true));
         }
-        assert_eq!(rules.unsettled(&BTreeSet::from([1, 2, 3]), []), None);
-        assert!(rules.unsettled(&BTreeSet::from([1, 2, 4]), []).is_some(), "node 4 never came");
-        assert!(rules.unsettled(&BTreeSet::from([1, 2]), [3]).is_some(), "node 3 was removed");
+        assert_eq!(rules.describe_unsettled(&BTreeSet::from([1, 2, 3]), []), None);
+        assert!(rules.describe_unsettled(&BTreeSet::from([1, 2, 4]), []).is_some(), "node 4 never came");
+        assert!(rules.describe_unsettled(&BTreeSet::from([1, 2]), [3]).is_some(), "node 3 was removed");
         rules.on_start(2);
-        assert!(rules.unsettled(&BTreeSet::from([1, 2, 3]), []).is_some(), "node 2 has only begun");
+        assert!(rules.describe_unsettled(&BTreeSet::from([1, 2, 3]), []).is_some(), "node 2 has only begun");
     }
 }

@@ -131,7 +131,7 @@ use self::forwards::Forwards;
 use self::groups::Groups;
 use self::health::Health;
 use self::links::Links;
-use self::machines::Machines;
+use self::machines::StateMachines;
 pub(crate) use self::model::{Claim, State, When};
 use self::procedures::Procedures;
 use self::promises::Promises;
@@ -168,7 +168,7 @@ pub struct Checkers {
     metadata: MetadataRules,
     records: Records,
     /// Knows the nodes that belong to a second cluster.
-    clusters: OneCluster,
+    one_cluster: OneCluster,
     session_ids: SessionIds,
     fencing_tokens: FencingTokens,
     /// The checkers' own replica of the cluster state, built from the committed log.
@@ -197,7 +197,7 @@ pub struct Checkers {
     /// Checks the budgets of each step.
     steps: Steps,
     /// Checks how nodes cope with a slow or failing state machine.
-    machines: Machines,
+    state_machines: StateMachines,
     databases: Databases,
     /// Indexes at which a leader has appended the command that makes state machines fail.
     poison_indexes: BTreeSet<LogIndex>,
@@ -236,9 +236,9 @@ pub struct Checkers {
     /// Nodes whose disks may have lost or changed data without an error.
     damaged_nodes: BTreeSet<u64>,
     /// Whether each node considers its disk full.
-    is_disk_full: SortedMap<u64, bool>,
+    nodes_with_full_disk: SortedMap<u64, bool>,
     /// Nodes on whose disks a fault has corrupted partition records.
-    decayed_nodes: BTreeSet<u64>,
+    nodes_with_corrupt_records: BTreeSet<u64>,
     /// Description of damage that could be repaired, and is still there.
     unrepaired_damage: Option<String>,
     /// Nodes whose disks were emptied at least once.
@@ -313,16 +313,16 @@ impl Checkers {
 
     /// Counts a case for the coverage of a rule.
     pub fn count_check(&mut self, rule: Rule) {
-        self.count_all(rule, 1);
+        self.count_checks(rule, 1);
     }
 
-    fn count_if(&mut self, rule: Rule, applies: bool) {
+    fn count_check_if(&mut self, rule: Rule, applies: bool) {
         if applies {
             self.count_check(rule);
         }
     }
 
-    fn count_all(&mut self, rule: Rule, cases: u64) {
+    fn count_checks(&mut self, rule: Rule, cases: u64) {
         if !self.ignored_rules.contains(&rule) {
             self.tally.count_checks(rule, cases);
         }
@@ -356,7 +356,7 @@ impl Checkers {
     /// Excludes a node from most checks: it counts as damaged, and as a member of another cluster.
     pub fn ignore_node(&mut self, node: u64) {
         self.damaged_nodes.insert(node);
-        self.clusters.mark_foreign(node);
+        self.one_cluster.mark_foreign(node);
     }
 
     /// Checks whether a fault occurred that Raft does not tolerate (see [`Checkers::stop_checking`]).

@@ -14,7 +14,7 @@ impl Checkers {
         let Some(id) = NodeId::new(node) else { return };
         let Some(members) = machine.membership() else { return };
         let Some(indexes) = machine.indexes() else { return };
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return;
         }
         if machine.health().ready.is_err() {

@@ -18,7 +18,7 @@ use crate::cluster::scenario::conditions::Program;
 #[derive(Clone)]
 pub(crate) struct Accounts {
     /// First version of the application that has the ledger.
-    first_version: u16,
+    ledger_version_min: u16,
     pub(crate) ledger: Ledger<2>,
     /// The last command, with its index and its result.
     pub(crate) last: Option<(LogIndex, Command, u64)>,
@@ -28,26 +28,26 @@ pub(crate) struct Accounts {
 
 impl Accounts {
     pub(super) fn new(program: Program) -> Accounts {
-        let first_version = if program == Program::MapUpgrade { 2 } else { 1 };
-        Accounts { first_version, ledger: Ledger::default(), last: None, deadlines: BTreeSet::new() }
+        let ledger_version_min = if program == Program::MapUpgrade { 2 } else { 1 };
+        Accounts { ledger_version_min, ledger: Ledger::default(), last: None, deadlines: BTreeSet::new() }
     }
 
     /// Decodes a command, if it is for the ledger and the version in force has it.
-    pub(super) fn command_in(&self, executed: &Executed) -> Option<Command> {
+    pub(super) fn decode_command(&self, executed: &Executed) -> Option<Command> {
         let command_bytes = Ticket::unwrap(&executed.command)
             .map_or(&executed.command[..], |(_, command_bytes)| command_bytes);
         let (_, required_version, command): (u8, u16, Command) =
             codec::decode(command_bytes.strip_prefix(&own_command(&[])[..])?).ok()?;
-        (required_version.max(self.first_version) <= executed.version).then_some(command)
+        (required_version.max(self.ledger_version_min) <= executed.version).then_some(command)
     }
 
     /// Applies a command. Its cluster time is unknown if the model lacks its state.
-    pub(super) fn apply(&mut self, executed: &Executed, command: Command, time: Option<Duration>) {
-        if let Command::Alarm(millis) = &command
-            && let Some(time) = time
+    pub(super) fn apply(&mut self, executed: &Executed, command: Command, cluster_time: Option<Duration>) {
+        if let Command::Alarm(delay_ms) = &command
+            && let Some(cluster_time) = cluster_time
         {
-            self.deadlines = self.deadlines.split_off(&time);
-            self.deadlines.insert(time + Duration::from_millis(*millis));
+            self.deadlines = self.deadlines.split_off(&cluster_time);
+            self.deadlines.insert(cluster_time + Duration::from_millis(*delay_ms));
         }
         let mut context = Context::new(executed.index, FEATURE_LEVEL);
         context.version = executed.version;

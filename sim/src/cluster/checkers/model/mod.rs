@@ -44,9 +44,9 @@ pub(super) struct Model {
     /// Last index that was read.
     last_read_index: LogIndex,
     /// Cluster time at that index.
-    time: Duration,
+    cluster_time: Duration,
     /// The join tokens at that index; `None` once an entry is missing.
-    tokens: Option<Arc<Enrollment>>,
+    join_tokens: Option<Arc<Enrollment>>,
     /// The state after each entry.
     states: SortedMap<LogIndex, State>,
     /// Each claim, with the last index of the longest log when its call returned.
@@ -56,7 +56,7 @@ pub(super) struct Model {
 /// What the other checkers know after a committed entry.
 pub(super) struct Replayed<'a> {
     /// `None` while an earlier entry is missing.
-    pub(super) cluster: Option<&'a ClusterState>,
+    pub(super) cluster_state: Option<&'a ClusterState>,
     /// The entry's command and result, if it is about the metadata.
     pub(super) metadata_command: Option<&'a Ordered>,
     pub(super) members: &'a Membership,
@@ -66,13 +66,12 @@ pub(super) struct Replayed<'a> {
 impl Model {
     /// Creates the model of a log that continues after `base_index`. No token survives a recovery or a restore.
     pub(super) fn new(program: Program, base_index: LogIndex) -> Model {
-        let tokens = Some(Arc::default());
         Model {
             program,
             base_index,
             last_read_index: base_index,
-            time: Duration::ZERO,
-            tokens,
+            cluster_time: Duration::ZERO,
+            join_tokens: Some(Arc::default()),
             states: SortedMap::new(),
             claims: Vec::new(),
         }
@@ -90,25 +89,25 @@ impl Model {
             return Ok(());
         }
         if index != self.last_read_index.next() {
-            self.tokens = None;
+            self.join_tokens = None;
         }
         self.last_read_index = index;
         if let Some(command) = entry.command() {
-            self.time = self.time.max(time_in(command).unwrap_or_default().elapsed());
-            if let Some(tokens) = &mut self.tokens
+            self.cluster_time = self.cluster_time.max(time_in(command).unwrap_or_default().elapsed());
+            if let Some(tokens) = &mut self.join_tokens
                 && let Some(change) = tokens::change_in(command)
             {
-                Arc::make_mut(tokens).apply(self.time, change);
+                Arc::make_mut(tokens).apply(self.cluster_time, change);
             }
         }
-        let Some(cluster) = replayed.cluster else { return Ok(()) };
+        let Some(cluster_state) = replayed.cluster_state else { return Ok(()) };
         let (mut state, verdict) = match self.states.last_key_value() {
             Some((previous_index, previous)) if previous_index.next() == index => {
-                previous.successor(entry, cluster, replayed.metadata_command)
+                previous.successor(entry, cluster_state, replayed.metadata_command)
             }
-            Some(_) | None => (State::first(entry, cluster, replayed.metadata_command), Ok(())),
+            Some(_) | None => (State::first(entry, cluster_state, replayed.metadata_command), Ok(())),
         };
-        state.tokens.clone_from(&self.tokens);
+        state.tokens.clone_from(&self.join_tokens);
         state.copy_derived_parts(replayed.members, replayed.coordination);
         self.states.insert(index, state);
         verdict
@@ -134,10 +133,10 @@ impl Model {
         let mut commands = commands.in_order().peekable();
         for (index, state) in &mut self.states {
             while let Some(executed) = commands.next_if(|executed| executed.index <= *index) {
-                if let Some(command) = accounts.command_in(executed) {
+                if let Some(command) = accounts.decode_command(executed) {
                     // The cluster time of a command is known only if the model has the state at its index.
-                    let time = (executed.index == *index).then_some(state.time);
-                    Arc::make_mut(&mut accounts).apply(executed, command, time);
+                    let cluster_time = (executed.index == *index).then_some(state.time);
+                    Arc::make_mut(&mut accounts).apply(executed, command, cluster_time);
                 }
             }
             state.accounts = Some(Arc::clone(&accounts));
@@ -213,9 +212,13 @@ mod tests {
     /// Does the same in a branch that has only the entries after `base`.
     fn is_accepted_after(base: LogIndex, when: When, last: u64) -> Option<bool> {
         let mut model = Model::new(Program::Map, base);
-        let cluster = Some(&ClusterState::default());
-        let replayed =
-            Replayed { cluster, metadata_command: None, members: &Membership::default(), coordination: None };
+        let cluster_state = Some(&ClusterState::default());
+        let replayed = Replayed {
+            cluster_state,
+            metadata_command: None,
+            members: &Membership::default(),
+            coordination: None,
+        };
         for index in [2, 3, 4, 5, 7] {
             model.on_commit(entry(index, 2, ""), &replayed).unwrap();
         }

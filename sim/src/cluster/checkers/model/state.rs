@@ -45,15 +45,19 @@ pub(crate) struct State {
 
 impl State {
     /// Creates a state whose predecessor is unknown.
-    pub(super) fn first(entry: Entry, cluster: &ClusterState, ordered: Option<&Ordered>) -> State {
+    pub(super) fn first(
+        entry: Entry,
+        cluster_state: &ClusterState,
+        metadata_command: Option<&Ordered>,
+    ) -> State {
         State {
             entry,
-            ordered: ordered.cloned().map(Arc::new),
-            time: cluster.time().elapsed(),
+            ordered: metadata_command.cloned().map(Arc::new),
+            time: cluster_state.time().elapsed(),
             members: Arc::default(),
-            metadata: Arc::new(cluster.metadata().clone()),
-            policy: Arc::new(cluster.policy().clone()),
-            topics: Arc::new(Topics::of(cluster.metadata())),
+            metadata: Arc::new(cluster_state.metadata().clone()),
+            policy: Arc::new(cluster_state.policy().clone()),
+            topics: Arc::new(Topics::of(cluster_state.metadata())),
             tokens: None,
             accounts: None,
             sessions: None,
@@ -66,19 +70,20 @@ impl State {
     pub(super) fn successor(
         &self,
         entry: Entry,
-        cluster: &ClusterState,
-        ordered: Option<&Ordered>,
+        cluster_state: &ClusterState,
+        metadata_command: Option<&Ordered>,
     ) -> (State, Verdict) {
-        let time = cluster.time().elapsed();
-        let mut next = State { entry, ordered: ordered.cloned().map(Arc::new), time, ..self.clone() };
-        if *next.policy != *cluster.policy() {
-            next.policy = Arc::new(cluster.policy().clone());
+        let time = cluster_state.time().elapsed();
+        let mut next =
+            State { entry, ordered: metadata_command.cloned().map(Arc::new), time, ..self.clone() };
+        if *next.policy != *cluster_state.policy() {
+            next.policy = Arc::new(cluster_state.policy().clone());
         }
-        let metadata = cluster.metadata();
-        let verdict = if let Some(ordered) = ordered {
-            Arc::make_mut(&mut next.topics).apply_command(ordered, metadata)
-        } else if let Some((topic, replicas)) = next.topics.factor_change(metadata) {
-            Arc::make_mut(&mut next.topics).apply_factor_change(topic, replicas, metadata)
+        let metadata = cluster_state.metadata();
+        let verdict = if let Some(metadata_command) = metadata_command {
+            Arc::make_mut(&mut next.topics).apply_command(metadata_command, metadata)
+        } else if let Some((topic, replication_factor)) = next.topics.factor_change(metadata) {
+            Arc::make_mut(&mut next.topics).apply_factor_change(topic, replication_factor, metadata)
         } else {
             return (next, Ok(()));
         };
@@ -92,7 +97,8 @@ impl State {
             self.members = Arc::new(members.clone());
         }
         let coordination = coordination.filter(|coordination| coordination.is_complete());
-        self.sessions = coordination.map(|part| reuse_if_equal(self.sessions.take(), part.sessions()));
+        self.sessions =
+            coordination.map(|part| reuse_if_equal(self.sessions.take(), part.session_lifetimes()));
         let transactions = coordination.map(Coordination::transactions);
         self.keys = transactions.map(|part| reuse_if_equal(self.keys.take(), part.keys().iter()));
         self.has_history = transactions.is_some_and(|part| part.first_transaction().is_some());

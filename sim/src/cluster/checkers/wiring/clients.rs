@@ -6,7 +6,7 @@ use crate::cluster::app::Application;
 use crate::cluster::app::history::History;
 use crate::cluster::checkers::coordination::{Coordination, Observation};
 use crate::cluster::checkers::exemptions::Exemption;
-use crate::cluster::checkers::linearizability::{linearizable, linearizable_around};
+use crate::cluster::checkers::linearizability::{linearizable, linearizable_across_loss};
 use crate::cluster::checkers::{Checkers, acknowledged, oracle};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::scenario::Scenario;
@@ -44,8 +44,8 @@ impl Checkers {
         marks: &mut Coverage,
     ) -> Result<(), Undecided> {
         let completed_count = history.counts().done;
-        self.count_all(Rule::Acknowledged, completed_count);
-        self.count_all(Rule::Oracle, completed_count);
+        self.count_checks(Rule::Acknowledged, completed_count);
+        self.count_checks(Rule::Oracle, completed_count);
         self.record_verdict(acknowledged::check(history, &self.applied_commands));
         self.record_verdict(oracle::check(app, history, &self.applied_commands));
         self.check_liveness(shape, history);
@@ -65,11 +65,11 @@ impl Checkers {
         }
         let verdict = match self.forced_recovery_at.map(|at| saturating_u64(at.as_nanos())) {
             None => linearizable(app, history)?,
-            Some(recovery_at_ns) => linearizable_around(app, history, recovery_at_ns, |operation| {
+            Some(recovery_at_ns) => linearizable_across_loss(app, history, recovery_at_ns, |operation| {
                 self.applied_commands.has_executed(operation)
             })?,
         };
-        self.count_all(Rule::Linearizability, completed_count);
+        self.count_checks(Rule::Linearizability, completed_count);
         self.record_verdict(verdict);
         Ok(())
     }
@@ -92,10 +92,10 @@ impl Checkers {
     /// Counts the checks and the exemptions that are known only at the end of a run.
     fn count_at_end(&mut self) {
         if let Some(coordination) = &self.coordination {
-            match coordination.checked_counts() {
+            match coordination.observation_counts_by_rule() {
                 Some(counts) => {
                     for (rule, cases) in counts {
-                        self.count_all(rule, cases);
+                        self.count_checks(rule, cases);
                     }
                 }
                 None => self.exempt(Exemption::IncompleteLog),

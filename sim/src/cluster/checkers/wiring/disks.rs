@@ -14,7 +14,7 @@ impl Checkers {
         self.wiped_nodes.insert(node);
         self.last_index_at_wipe = self.last_index;
         self.quarantined_nodes.remove(&node);
-        if !self.clusters.is_foreign(node) {
+        if !self.one_cluster.is_foreign(node) {
             self.damaged_nodes.remove(&node);
         }
         self.committed.on_disk_wiped(node);
@@ -37,14 +37,14 @@ impl Checkers {
     /// happen on a sound disk.
     pub fn on_start_after_quarantine(&mut self, node: u64) {
         if !self.damaged_nodes.contains(&node) && !self.awaiting_first_write.contains(&node) {
-            let (rule, description) = if self.decayed_nodes.contains(&node) {
+            let (rule, description) = if self.nodes_with_corrupt_records.contains(&node) {
                 (Rule::Repair, "quarantines its store, although only records are damaged")
             } else {
                 (Rule::Invariant, "takes a sound disk for a damaged one")
             };
             self.record_violation(rule, format!("node {node} {description}"));
         }
-        self.decayed_nodes.remove(&node);
+        self.nodes_with_corrupt_records.remove(&node);
         self.on_disk_wiped(node);
         self.awaiting_first_write.insert(node);
         self.quarantined_nodes.insert(node);
@@ -74,7 +74,7 @@ impl Checkers {
 
     /// Records that records of `node` have decayed.
     pub fn on_records_decayed(&mut self, node: u64) {
-        self.decayed_nodes.insert(node);
+        self.nodes_with_corrupt_records.insert(node);
     }
 
     /// Records damage that could be repaired and is still there, or that there is none. The run waits for the repair.
@@ -112,7 +112,7 @@ impl Checkers {
 
     /// Records that a process of `node` started with this durable state.
     pub fn on_start(&mut self, node: u64, durable: &Durable) {
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return;
         }
         if self.latest_leader.node == node {
@@ -122,7 +122,7 @@ impl Checkers {
         self.access.on_start(node);
         self.fencing_tokens.on_start(node);
         self.steps.on_start(node);
-        self.machines.on_start(node);
+        self.state_machines.on_start(node);
         self.compaction.on_start(node);
         self.links.on_start(node);
         self.cluster_time.on_start(node);
@@ -142,7 +142,7 @@ impl Checkers {
         let has_lost_everything = *durable == Durable::default() && self.durable_promises.is_member(node);
         let durability_verdict = self.durable_promises.on_start(node, durable);
         let stored_verdict = self.stored.on_start(node, durable, durability_verdict.is_ok());
-        self.count_if(Rule::Stored, durable.snapshot.is_some());
+        self.count_check_if(Rule::Stored, durable.snapshot.is_some());
         if durability_verdict.is_err() && self.damaged_nodes.contains(&node) && !has_lost_everything {
             // The store could not detect this: its newest blocks were misdirected or damaged.
             self.record_verdict(stored_verdict);
@@ -163,7 +163,7 @@ impl Checkers {
 
     /// Checks that no fault has damaged the disk of `node` or its records.
     fn has_sound_disk(&self, node: u64) -> bool {
-        !self.damaged_nodes.contains(&node) && !self.decayed_nodes.contains(&node)
+        !self.damaged_nodes.contains(&node) && !self.nodes_with_corrupt_records.contains(&node)
     }
 
     /// Checks that `node` repairs data only on a damaged disk.

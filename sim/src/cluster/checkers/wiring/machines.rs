@@ -19,7 +19,7 @@ const SNAPSHOT_SAMPLING: u64 = 4;
 impl Checkers {
     /// Checks the commands that `node` has applied.
     pub fn on_execute(&mut self, app: &impl Describe, node: u64, executed: &[Executed]) {
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return;
         }
         for command in executed {
@@ -34,7 +34,7 @@ impl Checkers {
 
     /// Checks the rules of the application on the state machine of `node`.
     pub fn check_application<A: Application>(&mut self, app: &A, node: u64, machine: &A::Machine) {
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return;
         }
         self.count_check(Rule::Application);
@@ -45,7 +45,7 @@ impl Checkers {
 
     /// Checks the ended sessions that the state machine of `node` has learned of.
     pub fn on_sessions_ended(&mut self, node: u64, session_ends: &[SessionEnd]) {
-        if !self.clusters.is_foreign(node)
+        if !self.one_cluster.is_foreign(node)
             && let Some(coordination) = &mut self.coordination
         {
             for end in session_ends.iter() {
@@ -119,7 +119,7 @@ impl Checkers {
     /// Records the calls that a node has made to a state machine on disk.
     pub(crate) fn record_database_calls<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
         let changes = process.state_machine().take_changes();
-        if !self.clusters.is_foreign(node) {
+        if !self.one_cluster.is_foreign(node) {
             self.databases.record_calls(node, &changes);
         }
     }
@@ -161,7 +161,7 @@ impl Checkers {
     pub fn check_database(&mut self, app: &impl Application, node: u64, contents: &Contents) {
         if self.divergence != InjectedDivergence::None {
             self.exempt(Exemption::UncheckedCopy);
-        } else if !self.has_stopped_checking && !self.clusters.is_foreign(node) {
+        } else if !self.has_stopped_checking && !self.one_cluster.is_foreign(node) {
             let verdict = self.databases.check(app, node, contents);
             self.record_check(Rule::Database, verdict);
         }

@@ -59,12 +59,12 @@ impl Checkers {
         if is_checked {
             self.ignored_rules.remove(&Rule::OneCluster);
         }
-        self.clusters.excuse_until(until);
+        self.one_cluster.excuse_until(until);
     }
 
     /// Checks that an initial member with a new disk has not bootstrapped again, even if no client has written to it yet.
     pub(crate) fn check_no_second_bootstrap(&mut self, node: u64) {
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             self.record_violation(
                 Rule::OneCluster,
                 format!("node {node} has founded a second cluster beside its first"),
@@ -117,7 +117,7 @@ impl Checkers {
             );
         }
         self.forced_recovery_at = Some(self.now);
-        self.links.has_lost_nodes = true;
+        self.links.is_after_forced_recovery = true;
         self.after_loss.on_recovery(self.last_index);
         self.groups.on_recovery();
         self.cluster_time = self.cluster_time.cleared();
@@ -137,7 +137,7 @@ impl Checkers {
     /// Records that `node` halts or refuses to start because the cluster uses a feature level that it does not
     /// support.
     pub fn on_outdated(&mut self, node: u64) {
-        let verdict = self.features.check_outdated(node);
+        let verdict = self.features.check_outdated_report(node);
         self.record_verdict(verdict);
     }
 

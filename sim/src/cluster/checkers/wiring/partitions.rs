@@ -12,14 +12,14 @@ use crate::kit::rule::Rule;
 impl Checkers {
     /// Checks the metadata of `node`. Returns whether it has changed.
     pub fn check_metadata(&mut self, node: u64, metadata: &Metadata) -> bool {
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return false;
         }
         let verdict = self.survivor.on_drained(node, metadata);
         self.record_verdict(verdict);
         let (verdict, has_changed) = self.metadata.on_drained(node, metadata);
         self.record_verdict(verdict);
-        self.count_if(Rule::Metadata, has_changed);
+        self.count_check_if(Rule::Metadata, has_changed);
         if has_changed
             && !self.ignored_rules.contains(&Rule::Records)
             && let Some(latest_metadata) = newest_metadata(&self.replayed_log, &self.metadata)
@@ -86,7 +86,7 @@ impl Checkers {
 
     /// Checks the replicas of `node`, if it has any.
     pub fn check_replicas(&mut self, node: u64, replicas: Option<&Replicas>, metadata: &Metadata) {
-        if !self.clusters.is_foreign(node)
+        if !self.one_cluster.is_foreign(node)
             && let Some(replicas) = replicas
         {
             let verdict = self.records.on_drained(node, replicas, metadata);
@@ -99,7 +99,7 @@ impl Checkers {
 
     /// Records the deletions of `node`, in a step after which its replicas are not checked.
     pub fn record_deletions(&mut self, node: u64, replicas: Option<&Replicas>) {
-        if !self.clusters.is_foreign(node)
+        if !self.one_cluster.is_foreign(node)
             && let Some(replicas) = replicas
         {
             self.records.record_starts(node, replicas);
@@ -108,7 +108,7 @@ impl Checkers {
 
     /// Checks the replicas of a node of an earlier release, which shows only these states.
     pub fn check_old_replicas(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) {
-        if !self.clusters.is_foreign(node) {
+        if !self.one_cluster.is_foreign(node) {
             let verdict = self.records.check_old_release(node, replicas);
             self.record_verdict(verdict);
         }

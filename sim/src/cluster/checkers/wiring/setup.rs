@@ -13,7 +13,7 @@ use crate::cluster::checkers::coordination::Coordination;
 use crate::cluster::checkers::disruption::Disruption;
 use crate::cluster::checkers::exemptions::Exemption;
 use crate::cluster::checkers::features::Features;
-use crate::cluster::checkers::machines::Machines;
+use crate::cluster::checkers::machines::StateMachines;
 use crate::cluster::checkers::recovery::Recovery;
 use crate::cluster::checkers::service::Service;
 use crate::cluster::checkers::state_machine_safety::StateMachineSafety;
@@ -48,7 +48,7 @@ impl Checkers {
             checkers.model = Some(model::Model::new(shape.program, BIRTH.index));
         }
         checkers.service = Service::of(scenario);
-        for exemption in Exemption::of_plan(scenario) {
+        for exemption in Exemption::of_scenario(scenario) {
             checkers.exempt(exemption);
         }
         checkers.disruption = Disruption::new(shape);
@@ -59,7 +59,7 @@ impl Checkers {
         }
         let limits = shape.limits();
         checkers.steps = Steps::new(limits.answer_bytes_per_turn, shape.offloads);
-        checkers.machines = Machines::new(Duration::from_millis(shape.election_max));
+        checkers.state_machines = StateMachines::new(Duration::from_millis(shape.election_max));
         checkers.compaction = Compaction::new(limits.retained_bytes);
         checkers.cluster_time = ClusterTime::new(Duration::from_millis(shape.election_min));
         if app.coordinates() && shape.uses_transactions() {

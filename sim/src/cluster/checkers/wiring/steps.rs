@@ -11,7 +11,7 @@ use crate::kit::rule::Rule;
 impl Checkers {
     /// Records the Raft state of `node` after each of its steps.
     pub fn on_step(&mut self, node: u64, soft_state: Option<SoftState>, indexes: Option<Indexes>) {
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return;
         }
         let Some(soft_state) = soft_state else { return };
@@ -48,7 +48,7 @@ impl Checkers {
         self.record_check(Rule::Resources, resources::check_outputs(node, output_count));
         let Some(soft_state) = soft_state else { return };
         let Some(indexes) = indexes else { return };
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return;
         }
         let verdict = self.monotone.on_drained(node, soft_state.term, indexes);
@@ -120,7 +120,7 @@ impl Checkers {
             self.on_metadata_change(&ordered.deltas);
         }
         if let Some(metadata) = self.replayed_log.metadata() {
-            self.health.record_factors(metadata, self.now);
+            self.health.record_replication_factors(metadata, self.now);
         }
         let verdict = self.procedures.check_members(self.committed.members(), self.now);
         self.record_verdict(verdict);
@@ -129,11 +129,11 @@ impl Checkers {
     /// Records committed changes of the metadata.
     fn on_metadata_change(&mut self, deltas: &[Delta]) {
         if !deltas.is_empty() {
-            self.health.placement_changed_at = self.now;
+            self.health.metadata_changed_at = self.now;
             self.service.on_placement(self.replayed_log.metadata(), self.now);
         }
         let changes_partition = deltas.iter().any(|delta| matches!(delta, Delta::Partition(_)));
-        self.count_if(Rule::CompleteCopies, changes_partition);
+        self.count_check_if(Rule::CompleteCopies, changes_partition);
     }
 
     /// Checks the work of one step of `node`.
@@ -143,7 +143,7 @@ impl Checkers {
 
     /// Checks the fencing token of a leader.
     pub fn check_token(&mut self, node: u64, token: Term) {
-        if !self.clusters.is_foreign(node) {
+        if !self.one_cluster.is_foreign(node) {
             let verdict = self.fencing_tokens.check_token(node, token);
             self.record_check(
                 Rule::FencingTokens,
@@ -155,9 +155,9 @@ impl Checkers {
     /// Checks that `node` was not elected while another node still has a lease for reads. `leases` has the nodes with one,
     /// and the terms of these leases.
     pub fn check_election_against_leases(&mut self, node: u64, term: Term, leases: &[(u64, Term)]) {
-        if !self.clusters.is_foreign(node) {
+        if !self.one_cluster.is_foreign(node) {
             let cluster_leases =
-                leases.iter().copied().filter(|(holder, _)| !self.clusters.is_foreign(*holder));
+                leases.iter().copied().filter(|(holder, _)| !self.one_cluster.is_foreign(*holder));
             let verdict = read_leases::check(node, term, &cluster_leases.collect::<Vec<_>>());
             self.record_verdict(verdict);
         }

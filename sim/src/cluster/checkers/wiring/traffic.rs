@@ -44,7 +44,7 @@ impl Checkers {
 
     /// Checks an input before `node` handles it.
     pub fn on_input(&mut self, node: u64, input: &Input) {
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return;
         }
         if let Input::Message { from, message } = input {
@@ -59,7 +59,7 @@ impl Checkers {
             self.access.on_input(node, input);
             let has_named_sender =
                 input.announced_sender().is_some_and(|sender| sender.principal.name().is_some());
-            self.count_if(Rule::Access, has_named_sender);
+            self.count_check_if(Rule::Access, has_named_sender);
         }
         self.steps.on_input(node, input);
         self.compaction.on_input(node, input, self.now);
@@ -77,7 +77,7 @@ impl Checkers {
         let Input::Written(id) = input else { return };
         self.gossip.on_written(node);
         self.stored.on_written(node);
-        self.clusters.on_written(node);
+        self.one_cluster.on_written(node);
         self.awaiting_first_write.remove(&node);
         if let Some(batch) = self.durable_promises.on_written(node, *id) {
             self.on_batch_durable(node, &batch);
@@ -126,15 +126,15 @@ impl Checkers {
     /// Checks an output of `node`.
     pub fn on_output(&mut self, node: u64, output: &Output) {
         if let Output::Write(batch) = output {
-            self.clusters.on_write(node, batch);
+            self.one_cluster.on_write(node, batch);
         }
         if let Output::Reply { reply, .. } = output {
-            self.count_if(Rule::OneCluster, matches!(reply, Reply::Done { .. }));
-            self.count_if(Rule::ReadIndexes, matches!(reply, Reply::Answer { .. }));
-            let verdict = self.clusters.on_reply(node, reply, self.now);
+            self.count_check_if(Rule::OneCluster, matches!(reply, Reply::Done { .. }));
+            self.count_check_if(Rule::ReadIndexes, matches!(reply, Reply::Answer { .. }));
+            let verdict = self.one_cluster.on_reply(node, reply, self.now);
             self.record_verdict(verdict);
         }
-        if self.clusters.is_foreign(node) {
+        if self.one_cluster.is_foreign(node) {
             return;
         }
         let verdict = self.read_indexes.on_output(node, output, self.commit_index);
@@ -172,7 +172,7 @@ impl Checkers {
     /// Checks a batch that `node` hands to its disk.
     fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         let is_leader_append = self.latest_leader.node == node && !batch.entries.is_empty();
-        self.count_if(Rule::LeaderAppendOnly, is_leader_append);
+        self.count_check_if(Rule::LeaderAppendOnly, is_leader_append);
         let verdict = self.append_only.on_write(node, batch, &self.log_matching);
         self.record_verdict(verdict);
         self.record_verdict(resources::check_batch(node, batch));
