@@ -126,7 +126,7 @@ impl<A: Application> World<A> {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.on_execute(&self.app, self.roster.id(node), &process.take_executed());
                 if let Some(running_node) = process.node() {
-                    // Every start restores a snapshot. Clear that flag, so that the checkers see only later restores.
+                    // The start may have restored a snapshot. Clear the flag, so that the checkers see only later restores.
                     running_node.state_machine().take_restored();
                 }
                 self.host(node).process = Some(process);
