@@ -90,7 +90,7 @@ impl Shape {
     /// Draws the faults of DNS, and the renewal of certificates.
     pub(super) fn sample_names_and_certificates(&mut self, rng: &mut Stream) {
         if rng.chance(1, 4) {
-            self.slow_down_names();
+            self.slow_down_dns();
         }
         self.stale_names = rng.chance(1, 4);
         self.renews_certificates = rng.chance(1, 4);

@@ -50,8 +50,8 @@ impl Shape {
             self.coordinators = if main_workload == Coordination { coordinator_count } else { 0 };
             self.group_members = if main_workload == Group { member_count } else { 0 };
             if main_workload != Log {
-                let (think_min, think_max) = self.think;
-                self.think = (think_min, think_max.max(300));
+                let (think_min_ms, think_max_ms) = self.think;
+                self.think = (think_min_ms, think_max_ms.max(300));
             }
             if self.uses_transactions() && self.has_tiny_limits() {
                 self.append_bytes_max = self.append_bytes_max.max(200);
@@ -78,12 +78,12 @@ impl Shape {
 
     /// Uses the Raft timing of production, and gives the cluster the time that it then needs to recover.
     pub(super) fn use_default_timing(&mut self) {
-        let previous_bound = self.service_bound();
+        let previous_bound_ms = self.service_bound();
         let timing = Timing::default();
         self.election_min = saturating_u64(timing.election_timeout.start.as_millis());
         self.election_max = saturating_u64(timing.election_timeout.end.as_millis());
         self.heartbeat = saturating_u64(timing.heartbeat_interval.as_millis());
-        self.extend_work(self.service_bound().saturating_sub(previous_bound));
+        self.extend_healed_phase(self.service_bound().saturating_sub(previous_bound_ms));
     }
 
     /// Uses the defaults of production on ordinary hosts.

@@ -297,7 +297,7 @@ const UPGRADE_AT_MS: u64 = 5000;
 /// Time between the upgrades of two nodes, in milliseconds. In short runs it is half as long, too.
 const UPGRADE_INTERVAL_MS: u64 = 1300;
 /// Time for which a node returns to the earlier version, in milliseconds.
-const ROLLBACK_MILLIS: u64 = 3000;
+const ROLLBACK_DURATION_MS: u64 = 3000;
 /// Time at which a run of full length rolls a node back, in milliseconds.
 const ROLLBACK_AT_MS: u64 = 25_000;
 /// The node that returns to the earlier version.
@@ -315,7 +315,7 @@ pub const NODES_MAX: u64 = 8;
 
 /// The numbers of initial members and of joining nodes in a small run.
 #[rustfmt::skip]
-const SMALL_SIZES: [(u64, u64); 20] = [
+const SMALL_CLUSTER_SIZES: [(u64, u64); 20] = [
     (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0),
     (3, 1), (3, 1), (3, 1), (2, 1), (1, 2), (4, 0), (5, 0), (5, 0), (2, 0), (1, 0),
 ];
@@ -326,14 +326,14 @@ impl Shape {
         let election_min = rng.between(100, 300);
         // Each size is a number of initial members and one of joining nodes. Repeated values are more likely.
         let sizes: &[(u64, u64)] = match scale {
-            Scale::Small => &SMALL_SIZES,
+            Scale::Small => &SMALL_CLUSTER_SIZES,
             Scale::Ordinary => &[(3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 1), (5, 0)],
             Scale::Full => &[(3, 2), (4, 1), (5, 0), (5, 0), (5, 1), (5, 2), (6, 0), (7, 0), (7, 1)],
         };
         let (initial_member_count, joiner_count) = *pick(rng, sizes);
         let nodes = nodes.unwrap_or(initial_member_count + joiner_count);
-        let think_min = *pick(rng, &[0, 2, 10, 50]);
-        let write_min = *pick(rng, &[50, 500, 1000]);
+        let think_min_ms = *pick(rng, &[0, 2, 10, 50]);
+        let write_min_micros = *pick(rng, &[50, 500, 1000]);
         let faults_until = rng.between(38_000, 44_000);
         let mut shape = Shape {
             nodes,
@@ -350,12 +350,12 @@ impl Shape {
             snapshot_entries: *pick(rng, &[3, 30, 300, 100_000]),
             retained_entries: *pick(rng, &[0, 2, 100]),
             snapshot_part_bytes: *pick(rng, &[100, 1000, 256 * 1024]),
-            think: (think_min, think_min + *pick(rng, &[20, 100, 300])),
+            think: (think_min_ms, think_min_ms + *pick(rng, &[20, 100, 300])),
             patience: rng.between(1200, 3000),
             shared_keys: rng.between(1, 6),
             value_bytes_max: *pick(rng, &[16, 64, 1000]),
             message_micros: (*pick(rng, &[50, 300, 1000]), *pick(rng, &[1500, 4000, 8000])),
-            write_micros: (write_min, write_min + *pick(rng, &[100, 4000, 20_000])),
+            write_micros: (write_min_micros, write_min_micros + *pick(rng, &[100, 4000, 20_000])),
             slow_write_in: rng.between(2, 60),
             slow_write: *pick(rng, &[10, 100, 400]),
             // Mostly the segment log, as in production.
@@ -391,10 +391,10 @@ impl Shape {
     /// Generates the shape of a run for a fuzzer: few nodes, few seconds, and no phases after the faults.
     pub(super) fn draw_for_fuzzer(rng: &mut Stream) -> Shape {
         let duration_ms = *pick(rng, &[1000, 1000, 1500, 1500, 2000, 3000]);
-        let nodes = *pick(rng, &[3, 3, 3, 3, 2, 1, 4]);
+        let node_count = *pick(rng, &[3, 3, 3, 3, 2, 1, 4]);
         Shape {
-            nodes,
-            newcomers: if nodes == 4 { 1 } else { 0 },
+            nodes: node_count,
+            newcomers: if node_count == 4 { 1 } else { 0 },
             store: *pick(rng, &[Store::Batches, Store::Batches, Store::Segments]),
             gossip_period: *pick(rng, &[0, 0, 200]),
             beat_interval: *pick(rng, &[0, 0, 100]),
@@ -427,9 +427,9 @@ impl Shape {
 
     /// Makes each phase long enough to be checked.
     fn plan_phases(&mut self, rng: &mut Stream) {
-        let checked_millis = rng.between(2000, 5000);
+        let checked_ms = rng.between(2000, 5000);
         self.quorum_until = self.faults_until;
-        self.work_until = self.quorum_until + self.service_bound() + checked_millis;
+        self.work_until = self.quorum_until + self.service_bound() + checked_ms;
         self.ends = self.work_until + 15_000;
     }
 
@@ -456,10 +456,10 @@ impl Shape {
     }
 
     /// Makes DNS lookups slow, and extends the phases by the additional time that the cluster needs to recover.
-    pub fn slow_down_names(&mut self) {
-        let previous_bound = self.service_bound();
+    pub fn slow_down_dns(&mut self) {
+        let previous_bound_ms = self.service_bound();
         self.slow_names = true;
-        self.extend_work(self.service_bound() - previous_bound);
+        self.extend_healed_phase(self.service_bound() - previous_bound_ms);
     }
 
     /// Makes the shape large in one respect: dozens of members, thousands of partitions, or hundreds of thousands of
@@ -717,7 +717,7 @@ impl Shape {
         }
         if self.has_rollback() {
             restarts.push((self.downgrade_at, ROLLED_BACK_NODE));
-            restarts.push((self.downgrade_at + ROLLBACK_MILLIS, ROLLED_BACK_NODE));
+            restarts.push((self.downgrade_at + ROLLBACK_DURATION_MS, ROLLED_BACK_NODE));
         }
         restarts
     }
@@ -726,13 +726,13 @@ impl Shape {
     fn upgraded_at(&self, node: u64) -> u64 {
         // `adapt_to` halves the start of the upgrade in short runs.
         let is_short_run = self.upgrade_at < UPGRADE_AT_MS;
-        let interval = if is_short_run { UPGRADE_INTERVAL_MS / 2 } else { UPGRADE_INTERVAL_MS };
-        self.upgrade_at + interval * node
+        let interval_ms = if is_short_run { UPGRADE_INTERVAL_MS / 2 } else { UPGRADE_INTERVAL_MS };
+        self.upgrade_at + interval_ms * node
     }
 
     /// Returns the feature level of a node that starts at time `at_ms`, in milliseconds.
     pub fn features(&self, node: u64, at_ms: u64) -> u16 {
-        let is_in_rollback = (self.downgrade_at..self.downgrade_at + ROLLBACK_MILLIS).contains(&at_ms);
+        let is_in_rollback = (self.downgrade_at..self.downgrade_at + ROLLBACK_DURATION_MS).contains(&at_ms);
         let is_old = self.has_upgrade() && at_ms < self.upgraded_at(node);
         let is_rolled_back = self.has_rollback() && node == ROLLED_BACK_NODE && is_in_rollback;
         if is_old || is_rolled_back { self.old_level.max(FEATURE_LEVEL_FIRST) } else { FEATURE_LEVEL }
@@ -741,7 +741,7 @@ impl Shape {
     /// Returns the partition settings of a node with this feature level, if nodes have partitions.
     pub fn partitioning(&self, node: u64, feature_level: u16) -> Option<Partitioning> {
         let beat_interval = Duration::from_millis(self.beat_interval);
-        let settings = Settings {
+        let controller_settings = Settings {
             beat_interval,
             fence_delay: beat_interval * 3,
             silence_max: beat_interval * 8,
@@ -756,17 +756,17 @@ impl Shape {
                 steps::Limits { per_node: 1, total: 3 }
             },
         };
-        let mut replicas =
+        let mut replica_settings =
             replicas::Settings { retries_within: self.retries_within(), ..replicas::Settings::default() };
         if self.trial.is_some() {
             // As with the defaults, a producer waits three times as long as a leader does for a follower.
-            replicas.replica.lag_max = Duration::from_millis(self.timeout() / 3);
+            replica_settings.replica.lag_max = Duration::from_millis(self.timeout() / 3);
         }
         let rack = (self.racks > 0).then(|| format!("rack{}", node % self.racks));
         let mut partitioning = Partitioning { rack, features: feature_level, ..Partitioning::default() };
         if !self.has_defaults {
-            partitioning.settings = settings;
-            partitioning.replicas = replicas;
+            partitioning.settings = controller_settings;
+            partitioning.replicas = replica_settings;
         }
         partitioning.replicas = self.limit_records(partitioning.replicas);
         self.has_partitions().then_some(partitioning)
@@ -774,8 +774,9 @@ impl Shape {
 
     /// Returns the network between the hosts, without faults.
     pub(crate) fn network(&self, seed: Seed) -> NetworkFaults {
-        let (low, high) = self.message_micros;
-        NetworkFaults::new(seed, self.nodes, low..high).with_distant(Host(DISTANT_NODE), self.distance * 1000)
+        let (min_micros, max_micros) = self.message_micros;
+        NetworkFaults::new(seed, self.nodes, min_micros..max_micros)
+            .with_distant(Host(DISTANT_NODE), self.distance * 1000)
     }
 
     /// Returns the priority of a node for the leadership.

@@ -25,16 +25,16 @@ const SHORT_TIMEOUT_MS: u64 = 1500;
 impl Shape {
     /// Moves the end of the faults, and with it the later phases.
     pub(crate) fn end_faults_at(&mut self, end_ms: u64) {
-        let previous_end = self.faults_until;
+        let previous_end_ms = self.faults_until;
         self.faults_until = end_ms;
-        for time in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
-            *time = *time - previous_end + end_ms;
+        for phase_end_ms in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
+            *phase_end_ms = *phase_end_ms - previous_end_ms + end_ms;
         }
     }
 
     /// Lets the recovery begin at this time, if that is later. Lasting faults end as planned, and the other phases move.
-    pub(crate) fn recover_from(&mut self, since_ms: u64) {
-        self.faults_until = self.faults_until.max(since_ms);
+    pub(crate) fn recover_from(&mut self, start_ms: u64) {
+        self.faults_until = self.faults_until.max(start_ms);
         self.extend_quorum(self.faults_until.saturating_sub(self.quorum_until));
     }
 
@@ -45,13 +45,13 @@ impl Shape {
 
     /// Lengthens the phase in which faults last, or an operator is at work.
     pub(crate) fn extend_quorum(&mut self, extension_ms: u64) {
-        for time in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
-            *time += extension_ms;
+        for phase_end_ms in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
+            *phase_end_ms += extension_ms;
         }
     }
 
     /// Lengthens the phase in which all nodes are healed.
-    pub(super) fn extend_work(&mut self, extension_ms: u64) {
+    pub(super) fn extend_healed_phase(&mut self, extension_ms: u64) {
         self.work_until += extension_ms;
         self.ends += extension_ms;
     }
@@ -60,8 +60,8 @@ impl Shape {
     pub fn service_bound(&self) -> u64 {
         // A process that pauses or restarts takes up to a second, and a split vote a few timeouts. A client may wait
         // its full timeout for a response that never comes, and then once more to find the leader.
-        let lookup_delay = if self.slow_names { 2 * SLOW_LOOKUP_MS } else { 0 };
-        2000 + 6 * self.election_max + 2 * self.patience + lookup_delay
+        let lookup_delay_ms = if self.slow_names { 2 * SLOW_LOOKUP_MS } else { 0 };
+        2000 + 6 * self.election_max + 2 * self.patience + lookup_delay_ms
     }
 
     /// Returns whether the nodes without a planned fault must be healthy at this time.

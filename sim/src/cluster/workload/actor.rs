@@ -36,8 +36,8 @@ use crate::kit::runtime::MILLISECOND;
 /// What a world provides to programs.
 pub(crate) trait WorkloadEnvironment: Send + Sync {
     /// Opens a client that knows all hosts.
-    fn client(&self, caller: Caller, timeout: Duration, seed: Seed) -> Client {
-        self.client_of(None, caller.into(), timeout, seed)
+    fn client(&self, role: Caller, timeout: Duration, seed: Seed) -> Client {
+        self.client_of(None, role.into(), timeout, seed)
     }
 
     /// Opens a client with the certificate of `holder`. It knows `only_address`, or all hosts if that is `None`.
@@ -149,7 +149,7 @@ impl WorkloadEvent {
         self,
         checkers: &mut Checkers,
         effects: &mut Effects,
-        marks: &mut Coverage,
+        coverage: &mut Coverage,
     ) -> Option<(u64, HostCommand)> {
         match self {
             WorkloadEvent::Observed(observation) => checkers.on_observation(observation),
@@ -168,7 +168,7 @@ impl WorkloadEvent {
                 }
                 effects.count(id, kind);
             }
-            WorkloadEvent::Reached(mark) => marks.hit(mark),
+            WorkloadEvent::Reached(mark) => coverage.hit(mark),
             WorkloadEvent::RemovalRequested(nodes) => checkers.on_removal_request(&nodes),
             WorkloadEvent::Enrolled(node) => checkers.on_enroll(node),
             WorkloadEvent::BackupBegins => checkers.on_backup_start(),
@@ -377,20 +377,20 @@ impl Actor {
     }
 
     /// Returns the timeout of the program's calls.
-    pub(crate) fn timeout(&self) -> Duration {
+    pub(crate) fn call_timeout(&self) -> Duration {
         Duration::from_millis(self.shape().timeout())
     }
 
     /// Opens a client in this role. A restricted program uses its own certificate as a client.
-    pub(crate) fn open_client(&self, caller: Caller) -> Client {
+    pub(crate) fn open_client(&self, role: Caller) -> Client {
         match self.identity {
-            Some(holder) if caller == Caller::Client => self.open_client_as(holder),
-            Some(_) | None => self.open_client_as(caller.into()),
+            Some(holder) if role == Caller::Client => self.open_client_as(holder),
+            Some(_) | None => self.open_client_as(role.into()),
         }
     }
 
     pub(crate) fn open_client_as(&self, holder: Holder) -> Client {
-        self.environment.client_of(None, holder, self.timeout(), self.random_seed())
+        self.environment.client_of(None, holder, self.call_timeout(), self.random_seed())
     }
 
     /// Makes the program use this certificate instead of that of a client without a name.
@@ -413,7 +413,7 @@ impl Actor {
         self.environment.client_of(
             Some(address),
             self.identity.unwrap_or_else(|| Caller::Client.into()),
-            self.timeout(),
+            self.call_timeout(),
             self.random_seed(),
         )
     }
@@ -501,7 +501,7 @@ impl Actor {
     }
 
     /// Shuts the node of a host down, and waits until it has stopped.
-    pub(crate) async fn stop(&self, host: u64) {
+    pub(crate) async fn stop_node(&self, host: u64) {
         self.report(WorkloadEvent::HostCommanded(host, HostCommand::Stop));
         self.world.wait_for(|state| state.stopped_hosts.remove(&host)).await;
     }
@@ -525,9 +525,9 @@ impl Actor {
 }
 
 /// Draws the lifetime of a session. In a trial, it is long enough for a failover.
-pub(super) fn random_lifetime(actor: &Actor) -> Duration {
+pub(super) fn random_session_lifetime(actor: &Actor) -> Duration {
     if actor.shape().trial.is_some() {
-        return actor.timeout();
+        return actor.call_timeout();
     }
     Duration::from_secs(1 + actor.below(SESSION_LIFETIME_SECONDS_MAX))
 }

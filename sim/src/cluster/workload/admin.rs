@@ -33,7 +33,7 @@ pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
     let sampled_partition = metadata.all_partitions().nth(below(rng, metadata.partitions().max(1)));
     let sampled_topic = sampled_partition.map(|(id, _)| id.topic);
     match rng.below(16) {
-        0..=2 => create(metadata, format!("topic-{}", rng.below(TOPICS_MAX)), rng),
+        0..=2 => create_random_topic(metadata, format!("topic-{}", rng.below(TOPICS_MAX)), rng),
         3 if rng.below(3) == 0 => Some(Command::DeleteTopic { topic: sampled_topic? }),
         3 | 4 => {
             // The first topic is extended more often than the others.
@@ -109,7 +109,7 @@ fn random_node(nodes: &[NodeId], rng: &mut Stream) -> Option<NodeId> {
 }
 
 /// Draws the command that creates a topic with this name.
-pub(super) fn create(metadata: &Metadata, name: String, rng: &mut Stream) -> Option<Command> {
+pub(super) fn create_random_topic(metadata: &Metadata, name: String, rng: &mut Stream) -> Option<Command> {
     let partition_count = u32::try_from(rng.between(1, 6)).ok()?;
     let replica_count = metadata.nodes().count().min(random_replica_count(rng));
     let replicas = u16::try_from(replica_count).ok()?;
@@ -121,7 +121,7 @@ pub(super) fn create(metadata: &Metadata, name: String, rng: &mut Stream) -> Opt
 }
 
 /// Returns the command that creates the large topic, unless the topic exists.
-pub fn create_large(metadata: &Metadata, partition_count: u64) -> Option<Command> {
+pub fn create_large_topic(metadata: &Metadata, partition_count: u64) -> Option<Command> {
     let name = LARGE_TOPIC.to_owned();
     let replicas = 3;
     if metadata.topic_named(LARGE_TOPIC).is_some() {
@@ -136,7 +136,7 @@ pub fn create_large(metadata: &Metadata, partition_count: u64) -> Option<Command
 }
 
 /// Returns the command that creates a topic with one replica of each partition.
-pub(super) fn create_unreplicated(name: &str, assignments: Vec<Vec<NodeId>>) -> Command {
+pub(super) fn create_unreplicated_topic(name: &str, assignments: Vec<Vec<NodeId>>) -> Command {
     let recovery = Recovery::Manual;
     let retention = Retention::default();
     let spec = TopicSpec { name: name.to_owned(), replicas: 1, min_in_sync: 1, recovery, retention };
@@ -187,7 +187,7 @@ pub(crate) fn plan(metadata: &Metadata) -> Option<Command> {
 }
 
 /// Draws the next command of an operator who only starts, replaces and cancels reassignments.
-pub fn move_replicas(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
+pub fn draw_reassignment(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
     let moving_partitions: Vec<PartitionId> = metadata
         .all_partitions()
         .filter(|(_, record)| record.reassignment.is_some())

@@ -21,7 +21,7 @@ use crate::cluster::world::names::Address;
 use crate::kit::faults::FaultKind;
 
 /// Shortest time between two backups.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const BACKUP_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The end of a backup that the quorum has served.
 enum BackupOutcome {
@@ -56,15 +56,15 @@ impl AsyncWrite for BackupFile<'_> {
 }
 
 /// Returns whether a run takes backups. No operation may replace the cluster or its state machine.
-pub(super) fn is_planned(scenario: &Scenario) -> bool {
+pub(super) fn is_enabled(scenario: &Scenario) -> bool {
     use FaultKind::{Ailment, SlowMachine, Strike, WrongProgram};
-    let replaces_state = |kind: FaultKind| {
+    let rules_out_backups = |kind: FaultKind| {
         let is_harmless = kind.is_procedure() || matches!(kind, Ailment | SlowMachine | Strike);
         kind == WrongProgram || (kind.is_operation() && !is_harmless)
     };
     scenario.world == WorldKind::Pure
         && scenario.shape.backs_up
-        && !scenario.faults.iter().any(|window| replaces_state(window.fault.kind()))
+        && !scenario.faults.iter().any(|window| rules_out_backups(window.fault.kind()))
 }
 
 /// Takes backups until one has succeeded after the work is over.
@@ -105,6 +105,6 @@ pub(super) async fn take_backups(actor: Actor) {
         if is_served && actor.is_work_over() {
             return;
         }
-        sleep(RETRY_INTERVAL).await;
+        sleep(BACKUP_INTERVAL_MIN).await;
     }
 }

@@ -21,26 +21,26 @@ pub(super) trait CallError: Display {
     fn is_outage(&self) -> bool;
 
     /// Returns whether the error may mean that the client has lost its access.
-    fn access_signal(&self) -> AccessSignal {
-        AccessSignal::None
+    fn access_loss(&self) -> AccessLoss {
+        AccessLoss::None
     }
 }
 
 /// What an error says about the access of its client.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum AccessSignal {
+pub(super) enum AccessLoss {
     None,
-    Denied,
+    Certain,
     /// The outcome is unknown, as it may be if the access has ended during the call.
     Unknown,
 }
 
-impl AccessSignal {
-    fn new(denial: Option<DenialKind>, is_unknown: bool) -> AccessSignal {
+impl AccessLoss {
+    fn new(denial: Option<DenialKind>, is_outcome_unknown: bool) -> AccessLoss {
         match denial {
-            Some(_) => AccessSignal::Denied,
-            None if is_unknown => AccessSignal::Unknown,
-            None => AccessSignal::None,
+            Some(_) => AccessLoss::Certain,
+            None if is_outcome_unknown => AccessLoss::Unknown,
+            None => AccessLoss::None,
         }
     }
 }
@@ -62,36 +62,36 @@ impl Actor {
     #[track_caller]
     pub(super) fn call<T, E: CallError>(
         &self,
-        call: impl Future<Output = Result<T, E>>,
+        request: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
-        self.call_with(Needs::Quorum, call)
+        self.call_needing(Needs::Quorum, request)
     }
 
     /// Makes a call that needs more than a quorum.
     #[track_caller]
-    pub(super) fn call_with<T, E: CallError>(
+    pub(super) fn call_needing<T, E: CallError>(
         &self,
         needs: Needs,
-        call: impl Future<Output = Result<T, E>>,
+        request: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
         let location = Location::caller();
         async move {
             let began_ns = self.progress().now_ns;
-            let result = call.await;
+            let result = request.await;
             // A restricted program has all the grants that it needs, so only a suspension explains a denial.
-            let access_signal = match &result {
-                Err(error) if self.identity.is_some() => error.access_signal(),
-                Ok(_) | Err(_) => AccessSignal::None,
+            let access_loss = match &result {
+                Err(error) if self.identity.is_some() => error.access_loss(),
+                Ok(_) | Err(_) => AccessLoss::None,
             };
             let failure = match &result {
-                Err(error) if error.is_outage() || access_signal == AccessSignal::Denied => {
+                Err(error) if error.is_outage() || access_loss == AccessLoss::Certain => {
                     Some(format!("the call at {location} has failed: {error}"))
                 }
                 Ok(_) | Err(_) => None,
             };
-            let may_follow_suspension = access_signal != AccessSignal::None;
+            let may_follow_suspension = access_loss != AccessLoss::None;
             if !self.has_crashed.load(Ordering::Relaxed) {
-                self.report_outcome(began_ns, needs, failure, may_follow_suspension);
+                self.push_call_report(began_ns, needs, failure, may_follow_suspension);
             }
             result
         }
@@ -101,10 +101,10 @@ impl Actor {
     pub(super) fn report_call(&self, began_ns: u64, needs: Needs, failure: Option<String>) {
         // Only a restricted program can lose its access.
         let may_follow_suspension = self.identity.is_some();
-        self.report_outcome(began_ns, needs, failure, may_follow_suspension);
+        self.push_call_report(began_ns, needs, failure, may_follow_suspension);
     }
 
-    fn report_outcome(
+    fn push_call_report(
         &self,
         began_ns: u64,
         needs: Needs,
@@ -119,10 +119,10 @@ impl Actor {
     #[track_caller]
     pub(super) fn call_ignoring_result<T, E: CallError>(
         &self,
-        call: impl Future<Output = Result<T, E>>,
+        request: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = ()> {
-        let call = self.call(call);
-        async { drop(call.await) }
+        let request = self.call(request);
+        async { drop(request.await) }
     }
 }
 
@@ -135,9 +135,9 @@ fn is_expected_denial(error: &str) -> bool {
 }
 
 impl CallError for ClientError {
-    fn access_signal(&self) -> AccessSignal {
+    fn access_loss(&self) -> AccessLoss {
         let denial = if is_expected_denial(&self.to_string()) { None } else { self.denial() };
-        AccessSignal::new(denial, matches!(self, ClientError::Unknown(_)))
+        AccessLoss::new(denial, matches!(self, ClientError::Unknown(_)))
     }
 
     fn is_outage(&self) -> bool {
@@ -160,8 +160,8 @@ impl CallError for ClientError {
 }
 
 impl CallError for PartitionError {
-    fn access_signal(&self) -> AccessSignal {
-        AccessSignal::new(self.denial(), matches!(self, PartitionError::Client(ClientError::Unknown(_))))
+    fn access_loss(&self) -> AccessLoss {
+        AccessLoss::new(self.denial(), matches!(self, PartitionError::Client(ClientError::Unknown(_))))
     }
 
     fn is_outage(&self) -> bool {
@@ -177,8 +177,8 @@ impl CallError for PartitionRequestError {
 }
 
 impl CallError for ProduceFailure {
-    fn access_signal(&self) -> AccessSignal {
-        AccessSignal::new(self.denial(), matches!(self, ProduceFailure::Unknown(_)))
+    fn access_loss(&self) -> AccessLoss {
+        AccessLoss::new(self.denial(), matches!(self, ProduceFailure::Unknown(_)))
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are timeouts")]
@@ -192,10 +192,10 @@ impl CallError for ProduceFailure {
 }
 
 impl CallError for ConsumeFailure {
-    fn access_signal(&self) -> AccessSignal {
+    fn access_loss(&self) -> AccessLoss {
         // A read has no effect whose outcome could be unknown.
-        let is_unknown = false;
-        AccessSignal::new(self.denial(), is_unknown)
+        let is_outcome_unknown = false;
+        AccessLoss::new(self.denial(), is_outcome_unknown)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others describe the records")]
@@ -209,8 +209,8 @@ impl CallError for ConsumeFailure {
 }
 
 impl CallError for GroupFailure {
-    fn access_signal(&self) -> AccessSignal {
-        AccessSignal::new(self.denial(), matches!(self, GroupFailure::Client(ClientError::Unknown(_))))
+    fn access_loss(&self) -> AccessLoss {
+        AccessLoss::new(self.denial(), matches!(self, GroupFailure::Client(ClientError::Unknown(_))))
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are the member's own doing")]

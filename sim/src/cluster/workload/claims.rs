@@ -15,17 +15,17 @@ impl Actor {
 
     /// Asks the model whether one of its states in `when` explains a result.
     ///
-    /// `holds` checks the result against one state, and returns `None` if the model does not know enough about that state.
+    /// `explains_result` checks the result against one state, and returns `None` if the model does not know enough about that state.
     #[track_caller]
     pub(super) fn claim<T: Debug + Send + Sync + 'static>(
         &self,
         when: When,
         result: T,
-        holds: impl Fn(&T, &State) -> Option<bool> + Send + Sync + 'static,
+        explains_result: impl Fn(&T, &State) -> Option<bool> + Send + Sync + 'static,
     ) {
         let description = self.describe(&result);
-        let holds = Arc::new(move |state: &State| holds(&result, state));
-        self.report(WorkloadEvent::Claimed(Claim { when, description, holds }));
+        let explains_result = Arc::new(move |state: &State| explains_result(&result, state));
+        self.report(WorkloadEvent::Claimed(Claim { when, description, holds: explains_result }));
     }
 
     /// Checks something that is true of a result in every state.

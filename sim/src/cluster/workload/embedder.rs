@@ -25,7 +25,7 @@ use rivven_cluster::{Client, Consumer, LockGuard, PartitionManager, Producer, Wa
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::actor::{Actor, Phase, random_lifetime};
+use super::actor::{Actor, Phase, random_session_lifetime};
 use super::records;
 use crate::cluster::app::ledger::{Ledger, Query};
 use crate::cluster::checkers::{Needs, Rule, When};
@@ -40,7 +40,7 @@ const FAIL_FAST_TIMEOUT: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(crate) struct HostHistory {
     /// Time in nanoseconds at which the previous process began a shutdown that has to release its lock.
-    lock_released_at_ns: Option<u64>,
+    shutdown_with_lock_at_ns: Option<u64>,
     /// Number of records that all processes on the host have sent.
     sent_record_count: u64,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Embedder {
     /// A watch that never fires, which the shutdown must close.
     watch: Option<Watch>,
     /// `None` until it is opened, and in a run without partitions.
-    manager: Option<Arc<PartitionManager>>,
+    partition_manager: Option<Arc<PartitionManager>>,
     writes_in_flight: JoinSet<()>,
 }
 
@@ -87,7 +87,7 @@ impl Embedder {
         host_history: Arc<Mutex<HostHistory>>,
     ) -> Embedder {
         let lock_name = format!("embedder {host}");
-        let client = Client::with_timeout(&client, actor.timeout());
+        let client = Client::with_timeout(&client, actor.call_timeout());
         Embedder {
             actor,
             client,
@@ -95,7 +95,7 @@ impl Embedder {
             host_history,
             lock_guard: None,
             watch: None,
-            manager: None,
+            partition_manager: None,
             writes_in_flight: JoinSet::new(),
         }
     }
@@ -104,7 +104,7 @@ impl Embedder {
     pub(crate) async fn work<T>(&mut self) -> T {
         while !self.actor.is_work_over() {
             if self.actor.is_active(Traffic::Log) {
-                self.open_objects().await;
+                self.open_handles().await;
                 self.read_locally().await;
                 self.begin_writes();
             } else {
@@ -116,12 +116,12 @@ impl Embedder {
             self.actor.sleep_random_millis(200, 800).await;
         }
         self.lock_guard = None;
-        self.manager = None;
+        self.partition_manager = None;
         core::future::pending().await
     }
 
     /// Takes the lock and opens the watch and the partition manager, unless the process has them already.
-    async fn open_objects(&mut self) {
+    async fn open_handles(&mut self) {
         let actor = &self.actor;
         let client = &self.client;
         if self.lock_guard.as_ref().is_none_or(|guard| guard.lease().remaining().is_none()) {
@@ -130,8 +130,8 @@ impl Embedder {
         if self.watch.is_none() {
             self.watch = actor.call(Client::watch(client, Range::key("never written"), None)).await.ok();
         }
-        if self.manager.is_none() && actor.shape().has_partitions() {
-            self.manager = records::open_manager(actor, client, Phase::WorkOver).await;
+        if self.partition_manager.is_none() && actor.shape().has_partitions() {
+            self.partition_manager = records::open_manager(actor, client, Phase::WorkOver).await;
         }
     }
 
@@ -147,11 +147,11 @@ impl Embedder {
         // Only a watch uses the argument.
         let query = Query::Deposited(0);
         if actor.one_in(2) {
-            actor.call_with(needs.clone(), client.wait_applied(commit_index)).await.ok()?;
+            actor.call_needing(needs.clone(), client.wait_applied(commit_index)).await.ok()?;
         }
         let ledger = client.typed::<Ledger<2>>();
         let reply =
-            actor.call_with(needs, TypedClient::query_local(&ledger, commit_index, &query)).await.ok()?;
+            actor.call_needing(needs, TypedClient::query_local(&ledger, commit_index, &query)).await.ok()?;
         actor.claim(When::Since(commit_index), reply, move |reply, state| {
             Some(state.accounts.as_ref()?.ledger.query(query.clone()) == *reply)
         });
@@ -161,10 +161,10 @@ impl Embedder {
     /// Takes the lock without waiting. Reports a failure if the previous process should have released it, but has not.
     async fn take_lock(&self) -> Option<LockGuard> {
         let actor = &self.actor;
-        let released_at_ns = lock(&self.host_history).lock_released_at_ns.take();
-        let lease = actor.call(self.client.lease(random_lifetime(actor))).await.ok()?;
+        let shutdown_at_ns = lock(&self.host_history).shutdown_with_lock_at_ns.take();
+        let lease = actor.call(self.client.lease(random_session_lifetime(actor))).await.ok()?;
         let lock_result = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
-        if let Some(began_ns) = released_at_ns {
+        if let Some(began_ns) = shutdown_at_ns {
             let is_still_held = matches!(lock_result, Err(ClientError::NotFree));
             let failure =
                 is_still_held.then(|| format!("{} has shut down without releasing its lock", self.name));
@@ -184,13 +184,16 @@ impl Embedder {
             self.writes_in_flight
                 .spawn(async move { actor.call_ignoring_result(client.put(key, "running")).await });
         }
-        let Some(manager) = &self.manager else { return };
+        let Some(manager) = &self.partition_manager else { return };
         if !actor.is_active(Traffic::Records) {
             return;
         }
         let Some((topic, _)) = records::random_partition(actor, manager) else { return };
-        let settings =
-            ProducerSettings { timeout: actor.timeout(), batch_records: 2, ..ProducerSettings::default() };
+        let settings = ProducerSettings {
+            timeout: actor.call_timeout(),
+            batch_records: 2,
+            ..ProducerSettings::default()
+        };
         let producer = Arc::new(Producer::new(Arc::clone(manager), &topic, settings));
         for _ in 0..=actor.below(4) {
             let mut host_history = lock(&self.host_history);
@@ -227,13 +230,13 @@ impl Embedder {
             }
         };
         let (output, ()) = tokio::join!(biased; shutdown, hold_until_lost);
-        lock(&self.host_history).lock_released_at_ns = had_lock.then_some(began_ns);
-        self.try_all_objects().await;
+        lock(&self.host_history).shutdown_with_lock_at_ns = had_lock.then_some(began_ns);
+        self.check_handles_are_closed().await;
         output
     }
 
     /// Checks that each object of the client fails at once after the shutdown. The arguments of the calls do not matter.
-    async fn try_all_objects(mut self) {
+    async fn check_handles_are_closed(mut self) {
         let actor = &self.actor;
         let client = &self.client;
         let writes_ended = async { while self.writes_in_flight.join_next().await.is_some() {} };
@@ -247,7 +250,7 @@ impl Embedder {
         if let Some(watch) = &mut self.watch {
             expect_failure(actor, "Watch::next", Watch::next(watch), ClientError::Closed).await;
         }
-        let Some(manager) = self.manager else { return };
+        let Some(manager) = self.partition_manager else { return };
         let producer = Producer::new(Arc::clone(&manager), "topic", ProducerSettings::default());
         let record = Record { key: None, value: "late".into() };
         expect_failure(

@@ -34,11 +34,11 @@ enum Failure {
     #[error("the next command does not fail with the cause, but with {0:?}")]
     NextCommand(Result<(), ClientError>),
     #[error("it is not true that {0}")]
-    Untrue(&'static str),
+    BrokenExpectation(&'static str),
 }
 
 fn ensure_that(is_true: bool, description: &'static str) -> Result<(), Failure> {
-    if is_true { Ok(()) } else { Err(Failure::Untrue(description)) }
+    if is_true { Ok(()) } else { Err(Failure::BrokenExpectation(description)) }
 }
 
 pub(super) async fn evict(actor: Actor) {
@@ -52,11 +52,11 @@ pub(super) async fn evict(actor: Actor) {
             if !actor.has_feature_level(ACCESS_CHANGES) {
                 continue;
             }
-            let holder = certificate_holder(&format!("holder-{round_number}.client"), 0);
+            let identity = certificate_holder(&format!("holder-{round_number}.client"), 0);
             let began_ns = actor.progress().now_ns;
-            let client = actor.open_client_as(holder);
-            let signal_timeout = GUARD_WATCH_DELAY_MAX + actor.timeout();
-            let round = Round { operator: &operator, client, principal: holder.principal, signal_timeout };
+            let client = actor.open_client_as(identity);
+            let loss_timeout = GUARD_WATCH_DELAY_MAX + actor.call_timeout();
+            let round = Round { operator: &operator, client, principal: identity.principal, loss_timeout };
             let failure = match round.run(method).await {
                 Ok(()) => {
                     actor.hit(Mark::HolderEvicted);
@@ -77,18 +77,18 @@ struct Round<'a> {
     /// Name of the holder, and of its lock.
     principal: Principal,
     /// Time within which a signal must arrive.
-    signal_timeout: Duration,
+    loss_timeout: Duration,
 }
 
 impl Round<'_> {
     async fn run(&self, method: EvictionMethod) -> Result<(), Failure> {
-        let Round { operator, ref client, principal, signal_timeout } = *self;
+        let Round { operator, ref client, principal, loss_timeout } = *self;
         let lock_name = principal.to_string();
         let selector = SessionSelector::Of(principal);
         let grants = vec![Grant::exact(Access::Write, Resource::Lock, &lock_name)];
         operator.restrict(principal, grants.clone()).await?;
         ensure_that(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;
-        let lease = client.lease(signal_timeout * 2).await?;
+        let lease = client.lease(loss_timeout * 2).await?;
         let guard = lease.lock(&lock_name).await?;
         ensure_that(self.is_lock_held().await?, "the operator sees the lock")?;
         let expected_denial = match method {
@@ -115,7 +115,7 @@ impl Round<'_> {
             Err(error) if error.denial() == expected_denial => {}
             other => return Err(Failure::NextCommand(other)),
         }
-        ensure_that(timeout(signal_timeout, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
+        ensure_that(timeout(loss_timeout, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
         let lost_lease = guard.lease().clone();
         drop(guard);
         sleep(Duration::from_millis(500)).await;
@@ -128,7 +128,7 @@ impl Round<'_> {
             }
         }
         let next_guard =
-            client.lease(signal_timeout).await?.with_timeout(signal_timeout / 2).lock(&lock_name).await;
+            client.lease(loss_timeout).await?.with_timeout(loss_timeout / 2).lock(&lock_name).await;
         ensure_that(
             next_guard.as_ref().err() != Some(&ClientError::NotFree),
             "the lock is released when that is possible",

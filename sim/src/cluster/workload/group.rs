@@ -19,7 +19,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::{Client, GroupConsumer, PartitionManager};
 use tokio::time::{Instant, sleep};
 
-use super::actor::{Actor, Phase, WorkloadEvent, random_lifetime};
+use super::actor::{Actor, Phase, WorkloadEvent, random_session_lifetime};
 use super::records::{open_manager, report_records};
 use crate::cluster::app::formats::{GROUP_NAME, KEY_PREFIX};
 use crate::cluster::app::names::FIRST_TOPIC;
@@ -137,7 +137,7 @@ impl Plan {
         let mut options = GroupOptions::from(GroupSettings {
             member: member_name.to_owned(),
             begins_at_end: self.begins_at_end,
-            lifetime: random_lifetime(actor),
+            lifetime: random_session_lifetime(actor),
             commit_interval: actor.random_millis(50, 2500),
             hand_over_within: REVOCATION_TIMEOUT,
             ..GroupSettings::default()
@@ -171,7 +171,7 @@ impl Plan {
             FIRST_TOPIC,
             self.options(actor, &member_name),
         );
-        let Ok(mut member) = actor.call_with(group_needs(), join_request).await else { return };
+        let Ok(mut member) = actor.call_needing(group_needs(), join_request).await else { return };
         let mut last_batch: Option<ProcessedBatch> = None;
         // The member leaves for an idle period, but stays after the work is over to drain the backlog.
         while actor.is_active(Traffic::Log) || actor.is_work_over() {
@@ -187,7 +187,7 @@ impl Plan {
                     at: actor.progress().last_index,
                 }));
             }
-            let next_batch = actor.call_with(group_needs(), member.next_before_end());
+            let next_batch = actor.call_needing(group_needs(), member.next_before_end());
             let Some(result) = actor.until_phase(Phase::Drained, next_batch).await else { break };
             match result {
                 Ok(Some(batch)) => {

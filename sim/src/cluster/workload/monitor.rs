@@ -5,7 +5,7 @@ use core::time::Duration;
 use rivven_cluster::node::Caller;
 use tokio::time::sleep;
 
-use super::actor::{Actor, Phase, WorkloadEvent, random_lifetime};
+use super::actor::{Actor, Phase, WorkloadEvent, random_session_lifetime};
 use crate::cluster::checkers::{LONG_SESSION_LIFETIME, Needs};
 use crate::kit::runtime::MILLISECOND;
 
@@ -33,7 +33,7 @@ pub(super) async fn poll_health(actor: Actor) {
 /// Each second it reports a call to the liveness checks, which has failed if the lease is lost.
 pub(super) async fn keep_lease(actor: Actor) {
     let client = actor.open_client(Caller::Client);
-    let lifetime = random_lifetime(&actor);
+    let lifetime = random_session_lifetime(&actor);
     while !actor.is_work_over() {
         let opened_at_ns = actor.progress().now_ns;
         let open_result = actor.call(client.lease(lifetime)).await;

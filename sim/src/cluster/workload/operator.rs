@@ -12,7 +12,7 @@ use rivven_cluster::raft::Step;
 use tokio::time::sleep;
 
 use super::actor::{Actor, Phase, WorkloadEvent};
-use super::admin::move_replicas;
+use super::admin::draw_reassignment;
 use super::procedures::address_of;
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::node_id;
@@ -88,7 +88,7 @@ pub(super) async fn raise_feature_level(actor: Actor) {
 /// Starts or cancels a random reassignment, and then pauses.
 async fn reassign(actor: &Actor, client: &Client, window: &Window) {
     if let Ok((_, metadata)) = client.metadata().await
-        && let Some(command) = actor.draw(|rng| move_replicas(&metadata, rng))
+        && let Some(command) = actor.draw(|rng| draw_reassignment(&metadata, rng))
         && let Ok(receipt) = client.propose_metadata(command).await
         && receipt.answer == Ok(Outcome::Changed)
     {

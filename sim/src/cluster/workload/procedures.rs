@@ -16,7 +16,7 @@ use rivven_cluster::{Client, ClientError};
 use tokio::time::sleep;
 
 use super::actor::{Actor, HostCommand, Phase, WorkloadEvent};
-use super::admin::create_unreplicated;
+use super::admin::create_unreplicated_topic;
 use super::records::open_manager;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::observe::coverage::Mark;
@@ -171,7 +171,7 @@ impl Operator {
 
     /// Stops the node of a host, and leaves it down for a while.
     async fn stop_host_for_a_while(&self, host: u64) {
-        self.actor.stop(host).await;
+        self.actor.stop_node(host).await;
         let downtime_ms_max = if self.actor.one_in(3) { 3000 } else { 300 };
         sleep(self.actor.random_millis(10, downtime_ms_max)).await;
     }
@@ -362,7 +362,7 @@ impl Operator {
         if !self.actor.shape().has_partitions() {
             return false;
         }
-        let command = create_unreplicated(SCRATCH_TOPIC, vec![vec![node]]);
+        let command = create_unreplicated_topic(SCRATCH_TOPIC, vec![vec![node]]);
         self.actor.call_ignoring_result(self.client.propose_metadata(command)).await;
         true
     }

@@ -74,7 +74,7 @@ impl Programs {
         if shape.adds_by_hand {
             programs.push(Box::pin(operator::add_joiner(new_actor())));
         }
-        if backups::is_planned(scenario) {
+        if backups::is_enabled(scenario) {
             programs.push(Box::pin(backups::take_backups(new_actor())));
         } else if shape.backs_up && scenario.world == WorldKind::Pure {
             // The shape asks for backups, but a planned fault rules them out.

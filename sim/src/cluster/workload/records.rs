@@ -57,7 +57,7 @@ impl Workload {
             } else if has_short_timeout {
                 actor.random_millis(2, 30)
             } else {
-                actor.timeout()
+                actor.call_timeout()
             };
             let has_distant_node = shape.distance > 0;
             if index == STEADY_PRODUCER && has_distant_node {
@@ -239,20 +239,20 @@ pub(super) async fn send(
     };
     let began_ns = actor.progress().now_ns;
     let started_at = Instant::now();
-    // `call_with` reports the outer error, which is a violation whenever the topic can commit. The inner error is
+    // `call_needing` reports the outer error, which is a violation whenever the topic can commit. The inner error is
     // reported below, and is a violation only while the leaders are steady.
     let call = async {
         match sending.await {
             // Without `Acks::All`, the producer does not retry, so a change of the leader can fail the record early.
             Err(error @ ProduceFailure::Unknown(_))
-                if acks != Acks::All && started_at.elapsed() < actor.timeout() =>
+                if acks != Acks::All && started_at.elapsed() < actor.call_timeout() =>
             {
                 Ok(Err(error))
             }
             result => result.map(Ok),
         }
     };
-    match actor.call_with(Needs::Commit(topic.clone()), call).await {
+    match actor.call_needing(Needs::Commit(topic.clone()), call).await {
         Ok(Err(error)) => {
             let needs = Needs::SteadyLeaders(topic);
             let failure = Some(format!("a record has failed: {error}"));

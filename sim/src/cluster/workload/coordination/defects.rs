@@ -16,14 +16,14 @@ const COMMAND_INTERVAL: Duration = Duration::from_millis(100);
 const COMPARISON_DELAY: Duration = Duration::from_secs(2);
 
 /// Makes the state of the ledger undecodable for the time of a fault.
-pub(in crate::cluster::workload) async fn garble_state(actor: Actor, window: Window) {
+pub(in crate::cluster::workload) async fn garble_state(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
     let ledger = client.typed::<Ledger<2>>();
-    actor.wait_until(window.begins).await;
-    while actor.millis_elapsed() < window.ends {
+    actor.wait_until(fault_window.begins).await;
+    while actor.millis_elapsed() < fault_window.ends {
         if ledger.apply(&Command::Encode(Encoding::Garbled)).await.is_ok() {
-            actor.report_effect(&window);
-            actor.wait_until(window.ends).await;
+            actor.report_effect(&fault_window);
+            actor.wait_until(fault_window.ends).await;
         }
         sleep(COMMAND_INTERVAL).await;
     }
@@ -33,10 +33,10 @@ pub(in crate::cluster::workload) async fn garble_state(actor: Actor, window: Win
 }
 
 /// Sends the commands for which a node returns wrong results during a fault.
-pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Window) {
+pub(in crate::cluster::workload) async fn probe_results(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
-    actor.wait_until(window.begins).await;
-    while actor.millis_elapsed() < window.ends {
+    actor.wait_until(fault_window.begins).await;
+    while actor.millis_elapsed() < fault_window.ends {
         actor.call_ignoring_result(client.propose(divergence_probe())).await;
         sleep(COMMAND_INTERVAL).await;
     }
@@ -49,8 +49,8 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
 }
 
 /// Sends the command that makes the state machines fail.
-pub(in crate::cluster::workload) async fn send_poison(actor: Actor, window: Window) {
+pub(in crate::cluster::workload) async fn send_poison(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
-    actor.wait_until(window.begins).await;
+    actor.wait_until(fault_window.begins).await;
     actor.call_ignoring_result(client.propose(poison_command())).await;
 }

@@ -11,40 +11,44 @@ use crate::cluster::workload::actor::Actor;
 const ACCOUNT_COUNT: u64 = 5;
 
 /// A client, and the translation of its keys to those in the store.
-pub(super) struct Keys {
+pub(super) struct Keyspace {
     pub(super) client: Client,
     /// The part of each key that the client adds, and the part that the program writes.
     client_prefix: &'static str,
-    key_prefix: &'static str,
+    explicit_prefix: &'static str,
 }
 
-impl Keys {
+impl Keyspace {
     /// Gives the client a prefix in half of the cases.
-    pub(super) fn draw(actor: &Actor, client: &Client) -> Keys {
+    pub(super) fn draw(actor: &Actor, client: &Client) -> Keyspace {
         if actor.one_in(2) {
-            Keys { client: client.with_prefix(KEY_PREFIX), client_prefix: KEY_PREFIX, key_prefix: "" }
+            Keyspace {
+                client: client.with_prefix(KEY_PREFIX),
+                client_prefix: KEY_PREFIX,
+                explicit_prefix: "",
+            }
         } else {
-            Keys { client: client.clone(), client_prefix: "", key_prefix: KEY_PREFIX }
+            Keyspace { client: client.clone(), client_prefix: "", explicit_prefix: KEY_PREFIX }
         }
     }
 
-    pub(super) fn has_prefix(&self) -> bool {
+    pub(super) fn has_client_prefix(&self) -> bool {
         !self.client_prefix.is_empty()
     }
 
     /// Draws the key of an account.
     pub(super) fn random_account(&self, actor: &Actor) -> Bytes {
-        Bytes::from(format!("{}account {}", self.key_prefix, actor.below(ACCOUNT_COUNT)))
+        Bytes::from(format!("{}account {}", self.explicit_prefix, actor.below(ACCOUNT_COUNT)))
     }
 
     /// Returns the range of all accounts.
     pub(super) fn accounts_range(&self) -> Range {
-        Range::prefix(format!("{}account ", self.key_prefix))
+        Range::prefix(format!("{}account ", self.explicit_prefix))
     }
 
     /// Returns the range of all keys of the workload.
-    pub(super) fn all(&self) -> Range {
-        Range::prefix(self.key_prefix)
+    pub(super) fn full_range(&self) -> Range {
+        Range::prefix(self.explicit_prefix)
     }
 
     pub(super) fn key_in_store(&self, key: &[u8]) -> Bytes {
@@ -52,7 +56,7 @@ impl Keys {
     }
 
     pub(super) fn range_in_store(&self, range: Range) -> Range {
-        if self.has_prefix() { range.within(self.client_prefix.as_bytes()) } else { range }
+        if self.has_client_prefix() { range.within(self.client_prefix.as_bytes()) } else { range }
     }
 
     pub(super) fn page_in_store(&self, mut page: Page) -> Page {

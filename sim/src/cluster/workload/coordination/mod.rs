@@ -34,7 +34,7 @@ enum ProgramKind {
     Participant,
     Accountant,
     Watcher,
-    Teller,
+    LedgerClient,
 }
 
 impl ProgramKind {
@@ -43,7 +43,7 @@ impl ProgramKind {
         match number % 6 {
             2 => ProgramKind::Accountant,
             3 => ProgramKind::Watcher,
-            5 => ProgramKind::Teller,
+            5 => ProgramKind::LedgerClient,
             _ => ProgramKind::Participant,
         }
     }
@@ -65,12 +65,12 @@ impl Plan {
     }
 
     /// Returns a program by its number, from 0. It starts again after each error or crash.
-    pub(super) fn program(self, actor: Actor, number: u64, is_built_in: bool) -> BoxFuture<()> {
+    pub(super) fn program(self, actor: Actor, number: u64, is_built_in_app: bool) -> BoxFuture<()> {
         Box::pin(async move {
             let kind = ProgramKind::of(number);
             let starts_at_ms = if kind == ProgramKind::Accountant { 0 } else { self.first_transaction_at_ms };
             actor.wait_until(starts_at_ms).await;
-            let has_ledger = is_built_in && actor.shape().program != Program::Map;
+            let has_ledger = is_built_in_app && actor.shape().program != Program::Map;
             for start_count in 0.. {
                 actor.wait_while_idle(Traffic::Log).await;
                 if actor.is_work_over() {
@@ -86,10 +86,10 @@ impl Plan {
                         accounts::run_accountant(&actor, &client, instance_id, self.first_transaction_at_ms)
                             .await
                     }
-                    ProgramKind::Teller if has_ledger => {
+                    ProgramKind::LedgerClient if has_ledger => {
                         generator::program(actor.clone(), Role::LedgerClient).await
                     }
-                    ProgramKind::Watcher | ProgramKind::Teller => {
+                    ProgramKind::Watcher | ProgramKind::LedgerClient => {
                         watcher::watch(&actor, &client, instance_id).await
                     }
                 }

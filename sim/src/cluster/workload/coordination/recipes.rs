@@ -14,7 +14,7 @@ use crate::cluster::app::names::RECIPE_NAME;
 use crate::cluster::checkers::{Observation, Tenure};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::workload::actor::{Actor, Phase, random_lifetime};
+use crate::cluster::workload::actor::{Actor, Phase, random_session_lifetime};
 use crate::kit::runtime::choice::pick;
 
 /// Number of permits of the semaphore.
@@ -49,7 +49,7 @@ struct Participant<'a> {
 
 /// Takes part until the lease is lost, mostly in the first of the `recipes`. `instance_id` is unique in the run.
 pub(super) async fn participate(actor: &Actor, client: &Client, instance_id: u64, recipes: [Recipe; 2]) {
-    let Ok(lease) = actor.call(Client::lease(client, random_lifetime(actor))).await else { return };
+    let Ok(lease) = actor.call(Client::lease(client, random_session_lifetime(actor))).await else { return };
     if actor.one_in(4) {
         actor.call_ignoring_result(lease.set_description(format!("program {instance_id:x}"))).await;
     }
@@ -68,7 +68,7 @@ impl Participant<'_> {
         let actor = self.actor;
         let mut barrier_round = 0_u64;
         let [main_recipe, other_recipe] = recipes;
-        while actor.is_active(Traffic::Log) && self.observe_lease() {
+        while actor.is_active(Traffic::Log) && self.report_lease_if_valid() {
             let quits = actor.one_in(30);
             if quits {
                 break;
@@ -97,7 +97,7 @@ impl Participant<'_> {
     }
 
     /// Checks that the lease is valid, and reports until when the program may rely on it.
-    fn observe_lease(&self) -> bool {
+    fn report_lease_if_valid(&self) -> bool {
         let Some(remaining) = self.lease.remaining() else { return false };
         let valid_until_ns =
             self.actor.progress().now_ns + u64::try_from(remaining.as_nanos()).expect("a lease is short");
@@ -131,7 +131,7 @@ impl Participant<'_> {
     }
 
     /// Returns the record of a place in a queue that this participant has just obtained.
-    fn tenure(&self, guard: &LockGuard, queue_prefix: String, grant_rule: GrantRule) -> Tenure {
+    fn begin_tenure(&self, guard: &LockGuard, queue_prefix: String, grant_rule: GrantRule) -> Tenure {
         let progress = self.actor.progress();
         let token = LogIndex::new(guard.token());
         Tenure {
@@ -147,7 +147,7 @@ impl Participant<'_> {
     /// Holds its place for a while, sometimes longer than a session lasts without a renewal, and leaves in some way.
     async fn hold(&self, guard: LockGuard, queue: Queue, grant_rule: GrantRule) {
         let actor = self.actor;
-        let mut tenure = self.tenure(&guard, queue.prefix(RECIPE_NAME), grant_rule);
+        let mut tenure = self.begin_tenure(&guard, queue.prefix(RECIPE_NAME), grant_rule);
         let hold_time =
             if actor.one_in(8) { actor.random_millis(1000, 4000) } else { actor.random_millis(10, 400) };
         let work = async {
@@ -161,7 +161,7 @@ impl Participant<'_> {
         }
         tenure.until = actor.progress().now_ns;
         actor.observe(Observation::Held(tenure));
-        self.observe_lease();
+        self.report_lease_if_valid();
         // If none of these cases applies, the guard is merely dropped.
         if actor.injects_fault_one_in(8) {
             actor.crash(self.client);
@@ -184,7 +184,7 @@ impl Participant<'_> {
                     .call(client.metadata())
                     .await
                     .is_ok_and(|(_, metadata)| metadata.feature_level() >= INDEXES);
-                if let Some(key) = self.key_of(guard, queue).await
+                if let Some(key) = self.key_of_place(guard, queue).await
                     && keeps_session
                 {
                     self.actor.call_ignoring_result(client.put(key, "overwritten")).await;
@@ -217,7 +217,7 @@ impl Participant<'_> {
     }
 
     /// Looks up the key that stands for a guard in its queue. The guard's token is the index at which that key was created.
-    async fn key_of(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {
+    async fn key_of_place(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {
         let entries =
             self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE_NAME)))).await.ok()?;
         entries.into_iter().find(|(_, entry)| entry.created.value() == guard.token()).map(|(key, _)| key)
@@ -225,7 +225,7 @@ impl Participant<'_> {
 
     /// Deletes the key of its place, as a careless operator might, and waits until the guard notices.
     async fn break_own_lock(&self, guard: &LockGuard, queue: Queue) {
-        if let Some(key) = self.key_of(guard, queue).await
+        if let Some(key) = self.key_of_place(guard, queue).await
             && self.actor.call(self.client.delete(key)).await == Ok(true)
         {
             guard.lost().await;
@@ -241,7 +241,7 @@ impl Participant<'_> {
             sleep(actor.random_millis(0, 150)).await;
             let guard = actor.call(self.lease.barrier(name, BARRIER_SIZE)).await?;
             let tenure =
-                self.tenure(&guard, Queue::Barrier.prefix(name), GrantRule::Participants(BARRIER_SIZE));
+                self.begin_tenure(&guard, Queue::Barrier.prefix(name), GrantRule::Participants(BARRIER_SIZE));
             actor.observe(Observation::Held(tenure));
             if waits_for_others { actor.call(guard.leave()).await } else { actor.call(guard.release()).await }
         };

@@ -20,7 +20,7 @@ pub enum Binary {
     /// The store next to a ledger whose state is on disk.
     OnDisk(WithMap<Stored>),
     /// Another application.
-    Other(Typed<Impostor>),
+    Impostor(Typed<Impostor>),
 }
 
 /// The state of another application, which counts commands.
@@ -55,7 +55,7 @@ impl Deref for Binary {
             Binary::LedgerRelease1(machine) => machine,
             Binary::LedgerRelease2(machine) => machine,
             Binary::OnDisk(machine) => machine,
-            Binary::Other(machine) => machine,
+            Binary::Impostor(machine) => machine,
         }
     }
 }
@@ -67,7 +67,7 @@ impl DerefMut for Binary {
             Binary::LedgerRelease1(machine) => machine,
             Binary::LedgerRelease2(machine) => machine,
             Binary::OnDisk(machine) => machine,
-            Binary::Other(machine) => machine,
+            Binary::Impostor(machine) => machine,
         }
     }
 }

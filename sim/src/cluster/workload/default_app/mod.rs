@@ -59,7 +59,7 @@ impl DefaultApp {
     }
 
     /// Creates the state machine of a release, with its state in memory.
-    fn in_memory(&self, release: u16) -> Binary {
+    fn in_memory_binary(&self, release: u16) -> Binary {
         match (self.program, release) {
             (Program::Map, _) | (Program::MapUpgrade, 1) => Binary::Map(KeyValue::default()),
             (Program::LedgerUpgrade, 1) => Binary::LedgerRelease1(WithMap::new(Typed::default())),
@@ -98,11 +98,11 @@ impl Application for DefaultApp {
     }
 
     fn machine_of(&self, release: u16) -> Self::Machine {
-        IndirectMachine::new(self.in_memory(release))
+        IndirectMachine::new(self.in_memory_binary(release))
     }
 
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Self::Machine> {
-        let (mut stored_machine, settings) = match (self.in_memory(release), self.on_disk) {
+        let (mut stored_machine, settings) = match (self.in_memory_binary(release), self.on_disk) {
             (Binary::LedgerRelease1(_), Some(settings)) => {
                 (Stored::open(LedgerOnDisk::<1>::open(disk.clone(), settings)?)?, settings)
             }
@@ -138,7 +138,7 @@ impl Application for DefaultApp {
     }
 
     fn impostor(&self) -> Option<Self::Machine> {
-        Some(IndirectMachine::new(Binary::Other(Typed::default())))
+        Some(IndirectMachine::new(Binary::Impostor(Typed::default())))
     }
 
     fn silent_command(&self, value: u64) -> Option<Bytes> {
@@ -150,7 +150,7 @@ impl Application for DefaultApp {
             Binary::LedgerRelease1(machine_with_map) => machine_with_map.machine().state().audit(),
             Binary::LedgerRelease2(machine_with_map) => machine_with_map.machine().state().audit(),
             // A ledger on disk audits itself.
-            Binary::Map(_) | Binary::OnDisk(_) | Binary::Other(_) => Ok(()),
+            Binary::Map(_) | Binary::OnDisk(_) | Binary::Impostor(_) => Ok(()),
         }
     }
 

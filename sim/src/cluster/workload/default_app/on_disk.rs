@@ -23,7 +23,7 @@ use rivven_cluster::state_machine::{
 use rivven_cluster::wire::codec;
 use rivven_cluster::{Replicated, Typed};
 
-use super::retention::{Retention, ViewAge};
+use super::retention::{ViewRetention, ViewUsage};
 use crate::cluster::app::ledger::Ledger;
 use crate::cluster::scenario::conditions::OnDisk;
 use crate::cluster::storage::block_device::Device;
@@ -31,7 +31,7 @@ use crate::cluster::storage::block_device::Device;
 const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
 const JOURNAL: TableDefinition<u64, &[u8]> = TableDefinition::new("journal");
 /// Length of a row's value, in bytes.
-const ROW_BYTES: usize = 16;
+const LEDGER_ROW_BYTES: usize = 16;
 /// The command that adds a large row. The ledger in memory ignores it.
 pub(in crate::cluster::workload) const ADD_LARGE_ROW: &[u8] = b"hoard";
 /// The command that deletes all large rows. The ledger in memory ignores it.
@@ -39,9 +39,9 @@ pub(in crate::cluster::workload) const DELETE_LARGE_ROWS: &[u8] = b"discard";
 /// Like [`ADD_LARGE_ROW`], but [`Database::grows`] wrongly returns `false` for it.
 pub(in crate::cluster::workload) const ADD_LARGE_ROW_UNDECLARED: &[u8] = &[b'h'; 800];
 /// First byte of the key of a hoarder's row.
-const HOARD_KEY_PREFIX: &[u8] = &[0xff];
+const LARGE_ROW_KEY_PREFIX: &[u8] = &[0xff];
 /// Length of the value of a hoarder's row.
-const HOARD_VALUE_BYTES: usize = 16_000;
+const LARGE_ROW_BYTES: usize = 16_000;
 
 /// The content of the file as which the database is copied.
 #[derive(Default, serde::Deserialize, serde::Serialize)]
@@ -58,7 +58,7 @@ pub(super) struct LedgerOnDisk<const RELEASE: u16> {
     /// Whether another node fetches the database as a file, instead of row by row.
     copies_file: bool,
     /// Tracks how much old data the open views retain.
-    retention: Retention,
+    retention: ViewRetention,
     /// The ledger, including the changes that are not committed yet; `None` until it is read from the rows.
     ledger: Option<Typed<Ledger<RELEASE>>>,
     /// The state machine version of the last change to `ledger`; `None` if the rows are up to date.
@@ -74,7 +74,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
             database,
             disk,
             copies_file: settings.copies_file,
-            retention: Retention::new(settings.journal_bytes),
+            retention: ViewRetention::new(settings.journal_bytes),
             ledger: None,
             dirty_version: None,
         };
@@ -102,7 +102,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     fn ledger(&mut self) -> DatabaseResult<&mut Typed<Ledger<RELEASE>>> {
         let ledger = match self.ledger.take() {
             Some(ledger) => ledger,
-            None => LedgerView::<RELEASE> { transaction: self.database.begin_read()?, age: Arc::default() }
+            None => LedgerView::<RELEASE> { transaction: self.database.begin_read()?, usage: Arc::default() }
                 .ledger()?,
         };
         Ok(self.ledger.insert(ledger))
@@ -128,8 +128,8 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         let state = [&version.to_le_bytes()[..], &self.ledger()?.state().save(version)].concat();
         let mut rows = self.transaction()?.open_table(ROWS)?;
         // Deletes the ledger's old rows, and leaves those of the hoarders.
-        rows.retain_in(..HOARD_KEY_PREFIX, |_, _| false)?;
-        for (row_index, chunk) in (0_u16..).zip(state.chunks(ROW_BYTES)) {
+        rows.retain_in(..LARGE_ROW_KEY_PREFIX, |_, _| false)?;
+        for (row_index, chunk) in (0_u16..).zip(state.chunks(LEDGER_ROW_BYTES)) {
             rows.insert(&row_index.to_be_bytes()[..], chunk)?;
         }
         Ok(())
@@ -148,11 +148,11 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
         if command == ADD_LARGE_ROW || command == ADD_LARGE_ROW_UNDECLARED {
             self.insert(
-                &[HOARD_KEY_PREFIX, &context.index.value().to_be_bytes()].concat(),
-                &[1; HOARD_VALUE_BYTES],
+                &[LARGE_ROW_KEY_PREFIX, &context.index.value().to_be_bytes()].concat(),
+                &[1; LARGE_ROW_BYTES],
             )?;
         } else if command == DELETE_LARGE_ROWS {
-            self.transaction()?.open_table(ROWS)?.retain_in(HOARD_KEY_PREFIX.., |_, _| false)?;
+            self.transaction()?.open_table(ROWS)?.retain_in(LARGE_ROW_KEY_PREFIX.., |_, _| false)?;
         }
         let apply_result = self.change_ledger(context, |ledger| ledger.try_apply(context, command))?;
         Ok(apply_result?)
@@ -218,7 +218,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()> {
-        self.retention.commit(journal)?;
+        self.retention.record_commit(journal)?;
         if let Some(version) = self.dirty_version.take() {
             self.write_ledger_rows(version)?;
         }
@@ -243,7 +243,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     fn view(&self) -> DatabaseResult<Box<dyn View>> {
         Ok(Box::new(LedgerView::<RELEASE> {
             transaction: self.database.begin_read()?,
-            age: self.retention.open_view(),
+            usage: self.retention.open_view(),
         }))
     }
 }
@@ -251,15 +251,15 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 /// A read transaction.
 struct LedgerView<const RELEASE: u16> {
     transaction: ReadTransaction,
-    /// The view's share of the [`Retention`] accounting.
-    age: Arc<ViewAge>,
+    /// The view's share of the [`ViewRetention`] accounting.
+    usage: Arc<ViewUsage>,
 }
 
 impl<const RELEASE: u16> LedgerView<RELEASE> {
     fn ledger(&self) -> DatabaseResult<Typed<Ledger<RELEASE>>> {
         let mut ledger = Typed::default();
         let mut state = Vec::new();
-        for row in self.transaction.open_table(ROWS)?.range(..HOARD_KEY_PREFIX)? {
+        for row in self.transaction.open_table(ROWS)?.range(..LARGE_ROW_KEY_PREFIX)? {
             let (_, value) = row?;
             state.extend_from_slice(value.value());
         }
@@ -292,7 +292,7 @@ impl<const RELEASE: u16> View for LedgerView<RELEASE> {
         let rows = self.transaction.open_table(ROWS)?;
         for row in rows.range::<&[u8]>((after.map_or(Unbounded, Excluded), Unbounded))? {
             let (key, value) = row?;
-            self.age.record_read(key.value().len() + value.value().len());
+            self.usage.record_read(key.value().len() + value.value().len());
             if !visit(key.value(), value.value()) {
                 break;
             }
@@ -305,7 +305,7 @@ impl<const RELEASE: u16> View for LedgerView<RELEASE> {
     }
 
     fn read_file(&self, offset: u64, buffer: &mut [u8]) -> DatabaseResult<()> {
-        self.age.record_read(buffer.len());
+        self.usage.record_read(buffer.len());
         buffer.copy_from_slice(&self.dump()?[to_usize(offset)..][..buffer.len()]);
         Ok(())
     }

@@ -12,41 +12,41 @@ use rivven_cluster::state_machine::{DatabaseResult, JournalChange};
 const CALL_RECORDS: Range<u64> = 1..i64::MAX.unsigned_abs();
 
 /// The open views of a database.
-pub(super) struct Retention {
+pub(super) struct ViewRetention {
     /// Bytes of calls that a view may retain, in addition to the bytes that were read from it.
     budget_bytes: u64,
     /// Bytes of all records with calls.
     written_bytes: u64,
-    views: Mutex<Vec<Weak<ViewAge>>>,
+    views: Mutex<Vec<Weak<ViewUsage>>>,
 }
 
 /// What had been written when a view was opened, and what was read from it.
 #[derive(Default)]
-pub(super) struct ViewAge {
+pub(super) struct ViewUsage {
     written_bytes_at_open: u64,
     read_bytes: AtomicU64,
 }
 
-impl ViewAge {
+impl ViewUsage {
     pub(super) fn record_read(&self, bytes: usize) {
         self.read_bytes.fetch_add(to_u64(bytes), Ordering::Relaxed);
     }
 }
 
-impl Retention {
-    pub(super) fn new(journal_bytes: u64) -> Retention {
+impl ViewRetention {
+    pub(super) fn new(journal_bytes: u64) -> ViewRetention {
         let budget_bytes = journal_bytes.max(to_u64(Knob::ReaderBytes.or(16 << 20)));
-        Retention { budget_bytes, written_bytes: 0, views: Mutex::default() }
+        ViewRetention { budget_bytes, written_bytes: 0, views: Mutex::default() }
     }
 
-    pub(super) fn open_view(&self) -> Arc<ViewAge> {
-        let age = Arc::new(ViewAge { written_bytes_at_open: self.written_bytes, read_bytes: 0.into() });
-        lock(&self.views).push(Arc::downgrade(&age));
-        age
+    pub(super) fn open_view(&self) -> Arc<ViewUsage> {
+        let usage = Arc::new(ViewUsage { written_bytes_at_open: self.written_bytes, read_bytes: 0.into() });
+        lock(&self.views).push(Arc::downgrade(&usage));
+        usage
     }
 
     /// Counts a commit. Fails if it adds calls while a view has used up its allowance.
-    pub(super) fn commit(&mut self, journal: &[JournalChange]) -> DatabaseResult<()> {
+    pub(super) fn record_commit(&mut self, journal: &[JournalChange]) -> DatabaseResult<()> {
         let mut views = lock(&self.views);
         views.retain(|view| view.strong_count() > 0);
         let call_records = journal.iter().filter(|(number, _)| CALL_RECORDS.contains(number));

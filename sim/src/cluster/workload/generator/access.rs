@@ -33,7 +33,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             actor.require(!is_seen, is_seen);
         }
         3 | 4 if actor.shape().uses_transactions() => {
-            let start_index = actor.progress().commit_index;
+            let commit_index_before = actor.progress().commit_index;
             let sessions =
                 caller.check_privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
             if let Some(id) = actor.pick(&sessions).map(|session| session.id) {
@@ -44,7 +44,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
                     Some(selected_sessions.iter().map(|session| session.id).eq(expected))
                 });
             }
-            claim_sessions(actor, start_index, &sessions);
+            claim_sessions(actor, commit_index_before, &sessions);
         }
         _ => change_policy(caller, absent_client).await?,
     }
@@ -52,25 +52,36 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
 }
 
 /// Claims each page of a list by itself, because the list "takes several reads, and is no snapshot".
-fn claim_sessions(actor: &Actor, start_index: LogIndex, sessions: &[SessionStatus]) {
+fn claim_sessions(actor: &Actor, commit_index_before: LogIndex, sessions: &[SessionStatus]) {
     let page_size = match actor.shape().knobs.get(&Knob::ScanKeys) {
         Some(keys_per_page) => keys_per_page.get().into(),
         None => usize::MAX,
     };
-    let mut previous_id = LogIndex::default();
+    let mut previous_page_last_id = LogIndex::default();
     for page in sessions.chunks(page_size) {
         let last_id = page[page.len() - 1].id;
-        let end = if page.len() < page_size { Bound::Unbounded } else { Bound::Included(last_id) };
-        actor.claim(When::Since(start_index), page.to_vec(), move |page, state| {
-            let open_sessions = state.sessions.as_ref()?.range((Bound::Excluded(previous_id), end));
+        let upper_bound = if page.len() < page_size { Bound::Unbounded } else { Bound::Included(last_id) };
+        actor.claim(When::Since(commit_index_before), page.to_vec(), move |page, state| {
+            let open_sessions =
+                state.sessions.as_ref()?.range((Bound::Excluded(previous_page_last_id), upper_bound));
             Some(page.iter().map(|session| (&session.id, &session.lifetime)).eq(open_sessions))
         });
-        previous_id = last_id;
+        previous_page_last_id = last_id;
     }
     // The list lacks no session at its end, except those that were opened during the call.
-    actor.claim(When::Since(start_index), ("no session after", previous_id), move |_, state| {
-        Some(state.sessions.as_ref()?.keys().all(|id| *id <= previous_id || *id > start_index))
-    });
+    actor.claim(
+        When::Since(commit_index_before),
+        ("no session after", previous_page_last_id),
+        move |_, state| {
+            Some(
+                state
+                    .sessions
+                    .as_ref()?
+                    .keys()
+                    .all(|id| *id <= previous_page_last_id || *id > commit_index_before),
+            )
+        },
+    );
 }
 
 async fn change_policy(caller: &Caller, principal: Principal) -> CallResult {

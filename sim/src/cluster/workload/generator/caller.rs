@@ -8,7 +8,7 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::quic::JoinToken;
 use rivven_cluster::{Client, PartitionManager, node};
 
-use crate::cluster::workload::actor::{Actor, random_lifetime};
+use crate::cluster::workload::actor::{Actor, random_session_lifetime};
 use crate::cluster::workload::records::into_shared_manager;
 
 /// Lets a random call end early with `?` if it lacks an argument or has failed. [`Actor::call`] reports any failure.
@@ -88,7 +88,7 @@ impl Caller {
     /// Returns the session, which may have expired, or `None` if it cannot be opened now.
     pub(super) async fn session(&mut self) -> Option<Arc<ClientSession>> {
         if self.session.is_none() {
-            let request = self.client.open_session(random_lifetime(&self.actor));
+            let request = self.client.open_session(random_session_lifetime(&self.actor));
             self.session = self.actor.call(request).await.ok().map(Arc::new);
         }
         self.session.clone()

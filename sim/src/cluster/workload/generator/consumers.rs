@@ -123,7 +123,7 @@ impl CheckedConsumer {
 
     /// Fetches the start, the high watermark and the end of the log, which must be in this order.
     async fn check_offsets(&mut self, actor: &Actor) -> CallResult {
-        let offsets = actor.call_with(self.needs.clone(), self.consumer.offsets()).await.ok()?;
+        let offsets = actor.call_needing(self.needs.clone(), self.consumer.offsets()).await.ok()?;
         self.check_same_topic(actor);
         actor.require([offsets.start, offsets.high_watermark, offsets.end].is_sorted(), &offsets);
         let partition = Consumer::partition(&self.consumer)?;
@@ -133,7 +133,7 @@ impl CheckedConsumer {
 
     async fn read_batches(&mut self, actor: &Actor, position: &RecordPosition) -> CallResult {
         let request = self.consumer.next_batches(actor.random_millis(0, 200));
-        let batches = actor.call_with(self.needs.clone(), request).await.ok()?;
+        let batches = actor.call_needing(self.needs.clone(), request).await.ok()?;
         let end_offset = batches.last()?.end();
         let expected_start = self.expected_offset.unwrap_or(batches[0].first);
         self.expected_offset = Some(end_offset);
@@ -179,14 +179,14 @@ impl CheckedConsumer {
         });
         let delete_result = if actor.one_in(2) {
             let result =
-                actor.call_with(self.needs.clone(), self.consumer.delete_before(delete_before)).await;
+                actor.call_needing(self.needs.clone(), self.consumer.delete_before(delete_before)).await;
             if result.is_ok() {
                 self.check_same_topic(actor);
             }
             result
         } else {
             let end_position = position.before(delete_before);
-            actor.call_with(self.needs.clone(), manager.delete_records(topic, &end_position)).await
+            actor.call_needing(self.needs.clone(), manager.delete_records(topic, &end_position)).await
         };
         if let Ok(log_start) = delete_result {
             actor.report_response(ClientResponse::Trimmed {
@@ -219,9 +219,9 @@ impl CheckedConsumer {
         let needs = self.needs.clone();
         let result = if actor.one_in(2) {
             let system_time = UNIX_EPOCH + Duration::from_secs(time.unix());
-            actor.call_with(needs, self.consumer.offset_at_time(system_time)).await
+            actor.call_needing(needs, self.consumer.offset_at_time(system_time)).await
         } else {
-            actor.call_with(needs, self.consumer.offset_at(time)).await
+            actor.call_needing(needs, self.consumer.offset_at(time)).await
         };
         if let Ok(found_offset) = result
             && offset < found_offset
@@ -242,7 +242,7 @@ impl CheckedConsumer {
             }
             target < batch.end()
         });
-        let Ok(found_offset) = actor.call_with(self.needs.clone(), search).await else { return };
+        let Ok(found_offset) = actor.call_needing(self.needs.clone(), search).await else { return };
         if let Some(partition) = self.consumer.partition()
             && target < found_offset
         {
@@ -274,9 +274,11 @@ impl CheckedConsumer {
 
     async fn read_records(&mut self, actor: &Actor) {
         let result = if actor.one_in(10) {
-            actor.call_with(self.needs.clone(), Consumer::next(&mut self.consumer)).await
+            actor.call_needing(self.needs.clone(), Consumer::next(&mut self.consumer)).await
         } else {
-            actor.call_with(self.needs.clone(), self.consumer.next_within(actor.random_millis(0, 200))).await
+            actor
+                .call_needing(self.needs.clone(), self.consumer.next_within(actor.random_millis(0, 200)))
+                .await
         };
         let Some(partition) = self.consumer.partition() else { return };
         match result {

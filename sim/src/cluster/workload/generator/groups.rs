@@ -16,7 +16,7 @@ use super::caller::{CallResult, Caller};
 use crate::cluster::app::formats::GROUP_NAME;
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, State, When};
-use crate::cluster::workload::actor::{Actor, random_lifetime};
+use crate::cluster::workload::actor::{Actor, random_session_lifetime};
 use crate::cluster::workload::group::group_needs;
 use crate::cluster::workload::records::report_records;
 
@@ -96,7 +96,7 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
     let offset = Offset::new(actor.below(20));
     let start = actor.pick([StartAt::Earliest, StartAt::Latest, StartAt::Offset(offset)])?;
     let position =
-        actor.call_with(group_needs(), GroupPositions::find(group, partition_number, start)).await.ok()?;
+        actor.call_needing(group_needs(), GroupPositions::find(group, partition_number, start)).await.ok()?;
     let is_offset_valid = if start == StartAt::Offset(offset) { position.offset() == offset } else { true };
     actor.require(position.partition().number == partition_number && is_offset_valid, (start, &position));
     if start == StartAt::Earliest {
@@ -113,7 +113,7 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
 async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallResult {
     let window = actor.linearization_window();
     let settings = GroupSettings {
-        lifetime: random_lifetime(actor),
+        lifetime: random_session_lifetime(actor),
         begins_at_end: actor.one_in(4),
         // Whether a read fails if the log has diverged from the position.
         stops_at_difference: actor.one_in(2),
@@ -123,15 +123,15 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
         let mut options = GroupOptions::from(settings);
         options.stops_at_deletion = true;
         let request = GroupConsumer::join_with(manager, GENERATOR_GROUP, FIRST_TOPIC, options);
-        actor.call_with(group_needs(), request).await.ok()?
+        actor.call_needing(group_needs(), request).await.ok()?
     } else {
         let request = GroupConsumer::join(manager, GENERATOR_GROUP, FIRST_TOPIC, settings);
-        actor.call_with(group_needs(), request).await.ok()?
+        actor.call_needing(group_needs(), request).await.ok()?
     };
     let mut subscription = GroupConsumer::subscribe(&member);
     let next_batch = timeout(
         actor.random_millis(50, 1000),
-        actor.call_with(group_needs(), GroupConsumer::next(&mut member)),
+        actor.call_needing(group_needs(), GroupConsumer::next(&mut member)),
     );
     let Ok(Ok(batch)) = next_batch.await else { return None };
     let partition = batch.position.partition();

@@ -16,7 +16,7 @@ use super::caller::{CallResult, Caller, may_have_written};
 use crate::cluster::app::formats::KEY_PREFIX;
 use crate::cluster::app::names::RECIPE_NAME;
 use crate::cluster::checkers::{State, When};
-use crate::cluster::workload::actor::{Actor, Phase, random_lifetime};
+use crate::cluster::workload::actor::{Actor, Phase, random_session_lifetime};
 
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
@@ -135,7 +135,7 @@ async fn compare_and_set(
 async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
     const LOCK_NAME: &str = "spare";
     let window = actor.linearization_window();
-    let lock_request = actor.call(Client::lock(client, LOCK_NAME, random_lifetime(actor)));
+    let lock_request = actor.call(Client::lock(client, LOCK_NAME, random_session_lifetime(actor)));
     let guard = actor.until_phase(Phase::WorkOver, lock_request).await?.ok()?;
     let fencing_token = guard.token();
     let lease = LockGuard::lease(&guard).clone();
@@ -155,7 +155,7 @@ async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
         actor.call(Lease::end(lease.clone())).await.ok()?;
         // Both the lease and the guard must signal the loss.
         let both_lost = async { tokio::join!(biased; Lease::lost(&lease), LockGuard::lost(&guard)) };
-        let loss_signal = timeout(actor.timeout(), both_lost).await;
+        let loss_signal = timeout(actor.call_timeout(), both_lost).await;
         actor.require(loss_signal.is_ok() && lease.remaining().is_none(), loss_signal);
     }
     Some(())

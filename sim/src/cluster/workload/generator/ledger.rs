@@ -158,7 +158,7 @@ async fn wait_for_alarm(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>) -
     let began_ns = actor.progress().now_ns;
     let window = actor.linearization_window();
     let watch = timeout(
-        Duration::from_millis(ALARM_DELAY_MS_MAX) + actor.timeout(),
+        Duration::from_millis(ALARM_DELAY_MS_MAX) + actor.call_timeout(),
         actor.call(ledger.watch(&query)),
     );
     match actor.until_phase(Phase::WorkOver, watch).await? {

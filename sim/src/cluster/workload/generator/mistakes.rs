@@ -16,8 +16,8 @@ use rivven_cluster::{Client, Consumer, PartitionManager, Producer, node};
 use super::caller::{CallResult, Caller, open_client};
 use crate::cluster::checkers::{Rule, When};
 use crate::cluster::observe::coverage::Mark;
-use crate::cluster::workload::actor::{Actor, random_lifetime};
-use crate::cluster::workload::admin::create_unreplicated;
+use crate::cluster::workload::actor::{Actor, random_session_lifetime};
+use crate::cluster::workload::admin::create_unreplicated_topic;
 use crate::cluster::workload::records::random_partition;
 use crate::cluster::world::identities::node_id;
 
@@ -94,7 +94,7 @@ async fn send_operator_request(actor: &Actor, client: &Client) -> Option<Attempt
         }
         _ => {
             let uses = 1;
-            let token = client.create_token(uses, random_lifetime(actor)).await;
+            let token = client.create_token(uses, random_session_lifetime(actor)).await;
             return Some(Attempt::new("a client's request for a token", token.is_ok()));
         }
     };
@@ -150,12 +150,12 @@ fn invalid_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
         0 => {
             let overlong_name = "a".repeat(250);
             let invalid_name = actor.pick(["", ".", "..", "a b", "ä", &overlong_name])?;
-            create_unreplicated(invalid_name, vec![vec![node]])
+            create_unreplicated_topic(invalid_name, vec![vec![node]])
         }
         // The replicas of each partition: no partitions, a duplicate replica, and a replica on an unknown node.
-        1 => create_unreplicated("blunder", Vec::new()),
-        2 => create_unreplicated("blunder", vec![vec![node, node]]),
-        3 => create_unreplicated("blunder", vec![vec![node_id(UNKNOWN_NODE)]]),
+        1 => create_unreplicated_topic("blunder", Vec::new()),
+        2 => create_unreplicated_topic("blunder", vec![vec![node, node]]),
+        3 => create_unreplicated_topic("blunder", vec![vec![node_id(UNKNOWN_NODE)]]),
         // A weight must be positive.
         4 => Command::SetShare { node, seen: node_record.changed, weight: 0, rack: None },
         // Only the controller finishes a plan.
@@ -181,7 +181,7 @@ async fn send_oversized(actor: &Actor, client: &Client) -> Option<Attempt> {
 }
 
 async fn use_ended_session(actor: &Actor, client: &Client) -> Option<Attempt> {
-    let session = client.open_session(random_lifetime(actor)).await.ok()?;
+    let session = client.open_session(random_session_lifetime(actor)).await.ok()?;
     ClientSession::end(&session).await.ok()?;
     Some(Attempt::new("the renewal of a session that has ended", session.renew().await.is_ok()))
 }
@@ -225,7 +225,7 @@ async fn request_invalid_policy(actor: &Actor, client: &Client) -> Option<Attemp
 
 async fn misuse_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Option<Attempt> {
     let (topic, partition_number) = random_partition(actor, &manager)?;
-    let settings = ProducerSettings { timeout: actor.timeout(), ..ProducerSettings::default() };
+    let settings = ProducerSettings { timeout: actor.call_timeout(), ..ProducerSettings::default() };
     let producer = Producer::new(Arc::clone(&manager), &topic, settings);
     let record_of_length = |length| Record { key: None, value: vec![0; length].into() };
     let offset_beyond_end = Offset::new(actor.pick([1 << 40, u64::MAX])?);

@@ -73,11 +73,12 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
     match actor.below(7) {
         0 => {
             // A node with a higher ID may have replaced the member.
-            let status = actor.call_with(needs, client.status(address)).await.ok()?;
+            let status = actor.call_needing(needs, client.status(address)).await.ok()?;
             actor.require(status.node >= node, status);
         }
         1 => {
-            let Ok(Some(status)) = actor.call_with(needs, client.state_machine_status(address)).await else {
+            let Ok(Some(status)) = actor.call_needing(needs, client.state_machine_status(address)).await
+            else {
                 return None;
             };
             // The model must have a state at the applied index.
@@ -88,7 +89,7 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
         4 => take_snapshot(caller, needs, address).await?,
         5 => {
             // A simulated node cannot write its flight recording to a file.
-            let flight_result = actor.call_with(needs, client.write_flight(address)).await;
+            let flight_result = actor.call_needing(needs, client.write_flight(address)).await;
             actor.require(flight_result.is_err(), flight_result);
         }
         _ => {
@@ -107,7 +108,7 @@ async fn read_entries(caller: &Caller, needs: Needs, address: &PeerName) -> Call
     let Caller { actor, client, .. } = caller;
     let from = random_log_index(actor);
     let entries_max = actor.pick([0, 1, 5])?;
-    let result = actor.call_with(needs, client.entries(address, from, entries_max)).await;
+    let result = actor.call_needing(needs, client.entries(address, from, entries_max)).await;
     let entries = caller.check_privileged(result)?;
     let are_consecutive =
         entries.array_windows().all(|[previous, next]| previous.at.index.next() == next.at.index);
@@ -130,7 +131,7 @@ fn random_log_index(actor: &Actor) -> LogIndex {
 async fn take_snapshot(caller: &Caller, needs: Needs, address: &PeerName) -> CallResult {
     let Caller { actor, client, .. } = caller;
     // A node without free space, or without a readable state, never completes the snapshot.
-    let request = timeout(Duration::from_secs(2), actor.call_with(needs, client.snapshot(address)));
+    let request = timeout(Duration::from_secs(2), actor.call_needing(needs, client.snapshot(address)));
     let Ok(result) = request.await else {
         actor.report(WorkloadEvent::Exempt(Exemption::SlowSnapshot));
         return None;

@@ -19,7 +19,7 @@ use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::model::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES};
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::actor::{Actor, Phase};
-use crate::cluster::workload::admin::{REPLICAS_MAX, create, create_large, draw_command};
+use crate::cluster::workload::admin::{REPLICAS_MAX, create_large_topic, create_random_topic, draw_command};
 use crate::cluster::workload::generator::caller::{CallResult, Caller, may_have_written};
 
 /// Makes a random change. Does nothing once all nodes are healed, so that the cluster can settle.
@@ -216,7 +216,7 @@ async fn configure_topic(
         return None;
     }
     // The manager waits until its copy of the metadata shows its own write, but at most for its timeout.
-    if result.is_ok() && started_at.elapsed() < actor.timeout() {
+    if result.is_ok() && started_at.elapsed() < actor.call_timeout() {
         caller.manager_index_min = commit_index_before;
     }
     actor.claim(When::Since(commit_index_before), result, move |result, state| {
@@ -369,7 +369,7 @@ fn random_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
 
     if metadata.topic_named(FIRST_TOPIC).is_none() {
         if has_enough_nodes {
-            return actor.draw(|rng| create(metadata, FIRST_TOPIC.to_owned(), rng));
+            return actor.draw(|rng| create_random_topic(metadata, FIRST_TOPIC.to_owned(), rng));
         }
         // Mostly waits for more nodes.
         if actor.draw(|rng| rng.chance(4, 5)) {
@@ -377,7 +377,7 @@ fn random_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
         }
     }
     if shape.has_many_partitions()
-        && let Some(command) = create_large(metadata, shape.partitions)
+        && let Some(command) = create_large_topic(metadata, shape.partitions)
     {
         return Some(command);
     }
