@@ -88,7 +88,11 @@ impl Checkers {
         if self.one_cluster.is_foreign(node) {
             return;
         }
-        self.nodes_with_full_disk.insert(node, process.accepts_only_deletions());
+        if process.accepts_only_deletions() {
+            self.nodes_with_full_disk.insert(node);
+        } else {
+            self.nodes_with_full_disk.remove(&node);
+        }
         let lease_term = process.read_lease(local_time);
         let lease = lease_term.zip(process.membership());
         self.count_check_if(Rule::ReadLeases, lease.is_some());

@@ -77,8 +77,7 @@ impl Checkers {
                 return Err(format!("node {node} has not executed what others have, from {index} on"));
             }
         }
-        let has_full_disk = |node: u64| self.nodes_with_full_disk.get(&node).copied().unwrap_or(false);
-        if let Some(node) = running_nodes.iter().find(|node| has_full_disk(**node)) {
+        if let Some(node) = running_nodes.intersection(&self.nodes_with_full_disk).next() {
             return Err(format!("node {node} still accepts only deletions"));
         }
         if let Some(session) = self.coordination.as_ref().and_then(Coordination::unexpired_session) {

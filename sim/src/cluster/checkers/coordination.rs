@@ -3,7 +3,10 @@
 //! These checks compare the log with what the state machines did and what the clients observed. They run at the end,
 //! when every node has applied the whole log.
 //!
-//! A recovery or a restore splits the log into two branches. Each observation is checked on the branch that has its index.
+//! A forced recovery or a restore continues the cluster with one node, the *survivor*. That splits the log into two *branches*:
+//! the lost one and the survivor's. Each observation is checked on the branch that has its index.
+//!
+//! The constants `LEASES` and `SYSTEM_KEYS` are the feature levels that introduce those features.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +33,7 @@ use super::{Verdict, groups};
 use crate::cluster::app::formats::{
     SESSION_LIFETIME_SECONDS_MAX, decode_transaction, is_modelled_transaction,
 };
-use crate::cluster::app::{Executed, SessionEnd, Ticket};
+use crate::cluster::app::{Executed, SessionEnd, Ticket as SimulatorTicket};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Shape;
 use crate::kit::runtime::MILLISECOND;
@@ -39,20 +42,20 @@ use crate::kit::runtime::MILLISECOND;
 /// this time plus two election timeouts.
 const SLOW_DISK_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Something that a client of the coordination workload has learned. Times are in nanoseconds.
+/// Something that a client of the coordination workload has learned.
 #[derive(Clone, Debug)]
 pub enum Observation {
     /// A transaction was executed.
     Transacted(Transacted),
     /// A watch was answered.
     Watched(Watched),
-    /// A watch could not continue, because the history lacks its position.
+    /// A watch was rejected, because the changes after its position were compacted.
     Compacted {
-        /// The keys.
+        /// The watched keys.
         range: Range,
         /// Index after which the watch wanted to continue.
         after: LogIndex,
-        /// Last index of the longest log by then.
+        /// Last index of the longest log at the time of the rejection.
         until: LogIndex,
     },
     /// A command of a session was executed.
@@ -66,10 +69,10 @@ pub enum Observation {
     LeaseReliance {
         /// ID of the session.
         session: LogIndex,
-        /// End of the time in which the client may rely on it.
+        /// Simulated time at which the client stops relying on the lease, in nanoseconds.
         until: u64,
     },
-    /// A participant has held a lock, or another place in a queue, until now.
+    /// A client has held a lock, a semaphore or a similar recipe until now.
     Held(Tenure),
 }
 
@@ -84,8 +87,10 @@ pub struct Coordination {
     feature_level: u16,
     /// Highest index that some state machine has applied.
     highest_applied_index: LogIndex,
-    /// Whether an entry is missing, so that nothing can be checked. That happens if a joining node gets a snapshot of
-    /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
+    /// Whether the models no longer follow the log, so that nothing can be checked. There are two causes:
+    ///
+    /// - An entry is missing, because a joining node got a snapshot of entries that were not on the leader's own disk yet.
+    /// - A full session table has evicted a session.
     is_incomplete: bool,
     /// Number of observations for each rule.
     observation_counts: SortedMap<Rule, u64>,
@@ -93,13 +98,13 @@ pub struct Coordination {
     transactions: Transactions,
     watches: Watches,
     locks: MutualExclusion,
-    /// Session of each transaction that has one, by the index of the transaction.
+    /// Session ID of each transaction that was sent in a session, by the index of the transaction.
     transaction_sessions: SortedMap<LogIndex, LogIndex>,
     /// The entries that were read, from which the branch of a survivor is replayed.
     command_entries: Vec<CommandEntry>,
     /// `None` until a forced recovery.
     lost_branch: Option<LostBranch>,
-    /// Index at which this branch began. What the state machines report up to there belongs to no branch.
+    /// Index after which this branch begins; 0 for the first branch. Reports of state machines up to this index are ignored.
     base_index: LogIndex,
 }
 
@@ -131,12 +136,12 @@ impl Observation {
 }
 
 impl Coordination {
-    /// Begins before the first entry of the log.
+    /// Creates the checker at `BIRTH`, the position of the initial snapshot of every cluster.
     pub(super) fn new() -> Coordination {
         Coordination { last_read_index: BIRTH.index, ..Coordination::default() }
     }
 
-    /// Begins the branch of a survivor with the state `survivor_state`, whose log continues at `base_index`. The lost branch ends at `lost_last_index`.
+    /// Ends the current branch at `lost_last_index`, and begins the survivor's branch after `base_index`.
     pub fn on_recovery(&mut self, survivor_state: &Durable, lost_last_index: LogIndex, base_index: LogIndex) {
         let lost_checker = core::mem::replace(self, Coordination::new());
         let snapshot_index =
@@ -148,17 +153,20 @@ impl Coordination {
         let restored =
             survivor_state.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
         let has_read_up_to_snapshot =
-            !lost_checker.is_incomplete && lost_checker.last_read_index >= snapshot_index;
+            lost_checker.is_complete() && lost_checker.last_read_index >= snapshot_index;
         if !has_read_up_to_snapshot || restored.is_none() {
             self.is_incomplete = true;
         }
-        // The cluster state is replayed only to learn the feature level before each entry.
-        let mut state = restored.map(|(state, _)| state).unwrap_or_default();
+        // The cluster state is replayed only to learn the feature level before each entry, so it needs no state machine.
+        let (mut cluster_state, _machine_snapshot) = restored.unwrap_or_default();
         for entry in &survivor_state.entries {
-            let Some(command) = entry.command().filter(|command| !command.is_empty()) else { continue };
-            self.feature_level = state.metadata().feature_level();
-            self.apply_entry(entry.at.index, command);
-            state.apply(entry.at, command, |_| Bytes::new());
+            if let Some(content) = entry.command()
+                && !content.is_empty()
+            {
+                self.feature_level = cluster_state.metadata().feature_level();
+                self.apply_entry(entry.at.index, content);
+                cluster_state.apply(entry.at, content, |_command| Bytes::new());
+            }
         }
         for session in self.leases.on_recovery() {
             self.transactions.on_session_end(base_index, session);
@@ -175,7 +183,7 @@ impl Coordination {
         self.now_ns = now_ns;
     }
 
-    /// Reads the committed entry at `index`. `feature_level` is the feature level before it.
+    /// Reads the committed entry at `index`. `content` is `None` if the entry is missing, and `feature_level` is the level before it.
     pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>, feature_level: u16) {
         if index <= self.last_read_index {
             return;
@@ -185,7 +193,7 @@ impl Coordination {
         }
         self.last_read_index = index;
         self.feature_level = feature_level;
-        // A new leader begins its term with an empty entry.
+        // An empty entry is the no-op with which a new leader begins its term.
         if !self.is_incomplete
             && let Some(Content::Command(entry)) = content
             && !entry.is_empty()
@@ -208,21 +216,26 @@ impl Coordination {
             self.is_incomplete = true;
         }
         let Some((ticket, command)) = command_in(entry) else {
-            return self.leases.open_or_terminate(index, entry, self.feature_level);
+            self.leases.open_or_terminate(index, entry, self.feature_level);
+            return;
         };
+        // A command in a session has a ticket: the session ID and a sequence number.
         if let Some(ticket) = ticket {
             if !self.leases.admit_caller(entry, &ticket, command, self.feature_level) {
                 return;
             }
             match self.leases.apply_command(index, &ticket, command, self.feature_level) {
                 CommandEffect::Executes => {}
-                CommandEffect::Ends => return self.transactions.on_session_end(index, ticket.session),
+                CommandEffect::Ends => {
+                    self.transactions.on_session_end(index, ticket.session);
+                    return;
+                }
                 CommandEffect::Nothing => return,
             }
         }
-        // The commands of the application's clients have tickets of the simulator, and other rules check them.
-        let has_simulator_ticket = Ticket::unwrap(command).is_some();
-        if has_simulator_ticket {
+        // The simulator tags the commands of the application's clients with a ticket of its own. Other rules check those.
+        let is_application_command = SimulatorTicket::unwrap(command).is_some();
+        if is_application_command {
             return;
         }
         let applied =
@@ -233,8 +246,8 @@ impl Coordination {
             }
             self.locks.on_transaction(index, &transaction);
             self.transactions.execute(applied, transaction);
-        } else if let Ok(command) = codec::decode(command) {
-            self.transactions.execute_plain(applied, command);
+        } else if let Ok(plain_command) = codec::decode(command) {
+            self.transactions.execute_plain(applied, plain_command);
         }
     }
 
@@ -259,7 +272,8 @@ impl Coordination {
         if let Some(branch) = &mut self.lost_branch
             && observation.index() <= branch.last_index
         {
-            return branch.checker.on_observation(observation);
+            branch.checker.on_observation(observation);
+            return;
         }
         let rule = match observation {
             Observation::Watched(_) | Observation::Compacted { .. } => Rule::Watches,
@@ -271,17 +285,21 @@ impl Coordination {
         match observation {
             Observation::Transacted(transacted) => self.transactions.record_client_answer(transacted),
             Observation::Watched(watched) => self.watches.record_response(watched),
+            // `AfterLoss` checks these.
             Observation::Executed { .. } => {}
             Observation::Held(tenure) => self.locks.record_tenure(tenure),
-            Observation::Compacted { range, after, until } => {
-                self.watches.record_rejection(range, after, until)
+            Observation::Compacted { range, after, until: last_index } => {
+                self.watches.record_rejection(range, after, last_index)
             }
-            Observation::LeaseReliance { session, until } => self.leases.record_reliance(session, until),
+            Observation::LeaseReliance { session, until: until_ns } => {
+                self.leases.record_reliance(session, until_ns)
+            }
         }
     }
 
-    /// Returns a session that still has to end, although no client uses it any more. The leader ends it without being
-    /// asked. The sessions of other clients may last for hours.
+    /// Returns an open session of the coordination workload. At the end of a run, the leader must let all of those expire.
+    ///
+    /// They are recognized by their short lifetimes, since the sessions of other clients may last for hours.
     pub fn unexpired_session(&self) -> Option<LogIndex> {
         if self.is_incomplete || self.feature_level < LEASES {
             return None;
@@ -289,12 +307,12 @@ impl Coordination {
         self.leases.short_lived_session(Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX))
     }
 
-    /// Checks that no entry is missing.
+    /// Returns whether the models have followed the whole log.
     pub(super) fn is_complete(&self) -> bool {
         !self.is_incomplete
     }
 
-    /// Returns the open sessions with their lifetimes.
+    /// Returns the ID and the lifetime of each open session.
     pub(super) fn session_lifetimes(&self) -> impl Iterator<Item = (&LogIndex, &Duration)> + Clone {
         self.leases.lifetimes()
     }
@@ -308,7 +326,7 @@ impl Coordination {
         self.transactions.changes()
     }
 
-    /// Returns the number of observations that each rule checks, or `None` if an entry is missing.
+    /// Returns the number of observations that each rule checks, or `None` if this branch is incomplete.
     pub fn observation_counts_by_rule(&self) -> Option<BTreeMap<Rule, u64>> {
         let mut counts = match &self.lost_branch {
             // An incomplete branch is not checked, so it counts nothing.
@@ -321,9 +339,9 @@ impl Coordination {
         (!self.is_incomplete).then_some(counts)
     }
 
-    /// Checks all rules, on each branch that lacks no entry.
+    /// Checks all rules, on each complete branch.
     ///
-    /// `try_excuse` tells whether a lease with this lifetime may have ended early at this time, because of a wrong clock.
+    /// `try_excuse(lifetime, ended_at)` returns whether a clock fault explains the early end of a lease, and counts the exemption.
     pub fn check(
         &self,
         shape: &Shape,
@@ -337,14 +355,15 @@ impl Coordination {
             return verdicts;
         }
         let changes = self.transactions.changes();
-        // In a trial, a quorum must serve while the faults of a minority last. Other runs count from the end of all faults.
-        let healed_at_ms = if shape.trial.is_some() { shape.faults_until } else { shape.quorum_until };
+        // In liveness mode, a quorum must serve while the faults of a minority last. Other runs count from the end of all faults.
+        let is_liveness_mode = shape.trial.is_some();
+        let healed_at_ms = if is_liveness_mode { shape.faults_until } else { shape.quorum_until };
         let healthy_since_ns = (healed_at_ms + shape.service_bound()) * MILLISECOND;
         let lifetime_max =
             Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX).max(Duration::from_millis(shape.timeout()));
         let delay_max = shape.timing().election_timeout.end * 2 + SLOW_DISK_DELAY_MAX;
-        // The store can tell which keys its compacted changes had only if its history began at this feature level, and if its limit
-        // of key prefixes is not lowered.
+        // The store remembers which key prefixes its compacted changes had only if its history began at `SYSTEM_KEYS` or later,
+        // and if the run has not lowered the number of those prefixes (`Knob::ChangeGroups`).
         let knows_compacted_keys =
             self.transactions.first_transaction().is_some_and(|first| first.level >= SYSTEM_KEYS)
                 && !shape.knobs.contains_key(&Knob::ChangeGroups);
@@ -361,12 +380,13 @@ impl Coordination {
             self.leases.check_delays(healthy_since_ns, delay_max),
             self.transactions.check(self.last_read_index, self.highest_applied_index),
             self.watches.check(changes, self.last_read_index),
-            self.locks.check(changes, self.last_read_index, &mut |at| try_excuse(lifetime_max, at)),
+            self.locks
+                .check(changes, self.last_read_index, &mut |ended_at| try_excuse(lifetime_max, ended_at)),
         ]);
         verdicts
     }
 
-    /// Returns the rare branches that the log and the observations show, and how often.
+    /// Returns the coverage marks that the log and the observations have hit, each with its count.
     pub fn marks(&self) -> [(Mark, u64); 5] {
         let session_end_indexes: BTreeSet<LogIndex> = self.leases.end_indexes();
         let handovers = self.locks.count_handovers(self.transactions.changes(), &session_end_indexes);

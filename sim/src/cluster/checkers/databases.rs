@@ -1,7 +1,10 @@
 //! (Ours, after etcd's data inconsistency in 3.5) After a crash, a database has exactly the rows that its journal claims.
 //!
-//! It also still has the state that the log continues from, so that the node need not fetch it. The checker applies the
-//! same calls to a new database on a disk without faults, and compares the rows.
+//! A *call* is one change that a node makes to its state machine, and a log entry may cause several. The *journal* of a database
+//! says which calls it contains. The checker applies the same calls to a reference database on a disk without faults, and
+//! compares the rows.
+//!
+//! The database must also still have the state from which the log continues, so that the node need not fetch that state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,13 +23,13 @@ use crate::cluster::storage::block_device::Device;
 pub struct Contents {
     /// Number of calls that have reached the database.
     call_count: u64,
-    /// Index of the last call.
+    /// Log index of the last call.
     pub(super) index: LogIndex,
     rows: BTreeMap<Bytes, Bytes>,
 }
 
 impl Contents {
-    /// Reads the database of a state machine. Returns `None` if it has none, or if that is incomplete or fails.
+    /// Reads the database of a state machine. Returns `None` if there is no database, or if it is incomplete or has failed.
     pub fn of(machine: &impl StateMachine) -> Option<Contents> {
         let (call_count, index, rows) = machine.stored()?.contents()?;
         Some(Contents { call_count, index, rows })
@@ -40,8 +43,16 @@ pub struct Databases {
     calls_by_index: SortedMap<LogIndex, Vec<(Context, Change)>>,
     /// Nodes that have applied a command since they last restored a snapshot, and since their disks were changed.
     nodes_with_state: BTreeSet<u64>,
-    /// Index before which no further call reaches a database, because the cluster has continued with a survivor's rows.
+    /// Index at which the log continues after a forced recovery has adopted the survivor's rows as the state; 0 if none has.
+    /// The calls for earlier entries are final.
     adoption_index: LogIndex,
+}
+
+/// The result of replaying calls on a reference database.
+struct Replay {
+    contents: Contents,
+    /// Number of calls that the database got for its last entry.
+    last_entry_call_count: usize,
 }
 
 impl Databases {
@@ -50,7 +61,9 @@ impl Databases {
         if !calls.is_empty() {
             self.nodes_with_state.insert(node);
         }
-        for entry_calls in calls.chunk_by(|(one, _), (other, _)| one.index == other.index) {
+        for entry_calls in
+            calls.chunk_by(|(context, _), (next_context, _)| context.index == next_context.index)
+        {
             let (context, _) = &entry_calls[0];
             if context.index < self.adoption_index {
                 continue;
@@ -62,12 +75,12 @@ impl Databases {
         }
     }
 
-    /// Records that a node may lack its state for a good reason.
+    /// Records that a node may lack its state, because it has restored a snapshot or its database was wiped, replaced or has failed.
     pub fn allow_missing_state(&mut self, node: u64) {
         self.nodes_with_state.remove(&node);
     }
 
-    /// Checks a node that finds that it lacks its state.
+    /// Checks the report of a node that its database lacks the state from which its log continues.
     pub fn check_missing_state(&self, node: u64, gap: StateGap) -> Verdict {
         if !self.nodes_with_state.contains(&node) {
             return Ok(());
@@ -80,10 +93,11 @@ impl Databases {
 
     /// Forgets the calls after an index, because the cluster continues with a node that may lack them.
     pub fn forget_after(&mut self, index: LogIndex) {
-        self.calls_by_index.split_off(&index.next().max(self.adoption_index));
+        let first_forgotten = index.next().max(self.adoption_index);
+        self.calls_by_index.retain(|call_index, _| *call_index < first_forgotten);
     }
 
-    /// Keeps only the calls that a survivor's rows have. The log continues at `log_continues_at`.
+    /// Keeps only the calls that the survivor's database contains, because a forced recovery adopts its rows as the state.
     pub fn adopt(
         &mut self,
         app: &impl Application,
@@ -91,21 +105,22 @@ impl Databases {
         log_continues_at: LogIndex,
     ) {
         let last_entry_call_count =
-            self.replay(app, survivor_contents).map_or(0, |(_, last_entry_call_count)| last_entry_call_count);
-        self.calls_by_index.split_off(&survivor_contents.index.next());
+            self.replay(app, survivor_contents).map_or(0, |replay| replay.last_entry_call_count);
+        self.calls_by_index.retain(|index, _| *index <= survivor_contents.index);
         self.calls_by_index.entry(survivor_contents.index).or_default().truncate(last_entry_call_count);
         self.adoption_index = log_continues_at;
     }
 
-    /// Replays the calls that `contents` claims to include on a new database. Returns the contents of the new database, and the
-    /// number of calls that it got for the last entry.
-    fn replay(&self, app: &impl Application, contents: &Contents) -> Option<(Contents, usize)> {
-        let mut reference = app.machine_on(app.releases(), Device::default()).ok()?;
+    /// Replays the calls that `contents` claims to include on a reference database. Returns `None` if that database fails.
+    fn replay(&self, app: &impl Application, contents: &Contents) -> Option<Replay> {
+        // Releases are numbered from 1, so their number is the latest one.
+        let latest_release = app.releases();
+        let mut reference = app.machine_on(latest_release, Device::default()).ok()?;
         // The version of the state machine's rules, which starts at 1.
         let mut version = 1;
         let mut last_entry_call_count = 0;
         for (context, change) in self.calls_by_index.range(..=contents.index).flat_map(|(_, calls)| calls) {
-            // A survivor raises its rows to the version of its log.
+            // A survivor upgrades its adopted rows to the version of its log, with a call that was not recorded.
             let is_raised_by_survivor = version < context.version && context.index == self.adoption_index;
             version = context.version;
             let changes: &[&Change] =
@@ -122,12 +137,12 @@ impl Databases {
                 }
             }
         }
-        Some((Contents::of(&reference)?, last_entry_call_count))
+        Some(Replay { contents: Contents::of(&reference)?, last_entry_call_count })
     }
 
     /// Checks what a node has found in its database when it started.
     pub fn check(&self, app: &impl Application, node: u64, found: &Contents) -> Verdict {
-        let Some((expected, _)) = self.replay(app, found) else { return Ok(()) };
+        let Some(Replay { contents: expected, .. }) = self.replay(app, found) else { return Ok(()) };
         if expected == *found {
             return Ok(());
         }

@@ -13,24 +13,34 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 use crate::cluster::scenario::shape::Shape;
 
+/// Number of election timeouts within which a leader must notice that a follower is silent or lags.
+const ELECTION_TIMEOUTS_MAX: u64 = 4;
+/// Number of heartbeats that a leader may take in addition.
+const HEARTBEAT_MARGIN: u64 = 10;
+
 /// Remembers the pre-votes and the unanswered heartbeats of each node.
 #[derive(Default)]
 pub struct Disruption {
-    /// Number of heartbeats after which a leader must have noticed that nobody answers; `None` if it is not known.
+    /// Number of heartbeats after which a leader must have noticed that a follower is silent or lags. With `None`, the timing is
+    /// unknown and leaders are not checked.
     heartbeats_max: Option<u64>,
     /// The candidates that were granted a pre-vote, each with the term for which it counts.
     granted_pre_votes: BTreeSet<(u64, Term)>,
-    /// By leader and follower.
-    unanswered_heartbeats: SortedMap<(u64, u64), UnansweredHeartbeats>,
-    /// By leader and follower.
-    catch_up_rounds: SortedMap<(u64, u64), CatchUpRound>,
+    unanswered_heartbeats: SortedMap<NodePair, UnansweredHeartbeats>,
+    catch_up_rounds: SortedMap<NodePair, CatchUpRound>,
     /// Position of the latest membership change that a leader has proposed.
     last_proposal_at: Option<Position>,
     /// The latest proposed membership change, until it is checked.
     unchecked_proposal: Option<ProposedChange>,
 }
 
-/// The periodic heartbeats that a leader has sent to a follower in a term since it last heard from it.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct NodePair {
+    leader: u64,
+    follower: u64,
+}
+
+/// The periodic heartbeats that a leader has sent to a follower in a term, since the last message from that follower.
 #[derive(Default)]
 struct UnansweredHeartbeats {
     term: Term,
@@ -55,19 +65,21 @@ impl Disruption {
     /// Creates the checker for nodes with the timing of a shape.
     pub fn new(shape: &Shape) -> Disruption {
         Disruption {
-            // Four election timeouts, and a margin.
-            heartbeats_max: Some(4 * shape.election_max / shape.heartbeat + 10),
+            heartbeats_max: Some(
+                ELECTION_TIMEOUTS_MAX * shape.election_max / shape.heartbeat + HEARTBEAT_MARGIN,
+            ),
             ..Disruption::default()
         }
     }
 
     /// Records a message that `node` receives.
     pub fn on_receive(&mut self, node: u64, from: u64, message: &Message) {
-        self.unanswered_heartbeats.remove(&(node, from));
+        let pair = NodePair { leader: node, follower: from };
+        self.unanswered_heartbeats.remove(&pair);
         if let Body::AppendAccepted { index, .. } = message.body
-            && self.catch_up_rounds.get(&(node, from)).is_some_and(|round| index >= round.target_index)
+            && self.catch_up_rounds.get(&pair).is_some_and(|round| index >= round.target_index)
         {
-            self.catch_up_rounds.remove(&(node, from));
+            self.catch_up_rounds.remove(&pair);
         }
         if matches!(&message.body, Body::PreVoteResponse(response) if response.granted) {
             // raft-rs also counts a late pre-vote for the next election.
@@ -76,7 +88,7 @@ impl Disruption {
         }
     }
 
-    /// Records entries that `node` writes or sends. The first node that has a membership change has proposed it.
+    /// Records the membership changes in entries that `node` writes or sends. The first node that has a change is its proposer.
     pub fn track_proposals(&mut self, node: u64, entries: &[Entry]) {
         for Entry { at, content, .. } in entries {
             if let Content::Change(change) = content
@@ -92,31 +104,33 @@ impl Disruption {
     /// Checks a message that `node` sends.
     pub fn on_send(&mut self, node: u64, message: &Message) -> Verdict {
         let term = message.term;
-        // A heartbeat with a context confirms a read.
+        let pair = NodePair { leader: node, follower: message.to.value() };
+        // A heartbeat with a context is not periodic: it confirms the leadership for a read (ReadIndex).
         let is_periodic_heartbeat =
             matches!(&message.body, Body::Heartbeat { context, .. } if context.is_empty());
         if is_periodic_heartbeat {
-            let unanswered = self.unanswered_heartbeats.entry((node, message.to.value())).or_default();
+            let unanswered = self.unanswered_heartbeats.entry(pair).or_default();
             if unanswered.term != term {
                 *unanswered = UnansweredHeartbeats { term, heartbeat_count: 0 };
             }
             unanswered.heartbeat_count += 1;
-            self.catch_up_rounds
-                .entry((node, message.to.value()))
-                .and_modify(|round| round.heartbeat_count += 1);
+            if let Some(round) = self.catch_up_rounds.get_mut(&pair) {
+                round.heartbeat_count += 1;
+            }
         }
         if let Body::Append { entries, .. } = &message.body {
             if let Some(last_entry) = entries.last() {
-                let round = self.catch_up_rounds.entry((node, message.to.value())).or_default();
+                let round = self.catch_up_rounds.entry(pair).or_default();
+                // A round begins unless one of this term is in progress. The default round has term 0, which no leader has.
                 if round.term != term {
                     *round = CatchUpRound { term, target_index: last_entry.at.index, heartbeat_count: 0 };
                 }
             }
             self.track_proposals(node, entries);
         }
-        if matches!(&message.body, Body::Vote(ballot) if !ballot.transfer)
-            && !self.granted_pre_votes.contains(&(node, term))
-        {
+        // The target of a leadership transfer skips the pre-vote.
+        let needs_pre_vote = matches!(&message.body, Body::Vote(request) if !request.transfer);
+        if needs_pre_vote && !self.granted_pre_votes.contains(&(node, term)) {
             return broken(
                 Rule::Disruption,
                 format!("node {node} campaigns in term {term} without a pre-vote"),
@@ -125,7 +139,9 @@ impl Disruption {
         Ok(())
     }
 
-    /// Checks that the leader of a term has heard from a quorum, also of a membership that it has just proposed.
+    /// Checks that `node`, the leader of `term`, has heard from a quorum.
+    ///
+    /// If it has just proposed a membership change, that must hold in the new membership too, and no promoted learner may lag.
     pub fn check_leader(&mut self, node: u64, term: Term, membership: &Membership) -> Verdict {
         // `Change::Leave`, which leaves joint consensus, is not checked.
         let proposal = self.unchecked_proposal.take_if(|proposal| {
@@ -134,7 +150,7 @@ impl Disruption {
         let Some(heartbeats_max) = self.heartbeats_max else { return Ok(()) };
         let is_lagging = |learner: &NodeId| {
             self.catch_up_rounds
-                .get(&(node, learner.value()))
+                .get(&NodePair { leader: node, follower: learner.value() })
                 .is_some_and(|round| round.term == term && round.heartbeat_count > heartbeats_max)
         };
         if let Some(proposal) = &proposal
@@ -150,12 +166,14 @@ impl Disruption {
         let is_silent = |unanswered: &UnansweredHeartbeats| {
             unanswered.term == term && unanswered.heartbeat_count > heartbeats_max
         };
-        let mut followers = self.unanswered_heartbeats.range((node, u64::MIN)..=(node, u64::MAX));
-        if !followers.any(|(_, unanswered)| is_silent(unanswered)) {
+        let pair_with = |follower: u64| NodePair { leader: node, follower };
+        let mut all_followers = self.unanswered_heartbeats.range(pair_with(u64::MIN)..=pair_with(u64::MAX));
+        if !all_followers.any(|(_, unanswered)| is_silent(unanswered)) {
             return Ok(());
         }
-        let is_responsive =
-            |member: &NodeId| !self.unanswered_heartbeats.get(&(node, member.value())).is_some_and(is_silent);
+        let is_responsive = |member: &NodeId| {
+            !self.unanswered_heartbeats.get(&pair_with(member.value())).is_some_and(is_silent)
+        };
         let responsive_members = membership.members().filter(is_responsive).collect();
         if !membership.is_quorum(&responsive_members) {
             return broken(

@@ -18,7 +18,7 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct DurablePromise {
     disks: SortedMap<u64, Disk>,
-    /// Content of each disk before each time it was emptied.
+    /// What the disk of each node contained before each of its wipes.
     wiped_disks: SortedMap<u64, Vec<Durable>>,
 }
 
@@ -28,11 +28,11 @@ struct Disk {
     durable: Durable,
     /// Batch that is being written.
     in_flight: Option<WriteBatch>,
-    /// Snapshot that is being saved.
+    /// Position of the snapshot that is being saved.
     snapshot_in_flight: Option<Position>,
-    /// Last snapshot that this process has saved.
+    /// Position of the last snapshot that the current process has saved.
     saved_snapshot: Option<Position>,
-    /// Whether the node is the only survivor of a recovery or a restore. Its first snapshot is saved together with
+    /// Whether the node is the only survivor of a forced recovery or a restore. Its first snapshot is saved together with
     /// the batch that refers to it.
     is_recovering: bool,
 }
@@ -49,7 +49,7 @@ impl DurablePromise {
         let disk = self.disks.entry(node).or_default();
         disk.in_flight = Some(batch.clone());
         // A batch may refer to a snapshot that it installs, or up to which it compacts the log. Either must be saved already,
-        // except the empty one at `BIRTH`, with which every cluster begins.
+        // except the initial snapshot of a cluster, whose position is `BIRTH`.
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
             if snapshot.at != BIRTH && disk.saved_snapshot != Some(snapshot.at) && !disk.is_recovering {
                 let description =
@@ -114,32 +114,33 @@ impl DurablePromise {
 
     /// Checks whether the disk of `node` belongs to a member of a cluster.
     pub fn is_member(&self, node: u64) -> bool {
-        self.disks.get(&node).is_some_and(|disk| disk.durable.standing.cluster().is_some())
+        let Some(disk) = self.disks.get(&node) else { return false };
+        let formation_state = &disk.durable.standing;
+        formation_state.cluster().is_some()
     }
 
-    /// Records that the disk of `node` was emptied.
+    /// Records that the disk of `node` was wiped.
     pub fn on_disk_wiped(&mut self, node: u64) {
-        let Disk { mut durable, in_flight, .. } =
-            self.disks.insert(node, Disk::default()).unwrap_or_default();
+        let Disk { mut durable, in_flight, .. } = core::mem::take(self.disks.entry(node).or_default());
+        // The batch may have reached the disk before the wipe.
         if let Some(batch) = in_flight {
             durable.apply(&batch);
         }
         self.wiped_disks.entry(node).or_default().push(durable);
     }
 
-    /// Checks whether `node` has an entry of this index and term, or had it before its disk was emptied.
+    /// Checks whether `node` has an entry of this index and term, or had it before its disk was wiped.
     pub fn has_had_entry(&self, node: u64, index: LogIndex, term: Term) -> bool {
         // Entries that a snapshot replaces count as well, since a snapshot contains only committed entries.
         let has_entry_on = |durable: &Durable| {
-            let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index);
-            snapshot_index.is_some_and(|snapshot_index| index < snapshot_index)
+            durable.snapshot.as_ref().is_some_and(|snapshot| index < snapshot.at.index)
                 || term_at(durable, index) == Some(term)
         };
         self.disks.get(&node).is_some_and(|disk| has_entry_on(&disk.durable))
             || self.wiped_disks.get(&node).is_some_and(|wiped| wiped.iter().any(has_entry_on))
     }
 
-    /// Checks that `node` shows a term as its fencing token only once that term is durable.
+    /// Checks that `node` uses a term as its fencing token only once that term is durable.
     pub fn check_token(&self, node: u64, token: Term) -> Verdict {
         if self.disks.get(&node).is_some_and(|disk| has_reached_term(&disk.durable, token)) {
             return Ok(());
@@ -150,13 +151,9 @@ impl DurablePromise {
         )
     }
 
-    /// Checks that `node` knows durably that the removal at this index is committed, before it notifies the removed node.
+    /// Checks that `node` tells another node of its removal only once it knows durably that the removal is committed.
     pub fn check_dismissal(&self, node: u64, removed: NodeId, removal_index: LogIndex) -> Verdict {
-        let durable_commit = self.disks.get(&node).map(|Disk { durable, saved_snapshot, .. }| {
-            let newest_snapshot = durable.snapshot.as_ref().map(|snapshot| snapshot.at).max(*saved_snapshot);
-            durable.hard_state.commit.max(newest_snapshot.unwrap_or_default().index)
-        });
-        if durable_commit.is_some_and(|commit| commit >= removal_index) {
+        if self.disks.get(&node).is_some_and(|disk| disk.commit_index() >= removal_index) {
             return Ok(());
         }
         let description = format!(
@@ -200,6 +197,18 @@ impl DurablePromise {
     }
 }
 
+impl Disk {
+    /// Returns the highest index that the node would still know to be committed after a crash.
+    fn commit_index(&self) -> LogIndex {
+        let installed_snapshot = self.durable.snapshot.as_ref().map(|snapshot| snapshot.at);
+        let newest_snapshot = installed_snapshot.into_iter().chain(self.saved_snapshot).max();
+        match newest_snapshot {
+            Some(at) => self.durable.hard_state.commit.max(at.index),
+            None => self.durable.hard_state.commit,
+        }
+    }
+}
+
 /// Names the parts of a disk that are neither as before nor as after the last batch.
 fn describe_difference(found: &Durable, before: &Durable, after: &Durable) -> String {
     let disks = [found, before, after];
@@ -209,7 +218,7 @@ fn describe_difference(found: &Durable, before: &Durable, after: &Durable) -> St
     };
     let describe_entries =
         |entries: &&Vec<Entry>| format!("{} up to {:?}", entries.len(), entries.last().map(|last| last.at));
-    let describe_logs = |logs: &&Logs<()>| {
+    let describe_partition_logs = |logs: &&Logs<()>| {
         let ranges = logs.iter().map(|(id, log)| format!("{id} {}..{}", log.start(), log.end()));
         ranges.collect::<Vec<_>>().join(", ")
     };
@@ -221,7 +230,7 @@ fn describe_difference(found: &Durable, before: &Durable, after: &Durable) -> St
             format!("{state:?}")
         }),
         describe_part_difference("entries", disks.map(|disk| &disk.entries), describe_entries),
-        describe_part_difference("logs", disks.map(|disk| &disk.logs), describe_logs),
+        describe_part_difference("logs", disks.map(|disk| &disk.logs), describe_partition_logs),
     ];
     let parts: Vec<String> = differences.into_iter().flatten().collect();
     if parts.is_empty() {
@@ -248,7 +257,8 @@ fn describe_part_difference<T: PartialEq>(
     ))
 }
 
-/// Checks that a batch does not take back a term, a vote (Raft §5.2: one per term, across restarts) or a boot number.
+/// Checks that a batch does not take back a term, a vote (Raft §5.2: one per term, across restarts) or the boot number,
+/// which must increase with each start.
 fn check_no_regression(node: u64, durable: &Durable, batch: &WriteBatch) -> Verdict {
     let before = durable.hard_state;
     if let Some(after) = batch.hard_state {
@@ -258,22 +268,27 @@ fn check_no_regression(node: u64, durable: &Durable, batch: &WriteBatch) -> Verd
             return broken(Rule::DurablePromise, description);
         }
     }
-    match batch.boot {
-        Some(boot) if boot <= durable.boot => {
-            let description = format!("node {node} uses boot number {boot} again, after {}", durable.boot);
-            broken(Rule::DurablePromise, description)
-        }
-        Some(_) | None => Ok(()),
+    if let Some(boot) = batch.boot
+        && boot <= durable.boot
+    {
+        let description = format!("node {node} uses boot number {boot} again, after {}", durable.boot);
+        return broken(Rule::DurablePromise, description);
     }
+    Ok(())
 }
 
+/// Returns the term of the entry or the snapshot at `index`, or `None` if the index is compacted or beyond the log.
 fn term_at(durable: &Durable, index: LogIndex) -> Option<Term> {
     let snapshot_at = durable.snapshot.as_ref()?.at;
+    if index < snapshot_at.index {
+        return None;
+    }
     if index == snapshot_at.index {
         return Some(snapshot_at.term);
     }
-    let entry_offset = index.value().checked_sub(snapshot_at.index.value() + 1)?;
-    durable.entries.get(usize::try_from(entry_offset).ok()?).map(|entry| entry.at.term)
+    let first_entry_index = snapshot_at.index.next();
+    let entry_offset = usize::try_from(index.value() - first_entry_index.value()).ok()?;
+    durable.entries.get(entry_offset).map(|entry| entry.at.term)
 }
 
 fn has_reached_term(durable: &Durable, term: Term) -> bool {

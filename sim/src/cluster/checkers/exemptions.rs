@@ -1,8 +1,10 @@
 //! (Ours) Everything that the simulator excuses or avoids, each with its reason.
 //!
-//! A checker that stops, a fault that is spared and an operator who waits all hide bugs. So none may exist without a variant
-//! here. Its justification (`ground`) is a quotation from the manual, which a test looks up. Only the pages on guarantees, limits and
-//! compatibility can restrict a promise. A weakness of the product or of the simulator is a known issue, and stays open until it is fixed.
+//! An *exemption* is a check that is skipped, a fault that is not injected, or a simulated operator who waits for a safe moment.
+//! Each can hide bugs, so each needs a variant of [`Exemption`] and a [`Justification`], which a test looks up in the manual.
+//!
+//! Only the pages on guarantees, limits and compatibility can restrict a promise. Any other exemption is a weakness of the
+//! product or of the simulator, and must be listed as a known issue until it is fixed.
 
 use std::fmt;
 
@@ -44,6 +46,7 @@ const SUSPENDED_INVARIANTS: Justification =
 const SECOND_BOOTSTRAP: Justification =
     Justification::KnownIssue("Without `init`, only timing prevents a second bootstrap");
 
+// Each of these functions quotes one page of the manual.
 const fn guarantee(sentence: &'static str) -> Justification {
     Justification::Manual { page: "guarantees", sentence }
 }
@@ -67,7 +70,7 @@ macro_rules! exemptions {
             /// All exemptions.
             pub const ALL: &[Exemption] = &[$(Exemption::$name,)*];
 
-            /// Returns why the simulator may make it.
+            /// Returns the justification of this exemption.
             pub fn ground(self) -> Justification {
                 match self { $(Exemption::$name => $ground,)* }
             }
@@ -83,6 +86,13 @@ macro_rules! exemptions {
 
 // Each line has the name of an exemption, its description and its justification.
 // The names are keys in the JSON of saved sweeps, so they never change.
+//
+// Terms in the descriptions:
+// - A *founder* is an initial member, and a *founding record* is the marker on its disk that allows it to bootstrap a cluster.
+// - A *survivor* is the node with which a forced recovery continues. A *lineage* is a cluster ID with its recovery generation.
+// - A run *on trial* is in liveness mode, in which every call of every program must succeed.
+// - A *procedure* is a planned operation, such as a rolling upgrade.
+// - The *turmoil world* runs the nodes with tokio and QUIC on the simulated network of the `turmoil` crate.
 exemptions! {
     RevertedDisk "a disk loses synced data unnoticed, and most rules end"
         guarantee("A disk reverts to an older state unnoticed, or loses its last write within 20 ms of the sync."),
@@ -173,7 +183,7 @@ exemptions! {
 }
 
 impl Exemption {
-    /// Returns the exemptions that follow from the plan of a run.
+    /// Returns the exemptions that follow from the settings and the planned faults of a run.
     pub(super) fn of_scenario(scenario: &Scenario) -> impl Iterator<Item = Exemption> {
         use FaultKind::{Ailment, Decay, FailedSync, FounderDamaged, FounderEmptied, FullDisk, Misdirection};
         use FaultKind::{ReadErrors, Recovery, Restore, WallClock, WrongDatabase, WrongFounder};
@@ -185,7 +195,7 @@ impl Exemption {
         let needs_preparation = |kind: FaultKind| {
             kind.is_procedure()
                 || matches!(kind, WrongFounder | WrongDatabase | Ailment)
-                // The kinds between these two, in the order in which `FaultKind` declares them.
+                // `FaultKind` declares most operations on the whole cluster in this range.
                 || (Recovery..=FaultKind::Divergence).contains(&kind)
         };
         let wipes_initial_member = has_fault(|kind| matches!(kind, FounderEmptied | FounderDamaged));
@@ -215,6 +225,7 @@ impl Exemption {
             (Exemption::LightLoad, shape.has_tiny_limits()),
             (Exemption::RecordAges, has_partitions && is_turmoil),
             (Exemption::UncheckedRead, shape.uses_transactions() || shape.program == Program::MapUpgrade),
+            // These two apply to every run.
             (Exemption::UnboundedStorage, true),
             (Exemption::CarefulClients, true),
             (Exemption::LargeRun, shape.has_many_partitions()),

@@ -1,7 +1,10 @@
-//! (Ours, features) No node receives a message that it cannot decode, and no upgrade locks a member out.
+//! (Ours) No node receives a message that it cannot decode, and no upgrade locks a member out.
 //!
 //! A node that was rolled back is exempt. It is expected to halt, and the messages that it receives until then were
 //! meant for its newer version. A new node that runs an earlier version cannot join either.
+//!
+//! A new cluster must also begin at the latest feature level (`FEATURE_LEVEL`), and at the latest *version* of the application's
+//! state machine.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -17,7 +20,7 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::app::Application;
 use crate::cluster::scenario::Scenario;
 
-/// Start of a run in which no initial member may restart, because it would then not know that its cluster is new.
+/// The first part of a run, in which the initial level is checked. A member that restarts in it forgets that its cluster is new.
 const STARTUP_PERIOD: Duration = Duration::from_millis(1500);
 
 /// Lowest feature level at which a node forwards several proposals in one message.
@@ -29,8 +32,8 @@ pub struct Features {
     supported_levels: SortedMap<u64, SupportedLevels>,
     /// Nodes that have been members.
     members: BTreeSet<u64>,
-    /// Cluster time before which no command may run at a lower level than all initial members support; zero if that is not checked.
-    first_level_checked_until: Duration,
+    /// Cluster time before which every command must run at the latest level and version; `None` if that is not checked.
+    first_level_checked_until: Option<Duration>,
     /// Latest version of the state machine that all initial members support.
     initial_version: u16,
 }
@@ -72,16 +75,16 @@ impl Features {
     /// Creates the checker for a scenario.
     pub fn of(Scenario { shape, faults, .. }: &Scenario, app: &impl Application) -> Features {
         // Upgrades of the application begin after a third of the time with faults.
-        let is_upgraded_early =
-            app.releases() > 1 && Duration::from_millis(shape.faults_until / 3) < STARTUP_PERIOD;
-        // A fault that is there from the start restarts no node.
+        let upgrades_begin_at = Duration::from_millis(shape.faults_until / 3);
+        let is_upgraded_early = app.releases() > 1 && upgrades_begin_at < STARTUP_PERIOD;
+        // A fault that begins at time 0 restarts no node.
         let has_early_fault = faults
             .iter()
             .any(|window| window.begins > 0 && Duration::from_millis(window.begins) < STARTUP_PERIOD);
+        // The time of the rolling upgrade is 0 if all nodes start on the current release.
         let starts_on_earlier_release = shape.upgrade_at > 0;
         let is_checked = !starts_on_earlier_release && !is_upgraded_early && !has_early_fault;
-        let first_level_checked_until =
-            if is_checked { Duration::from_millis(shape.election_min) } else { Duration::ZERO };
+        let first_level_checked_until = is_checked.then_some(Duration::from_millis(shape.election_min));
         let first_release = 1;
         let initial_version = *app.machine_of(first_release).rules().versions().end();
         Features { first_level_checked_until, initial_version, ..Features::default() }
@@ -89,10 +92,12 @@ impl Features {
 
     /// Returns whether the level of the first commands is checked.
     pub(super) fn checks_first_level(&self) -> bool {
-        !self.first_level_checked_until.is_zero()
+        self.first_level_checked_until.is_some()
     }
 
-    /// Checks that a new cluster runs its first commands at the latest level and version. `level` and `version` are those before the entry.
+    /// Checks that a new cluster runs its first commands at the latest level and version.
+    ///
+    /// `level` and `version` are those before the entry, and `now` is the simulated time.
     pub fn on_commit(&self, content: Option<&Content>, level: u16, version: u16, now: Duration) -> Verdict {
         let is_below_latest = level < FEATURE_LEVEL || version < self.initial_version;
         if !is_below_latest || now >= STARTUP_PERIOD {
@@ -100,7 +105,9 @@ impl Features {
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         if command_in(entry).is_some()
-            && time_in(entry).is_some_and(|time| time.elapsed() < self.first_level_checked_until)
+            && let Some(cluster_time) = time_in(entry)
+            && let Some(checked_until) = self.first_level_checked_until
+            && cluster_time.elapsed() < checked_until
         {
             return broken(
                 Rule::Features,
@@ -112,11 +119,11 @@ impl Features {
 
     /// Records the feature level that a new process of `node` supports.
     pub fn on_start(&mut self, node: u64, supported_level: u16) {
-        let highest = self.supported_levels.get(&node).map_or(0, |levels| levels.highest);
-        self.supported_levels.insert(
-            node,
-            SupportedLevels { current: supported_level, highest: highest.max(supported_level) },
-        );
+        let highest = match self.supported_levels.get(&node) {
+            Some(previous) => previous.highest.max(supported_level),
+            None => supported_level,
+        };
+        self.supported_levels.insert(node, SupportedLevels { current: supported_level, highest });
     }
 
     /// Checks whether the process of `node` supports the latest feature level.
@@ -163,11 +170,11 @@ impl Features {
 
     /// Checks a report of `node` that the cluster uses a feature level that it does not support.
     pub fn check_outdated_report(&self, node: u64) -> Verdict {
-        match self.supported_levels.get(&node) {
-            Some(levels) if levels.is_rolled_back() => Ok(()),
-            _ if !self.members.contains(&node) => Ok(()),
-            _ => broken(Rule::Features, format!("the level was raised over the head of node {node}")),
+        let is_rolled_back = self.supported_levels.get(&node).is_some_and(SupportedLevels::is_rolled_back);
+        if is_rolled_back || !self.members.contains(&node) {
+            return Ok(());
         }
+        broken(Rule::Features, format!("the level was raised over the head of node {node}"))
     }
 }
 

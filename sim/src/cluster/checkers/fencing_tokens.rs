@@ -1,4 +1,4 @@
-//! (Ours, watch) A fencing token, the term of a leader, is used by one process, and later clusters use higher ones.
+//! (Ours) A fencing token, which is the term of a leader, is used by only one process. Tokens grow across a forced recovery, too.
 //!
 //! A resource that has seen a token rejects lower ones. If a token were used twice, two leaders could write.
 
@@ -14,14 +14,14 @@ pub struct FencingTokens {
     first_holders: SortedMap<Term, Process>,
     /// Number of processes that each node has started.
     start_counts: SortedMap<u64, u64>,
-    /// Highest token that was used before the cluster continued with one node.
+    /// Highest token that was used before the last forced recovery; 0, which is below every token, if there was none.
     highest_before_recovery: Term,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 struct Process {
     node: u64,
-    /// Counts the starts of that node.
+    /// Number of starts of the node, up to and including this process.
     start_count: u64,
 }
 
@@ -47,7 +47,7 @@ impl FencingTokens {
         broken(Rule::FencingTokens, description)
     }
 
-    /// Checks the term in which `node` continues alone. `latest_leader_term` is the last term with a leader.
+    /// Checks that the term in which `node` continues after a forced recovery is above every term that had a leader.
     pub fn check_recovery_term(&self, node: u64, term: Term, latest_leader_term: Term) -> Verdict {
         if term > latest_leader_term.max(self.highest_before_recovery) {
             return Ok(());
@@ -58,10 +58,11 @@ impl FencingTokens {
         )
     }
 
-    /// Records that the cluster continues with one node.
+    /// Records a forced recovery, after which the cluster continues with one node.
     pub fn on_recovery(&mut self) {
-        let highest_token = self.first_holders.last_key_value().map(|(token, _)| *token);
-        self.highest_before_recovery = highest_token.unwrap_or_default().max(self.highest_before_recovery);
+        if let Some((&highest_token, _)) = self.first_holders.last_key_value() {
+            self.highest_before_recovery = self.highest_before_recovery.max(highest_token);
+        }
     }
 }
 

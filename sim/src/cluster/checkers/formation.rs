@@ -1,6 +1,6 @@
-//! (Ours, formation) A cluster bootstraps only after all initial members have durably agreed on the set of them.
+//! (Ours) A cluster bootstraps (*forms*) only after all initial voters have durably agreed on who the initial voters are.
 //!
-//! A node records its agreement as a pledge, which counts once its disk has acknowledged the write or is found to
+//! A node records its agreement as a *pledge*, which counts once its disk has acknowledged the write or is found to
 //! contain it. A node never withdraws a pledge, so the pledge counts even if the disk is lost later.
 
 use rivven_cluster::formation::{FormationState, VoterSet};
@@ -13,6 +13,7 @@ use super::{Rule, Verdict, broken};
 /// Remembers the pledges of each node.
 #[derive(Default)]
 pub struct Formation {
+    /// The sets of initial voters that each node has agreed to. A node can pledge again after it has lost its disk.
     pledges: SortedMap<u64, Vec<VoterSet>>,
     has_formed: bool,
 }
@@ -27,9 +28,10 @@ impl Formation {
         }
     }
 
-    /// Checks a batch that `node` writes: a formed cluster needs the pledges of all its initial members.
+    /// Checks a batch that `node` writes: a formed cluster needs the pledges of all its initial voters.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
-        let Some(FormationState::Formed(initial_voters)) = &batch.standing else { return Ok(()) };
+        let formation_state = &batch.standing;
+        let Some(FormationState::Formed(initial_voters)) = formation_state else { return Ok(()) };
         self.has_formed = true;
         match initial_voters.voters().iter().find(|voter| !self.has_pledged(**voter, initial_voters)) {
             None => Ok(()),

@@ -1,6 +1,8 @@
 //! SWIM §4.2: a node's view of a member never regresses. (Ours: at the end, all running nodes see each other.)
 //!
 //! Suspicions during the run are not checked, because they are only hints.
+//!
+//! A node also gossips only after its *boot number*, which tells its processes apart, is durable.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +15,30 @@ use super::{Rule, Verdict, broken};
 /// Remembers the view that each node has of each member.
 #[derive(Default)]
 pub struct Gossip {
-    /// Epoch and state, by observer and member.
-    views: SortedMap<(u64, NodeId), (u64, State)>,
+    /// The last checked view, by observer and member.
+    views: SortedMap<(u64, NodeId), View>,
     /// Nodes whose boot number is durable.
     nodes_with_durable_boot: BTreeSet<u64>,
     /// Nodes that have gossiped since their last check.
     unchecked_nodes: BTreeSet<u64>,
-    /// Nodes whose wall clocks were wrong. They may restart with a lower epoch if no peer accepts theirs.
+    /// Nodes whose wall clocks have ever been wrong. Such a node may lower its own epoch if no peer accepts it.
     nodes_with_clock_fault: BTreeSet<u64>,
+}
+
+/// What a node believes of a member. Views are ordered by epoch, and then by state: alive, suspect, dead, left.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct View {
+    /// SWIM's incarnation number, extended by the time at which the member started.
+    epoch: u64,
+    state: State,
+}
+
+impl View {
+    /// Returns whether the view is older than `previous`, or revives the member without a higher epoch.
+    fn regresses_from(self, previous: View) -> bool {
+        let is_revived = !previous.state.is_live() && self.state.is_live();
+        self < previous || (is_revived && self.epoch == previous.epoch)
+    }
 }
 
 impl Gossip {
@@ -31,17 +49,17 @@ impl Gossip {
         self.unchecked_nodes.remove(&node);
     }
 
-    /// Records that the wall clock of `node` becomes wrong or right again.
+    /// Records that a fault of the wall clock of `node` begins or ends. The node stays marked after the end.
     pub fn on_wall_clock_change(&mut self, node: u64) {
         self.nodes_with_clock_fault.insert(node);
     }
 
-    /// Records that a batch of `node` is durable. The first one contains its boot number.
+    /// Records that a write of `node` is durable. The first write of a process contains its boot number.
     pub fn on_written(&mut self, node: u64) {
         self.nodes_with_durable_boot.insert(node);
     }
 
-    /// Records that `node` has sent gossip or reported an event of it.
+    /// Records that the views of `node` may have changed, because it has sent gossip or reported a SWIM event.
     pub fn mark_unchecked(&mut self, node: u64) {
         self.unchecked_nodes.insert(node);
     }
@@ -55,7 +73,7 @@ impl Gossip {
         broken(Rule::Gossip, format!("node {node} gossips before its boot number is durable"))
     }
 
-    /// Checks the members that `node` knows.
+    /// Checks that no view of `node` has regressed, once the node has returned all outputs of a step.
     pub fn on_drained(&mut self, node: u64, swim: &Swim) -> Verdict {
         let has_gossiped = self.unchecked_nodes.remove(&node);
         if !has_gossiped {
@@ -63,16 +81,15 @@ impl Gossip {
         }
         for member in swim.members() {
             let id = member.record.id;
-            let epoch = member.record.epoch.value();
-            let view = (epoch, member.state);
-            let Some(previous_view) = self.views.insert((node, id), view) else { continue };
-            let (previous_epoch, previous_state) = previous_view;
-            let is_revived = !previous_state.is_live() && member.state.is_live();
-            if id.value() == node && self.nodes_with_clock_fault.contains(&node) {
+            let current = View { epoch: member.record.epoch.value(), state: member.state };
+            let Some(previous) = self.views.insert((node, id), current) else { continue };
+            let is_own_view = id.value() == node;
+            if is_own_view && self.nodes_with_clock_fault.contains(&node) {
                 continue;
             }
-            // Views are ordered by epoch, and then by state: alive, suspect, dead, left.
-            if view < previous_view || (is_revived && epoch == previous_epoch) {
+            if current.regresses_from(previous) {
+                let previous_view = (previous.epoch, previous.state);
+                let view = (current.epoch, current.state);
                 let description =
                     format!("node {node} held node {id} as {previous_view:?}, then as {view:?}");
                 return broken(Rule::Gossip, description);
@@ -81,11 +98,11 @@ impl Gossip {
         Ok(())
     }
 
-    /// Returns a pair of these nodes of which the first does not consider the second live.
+    /// Returns `(observer, member)` for two of these nodes, if the observer does not consider the member live.
     pub fn missing_live_view(&self, nodes: &BTreeSet<u64>) -> Option<(u64, u64)> {
         let is_live = |observer: u64, member: u64| {
             let view = NodeId::new(member).and_then(|member| self.views.get(&(observer, member)));
-            view.is_some_and(|(_, state)| state.is_live())
+            view.is_some_and(|view| view.state.is_live())
         };
         for &observer in nodes {
             for &member in nodes {
@@ -129,8 +146,8 @@ mod tests {
     #[test]
     fn member_that_does_not_see_a_live_peer_is_reported() {
         let mut gossip = Gossip::default();
-        gossip.views.insert((1, NodeId::new(2).unwrap()), (1, State::Alive));
-        gossip.views.insert((2, NodeId::new(1).unwrap()), (1, State::Dead));
+        gossip.views.insert((1, NodeId::new(2).unwrap()), View { epoch: 1, state: State::Alive });
+        gossip.views.insert((2, NodeId::new(1).unwrap()), View { epoch: 1, state: State::Dead });
         assert_eq!(gossip.missing_live_view(&BTreeSet::from([1])), None);
         assert_eq!(gossip.missing_live_view(&BTreeSet::from([1, 2])), Some((2, 1)));
     }

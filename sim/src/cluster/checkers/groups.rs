@@ -3,6 +3,9 @@
 //! At the end of a run, the group must drain its backlog: each committed record that retention has left must be processed.
 //! After a restore or an unclean election, that holds for the records of the final log, which are compared by their values.
 //! With at-most-once and exactly-once delivery, no record may be processed twice. A partition never has two owners.
+//!
+//! A group keeps its state in the key-value store. Each member has a key with its assigned partitions, and each partition has
+//! a key with its committed *position*, the offset from which the group continues.
 
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -22,18 +25,18 @@ use crate::cluster::app::names::FIRST_TOPIC;
 /// Something that a member of the group reports.
 #[derive(Clone, Debug)]
 pub enum Delivery {
-    /// The run has a group.
+    /// The run has a group, so its backlog must be checked.
     Expected {
-        /// Whether it skips the records from before its creation.
+        /// Whether the group skips the records from before its creation, like Kafka's `auto.offset.reset=latest`.
         begins_at_end: bool,
     },
-    /// The member has marked records as processed, so it must commit their position before it gives up the partition.
+    /// The member has marked records as processed, so it must commit their position before the partition is revoked.
     Finished {
         /// Name of the member.
         member: String,
         /// Position after the records.
         position: RecordPosition,
-        /// Last index of the longest log by then.
+        /// Last index of the longest Raft log at that time.
         at: LogIndex,
     },
     /// The member has processed records with these values, or may have.
@@ -44,17 +47,17 @@ pub enum Delivery {
         partition: PartitionId,
         /// Their offsets.
         offsets: Range<Offset>,
-        /// What the member can rely on.
+        /// Whether the records may be delivered again.
         guarantee: Processed,
     },
 }
 
-/// What a member knows about records that it has processed.
+/// Whether records that a member has processed may be delivered again.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Processed {
-    /// They may come again.
+    /// They may be delivered again.
     AtLeastOnce,
-    /// Their position is committed, so they must not come again.
+    /// Their position is committed, so they must not be delivered again.
     Once,
     /// The outcome of their commit is unknown.
     CommitUnknown,
@@ -63,63 +66,78 @@ pub enum Processed {
 /// Remembers the records that the group has processed.
 #[derive(Default)]
 pub struct Groups {
-    /// Whether the group skips the records from before its creation; `None` if there is no group.
-    begins_at_end: Option<bool>,
+    /// Whether the run has a group.
+    has_group: bool,
+    /// Whether the group skips the records from before its creation.
+    begins_at_end: bool,
     /// Numbers of the partitions of each topic that had records when the group processed its first record of that topic.
     initial_partitions: SortedMap<TopicId, BTreeSet<u32>>,
     /// Whether the cluster may have lost committed positions.
     may_have_lost_commits: bool,
-    /// The processed records, each with whether its position was committed.
-    processed: SortedMap<PartitionId, SortedMap<Offset, bool>>,
+    processed_records: SortedMap<PartitionId, SortedMap<Offset, ProcessedRecord>>,
     /// Values of the records that the group has processed, or may have.
     processed_values: BTreeSet<Bytes>,
-    /// The finished positions by member name and partition number, and then by the last index of the log at that time.
+    /// The positions up to which members have marked records as processed, by member name and partition number. The inner key is
+    /// the last index of the Raft log at the time of the mark.
     finished_positions: SortedMap<(String, u32), SortedMap<LogIndex, RecordPosition>>,
 }
 
+#[derive(Default)]
+struct ProcessedRecord {
+    /// Whether a member has processed the record with [`Processed::Once`].
+    is_committed: bool,
+}
+
 impl Groups {
-    /// Records that the cluster continues with one node.
+    /// Records a forced recovery, after which the cluster continues with one node.
     pub fn on_recovery(&mut self) {
         self.may_have_lost_commits = true;
     }
 
     /// Checks a report of a member.
     pub fn on_delivery(&mut self, delivery: Delivery, records: &Records) -> Verdict {
-        let (partition, offsets, guarantee) = match delivery {
-            Delivery::Processed { partition, offsets, guarantee } => (partition, offsets, guarantee),
+        match delivery {
+            Delivery::Processed { partition, offsets, guarantee } => {
+                return self.check_processed(partition, offsets, guarantee, records);
+            }
             Delivery::Finished { member, position, at } => {
-                self.finished_positions
-                    .entry((member, position.partition().number))
-                    .or_default()
-                    .insert(at, position);
-                return Ok(());
+                let partition_number = position.partition().number;
+                self.finished_positions.entry((member, partition_number)).or_default().insert(at, position);
             }
-            Delivery::Values(values) => {
-                self.processed_values.extend(values);
-                return Ok(());
-            }
+            Delivery::Values(values) => self.processed_values.extend(values),
             Delivery::Expected { begins_at_end } => {
-                self.begins_at_end = Some(begins_at_end);
-                return Ok(());
+                self.has_group = true;
+                self.begins_at_end = begins_at_end;
             }
-        };
+        }
+        Ok(())
+    }
+
+    /// Remembers processed records, and checks that none of them is committed twice.
+    fn check_processed(
+        &mut self,
+        partition: PartitionId,
+        offsets: Range<Offset>,
+        guarantee: Processed,
+        records: &Records,
+    ) -> Verdict {
         self.initial_partitions
             .entry(partition.topic)
             .or_insert_with(|| records.written_partitions(partition.topic));
         let are_repeats_allowed = self.may_have_lost_commits || records.may_have_lost(partition);
         for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
-            // Records the offset as processed, in any case.
-            let is_committed = self.processed.entry(partition).or_default().entry(offset).or_insert(false);
+            // Creating the map entry marks the record as processed, whatever the guarantee.
+            let record = self.processed_records.entry(partition).or_default().entry(offset).or_default();
             if guarantee != Processed::Once {
                 continue;
             }
-            let was_committed = core::mem::replace(is_committed, true);
-            if was_committed && !are_repeats_allowed {
+            if record.is_committed && !are_repeats_allowed {
                 return broken(
                     Rule::Groups,
                     format!("the group has committed the record at {offset} of {partition} twice"),
                 );
             }
+            record.is_committed = true;
         }
         Ok(())
     }
@@ -129,46 +147,39 @@ impl Groups {
         let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
         let member_keys = keys.members();
         let position_keys = keys.positions();
-        // The value of each position key; `None` if the key is deleted or has no position.
-        let mut committed_positions = SortedMap::new();
+        let mut committed_positions = SortedMap::<&Bytes, RecordPosition>::new();
         // The index at which each partition was last assigned to a member.
         let mut assignment_indexes = SortedMap::new();
         let decode_member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
         for Change { at, key, before, after } in changes {
             if position_keys.contains(key) {
-                let position = after.as_ref().and_then(|entry| keys.decode_position(&entry.value).ok());
-                committed_positions.insert(key, position.flatten());
+                if let Some(entry) = after
+                    && let Ok(Some(position)) = keys.decode_position(&entry.value)
+                {
+                    committed_positions.insert(key, position);
+                } else {
+                    committed_positions.remove(key);
+                }
             }
             if !member_keys.contains(key) {
                 continue;
             }
             let Some(member) = decode_member(after) else { continue };
             let previous_partitions = decode_member(before).unwrap_or_default().partitions;
-            assignment_indexes.extend(
-                member
-                    .partitions
-                    .difference(&previous_partitions)
-                    .map(|partition_number| (*partition_number, *at)),
-            );
+            for partition_number in member.partitions.difference(&previous_partitions) {
+                assignment_indexes.insert(*partition_number, *at);
+            }
             let revoked_partitions = previous_partitions.difference(&member.partitions);
             for partition_number in revoked_partitions {
-                let Some(finished_positions) =
-                    self.finished_positions.get(&(member.name.clone(), *partition_number))
-                else {
-                    continue;
-                };
                 let Some(assigned_at) = assignment_indexes.get(partition_number) else { continue };
-                // The last position that the member has finished between the assignment and this revocation.
-                let Some((_, finished_position)) = finished_positions.range(assigned_at..at).next_back()
+                let Some(finished_position) =
+                    self.last_finished_position(&member.name, *partition_number, *assigned_at..*at)
                 else {
                     continue;
                 };
                 let position_key = keys.position(*partition_number);
-                let Some(committed_position) =
-                    committed_positions.get(&position_key).and_then(Option::as_ref)
-                else {
-                    continue;
-                };
+                let Some(committed_position) = committed_positions.get(&position_key) else { continue };
+                // The partition IDs differ if the topic was deleted and created again.
                 if committed_position.partition() == finished_position.partition()
                     && committed_position.offset() < finished_position.offset()
                     && !records.may_have_lost(finished_position.partition())
@@ -184,23 +195,32 @@ impl Groups {
         Ok(())
     }
 
-    /// Describes a record that the group has yet to process. `running_nodes` are the running nodes.
+    /// Returns the last position that a member has finished in a partition while the Raft log ended within `indexes`.
+    fn last_finished_position(
+        &self,
+        member_name: &str,
+        partition_number: u32,
+        indexes: Range<LogIndex>,
+    ) -> Option<&RecordPosition> {
+        let positions = self.finished_positions.get(&(member_name.to_owned(), partition_number))?;
+        let (_, position) = positions.range(indexes).next_back()?;
+        Some(position)
+    }
+
+    /// Describes a record that the group has yet to process.
     pub fn describe_backlog(
         &self,
         metadata: &Metadata,
         running_nodes: &BTreeSet<u64>,
         records: &Records,
     ) -> Option<String> {
-        let begins_at_end = self.begins_at_end?;
+        if !self.has_group {
+            return None;
+        }
         let (topic, topic_record) = metadata.topic_named(FIRST_TOPIC)?;
-        (0..).take(topic_record.partitions.len()).find_map(|number| {
-            self.describe_partition_backlog(
-                PartitionId { topic, number },
-                begins_at_end,
-                metadata,
-                running_nodes,
-                records,
-            )
+        let mut partition_numbers = (0..).take(topic_record.partitions.len());
+        partition_numbers.find_map(|number| {
+            self.describe_partition_backlog(PartitionId { topic, number }, metadata, running_nodes, records)
         })
     }
 
@@ -208,13 +228,13 @@ impl Groups {
     fn describe_partition_backlog(
         &self,
         id: PartitionId,
-        begins_at_end: bool,
         metadata: &Metadata,
         running_nodes: &BTreeSet<u64>,
         records: &Records,
     ) -> Option<String> {
+        // After a loss, offsets may be used again, so the records are compared by their values.
         if let Some(remaining_records) = records.records_after_loss(metadata, running_nodes, id)
-            && !begins_at_end
+            && !self.begins_at_end
         {
             let (missing_offset, _) =
                 remaining_records.into_iter().find(|(_, value)| !self.processed_values.contains(value))?;
@@ -223,16 +243,17 @@ impl Groups {
             ));
         }
         let readable_offsets = records.readable(metadata, running_nodes, id)?;
-        if begins_at_end && self.may_have_lost_commits {
-            // The group may have begun at the end a second time.
+        if self.begins_at_end && self.may_have_lost_commits {
+            // Without its committed positions, the group may have skipped to the end again.
             return None;
         }
         let empty = SortedMap::new();
-        let processed = self.processed.get(&id).unwrap_or(&empty);
+        let processed = self.processed_records.get(&id).unwrap_or(&empty);
         // A group that begins at the end may skip the records before its first one, but only in partitions that had records then.
         let is_newer_than_group =
             self.initial_partitions.get(&id.topic).is_some_and(|initial| !initial.contains(&id.number));
-        let first_required = if begins_at_end && !is_newer_than_group {
+        let first_required = if self.begins_at_end && !is_newer_than_group {
+            // If the group has processed no record of the partition, it may have skipped all of them.
             let first_processed = *processed.keys().next()?;
             readable_offsets.start.max(first_processed)
         } else {
@@ -272,7 +293,9 @@ pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
     Ok(())
 }
 
-/// Checks that only members commit positions (KIP-447). `transaction_sessions` has the session of each transaction that has one.
+/// Checks that only members commit positions (KIP-447).
+///
+/// `transaction_sessions` has the session ID of each transaction that was sent in a session, by the index of the transaction.
 pub fn check_commits(
     changes: &[Change<Entry>],
     transaction_sessions: &SortedMap<LogIndex, LogIndex>,
@@ -280,6 +303,7 @@ pub fn check_commits(
     let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
     let member_keys = keys.members();
     let position_keys = keys.positions();
+    // The session that holds each member key; `None` if the key is deleted or has no session.
     let mut member_sessions = SortedMap::new();
     for Change { at, key, after, .. } in changes {
         if member_keys.contains(key) {

@@ -1,7 +1,7 @@
-//! (Ours, operating) What `health` says of a cluster is true: that it is healthy, and that a node can be stopped.
+//! (Ours) A report of `cluster_health` is true if it says that the cluster is healthy, or that a node can be stopped.
 //!
-//! The answer is put together from many requests, so it is compared with what was true throughout the call. A cluster that has
-//! recovered must also say so.
+//! A report is assembled from many requests, so it is compared with what was true throughout the call. A cluster that has
+//! recovered from its faults must also report that it is healthy.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct Health {
     last_step_at: SortedMap<u64, Duration>,
-    /// Time at which each node last led, or received a message of Raft.
+    /// Time at which each node was last the leader, or received a Raft message.
     last_contact_at: SortedMap<u64, Duration>,
     /// Time of the last committed change of the metadata.
     pub(super) metadata_changed_at: Duration,
@@ -27,8 +27,13 @@ pub struct Health {
     pub(super) members_changed_at: Duration,
     /// Replication factor of each topic. It changes without a metadata command.
     replication_factors: Vec<u16>,
-    /// The last answer, and the time at which its call began.
-    pub(super) last_report: Option<(Duration, ClusterHealth)>,
+    pub(super) last_call: Option<HealthCall>,
+}
+
+/// A completed call of `cluster_health`.
+pub(super) struct HealthCall {
+    pub(super) called_at: Duration,
+    pub(super) report: ClusterHealth,
 }
 
 impl Health {
@@ -55,6 +60,7 @@ impl Health {
     pub(super) fn active_members(&self, membership: &Membership, called_at: Duration) -> BTreeSet<NodeId> {
         let is_active = |node: &NodeId| {
             let is_running = self.last_step_at.get(&node.value()).is_some_and(|at| *at >= called_at);
+            // A node stays ready for `CATCH_UP_VALIDITY` after it has last caught up with a leader.
             let is_in_contact = self
                 .last_contact_at
                 .get(&node.value())
@@ -65,7 +71,7 @@ impl Health {
     }
 }
 
-/// Checks an answer. `metadata` is given if it was the same throughout the call.
+/// Checks a report. `metadata` is `None` if it has changed during the call, and then the partitions are not checked.
 pub(super) fn check_report(
     report: &ClusterHealth,
     active_members: &BTreeSet<NodeId>,
@@ -76,25 +82,27 @@ pub(super) fn check_report(
         Some(node) => Some(format!("node {node} is out")),
         None => metadata.and_then(describe_under_replication),
     };
-    if let Some(reason) = problem
+    if let Some(problem) = problem
         && report.is_healthy()
     {
-        return broken(Rule::Health, format!("the cluster is healthy, although {reason}"));
+        return broken(Rule::Health, format!("the cluster is healthy, although {problem}"));
     }
-    for MemberHealth { node, .. } in report.members.iter().filter(|member| member.stop_obstacle.is_none()) {
-        if let Some(reason) = describe_stop_obstacle(*node, active_members, membership, metadata) {
-            return broken(Rule::Health, format!("node {node} can be stopped, although {reason}"));
+    let stoppable_members = report.members.iter().filter(|member| member.stop_obstacle.is_none());
+    for MemberHealth { node, .. } in stoppable_members {
+        if let Some(obstacle) = describe_stop_obstacle(*node, active_members, membership, metadata) {
+            return broken(Rule::Health, format!("node {node} can be stopped, although {obstacle}"));
         }
     }
     Ok(())
 }
 
-/// Describes a partition that lacks a leader or a complete copy.
+/// Describes a partition that has no leader, has too few in-sync replicas, or spans too few racks.
 pub(super) fn describe_under_replication(metadata: &Metadata) -> Option<String> {
     let (id, partition) = metadata.all_partitions().find(|(id, partition)| {
-        let factor = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
+        // A partition without a topic needs only the replicas that it has.
+        let replication_factor = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
         partition.leader.is_none()
-            || partition.in_sync.len() < factor.max(partition.replicas.len())
+            || partition.in_sync.len() < replication_factor.max(partition.replicas.len())
             || super::placement::could_span_more_racks(metadata, &partition.replicas)
     })?;
     Some(format!("{id} lacks a copy: {partition:?}"))
@@ -113,16 +121,16 @@ fn describe_stop_obstacle(
         return Some(format!("{other_active_members:?} are no quorum of {membership:?}"));
     }
     let metadata = metadata?;
-    metadata.partitions_of(node).find_map(|id| {
-        let partition = metadata.partition(id)?;
-        let topic = metadata.topic(id.topic)?;
+    for id in metadata.partitions_of(node) {
+        let Some(partition) = metadata.partition(id) else { continue };
+        let Some(topic) = metadata.topic(id.topic) else { continue };
         let remaining_in_sync =
             partition.in_sync.iter().filter(|other| other_active_members.contains(other)).count();
-        if remaining_in_sync >= partition.min_in_sync(topic.spec.min_in_sync) {
-            return None;
+        if remaining_in_sync < partition.min_in_sync(topic.spec.min_in_sync) {
+            return Some(format!("too few other replicas are in sync for {id}: {partition:?}"));
         }
-        Some(format!("too few other replicas are in sync for {id}: {partition:?}"))
-    })
+    }
+    None
 }
 
 #[cfg(test)]

@@ -31,9 +31,9 @@ impl LeaderAppendOnly {
     pub fn on_write(&self, node: u64, batch: &WriteBatch, logs: &LogMatching) -> Verdict {
         let Some(term) = self.leader_term(node) else { return Ok(()) };
         let Some(first_entry) = batch.entries.first() else { return Ok(()) };
-        let replaced_prefix = logs.prefix(node, first_entry.at.index);
-        let replaces_own_entry =
-            replaced_prefix.is_some_and(|prefix| prefix.term == term) && first_entry.at.term == term;
+        // A prefix has the term of its last entry, which here is the entry that the batch replaces.
+        let replaced_term = logs.prefix(node, first_entry.at.index).map(|prefix| prefix.term);
+        let replaces_own_entry = replaced_term == Some(term) && first_entry.at.term == term;
         if !replaces_own_entry {
             return Ok(());
         }
@@ -42,6 +42,7 @@ impl LeaderAppendOnly {
         broken(Rule::LeaderAppendOnly, description)
     }
 
+    /// Returns the term that `node` leads, or `None` if it is no leader.
     fn leader_term(&self, node: u64) -> Option<Term> {
         let soft_state = self.soft_states.get(&node)?;
         (soft_state.role == Role::Leader).then_some(soft_state.term)

@@ -1,10 +1,14 @@
-//! (Ours, session) A session expires after its lifetime without use, in cluster time: not earlier, nor much later.
+//! (Ours) A session expires after its lifetime without use, in cluster time: not earlier, nor much later.
 //!
 //! The checker reads the times, sessions and commands from the committed log to compute the entry that ends each
 //! session. It compares that entry with the one at which the state machines were notified of the end.
 //!
 //! A session may expire late while there is no leader or the leader is paused. Once the cluster is healthy again, the
 //! leader must append an entry in time, even if no client sends a command.
+//!
+//! *Cluster time* is the time that leaders write into entries. A *restricted* client is one that the access policy limits to its
+//! grants. `LEASES`, `SESSIONS_END` and `ACCESS_CHANGES` are feature levels. `Knob::X.or(default)` is the value of a limit in
+//! this run, since the simulator may lower it.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -23,11 +27,8 @@ use crate::cluster::app::SessionEnd;
 
 /// Index of the enum variant that opens a session, in the encoding of a log entry.
 const OPEN_SESSION_TAG: u32 = 2;
-/// First byte of an entry that begins with its caller.
+/// First byte of an entry that begins with its caller: the client that has proposed it.
 const CALLER_TAG: u8 = 7;
-
-/// Stands for the commit time of an end that the client has asked for. Such an end is no expiry, so its time is not checked.
-const ENDED_BY_CLIENT: u64 = 0;
 
 /// The sessions, as the committed log describes them.
 #[derive(Default)]
@@ -37,7 +38,7 @@ pub struct Leases {
     /// By session ID, which is the index of the entry that has opened the session.
     open_sessions: SortedMap<LogIndex, OpenSession>,
     /// Ends of sessions that the state machines have to learn of.
-    expected_ends: SortedMap<SessionEnd, EndedSession>,
+    expected_ends: SortedMap<SessionEnd, EndCause>,
     /// Ends of sessions that a state machine has learned of.
     notified_ends: BTreeSet<SessionEnd>,
     /// Number of commands that only renewed a session.
@@ -60,9 +61,9 @@ pub enum CommandEffect {
 struct OpenSession {
     /// The client that the session belongs to; `None` if the entry that opened it had no caller.
     owner: Option<Principal>,
-    /// The restricted client that has sent the first command, while there was no owner.
+    /// The first restricted client that has sent a command while there was no owner. No other restricted client may send one.
     claimant: Option<Principal>,
-    /// Whether an operator has ended it.
+    /// Whether an operator has terminated it. It then accepts no command, and stays open until it expires.
     is_terminated: bool,
     lifetime: Duration,
     /// Cluster time at which it expires.
@@ -73,22 +74,28 @@ struct OpenSession {
     executed_numbers: BTreeSet<u64>,
 }
 
-struct EndedSession {
+enum EndCause {
+    /// The client has asked for the end, so its time is not checked.
+    Requested,
+    Expired(Expiry),
+}
+
+struct Expiry {
     lifetime: Duration,
     /// Cluster time between the end of the lifetime and the entry that ended the session.
     delay: Duration,
-    /// Simulated time when the entry was committed, in nanoseconds, or [`ENDED_BY_CLIENT`].
+    /// Simulated time when the entry was committed, in nanoseconds.
     committed_at_ns: u64,
 }
 
 impl Leases {
-    /// Returns the open sessions with their lifetimes.
+    /// Returns the ID and the lifetime of each open session.
     pub(super) fn lifetimes(&self) -> impl Iterator<Item = (&LogIndex, &Duration)> + Clone {
         self.open_sessions.iter().map(|(session_id, session)| (session_id, &session.lifetime))
     }
 
-    /// Reads the time in the committed entry at `index`. Returns the sessions that end there, in order. `now_ns` is the
-    /// simulated time in nanoseconds.
+    /// Advances the cluster time to that of the committed entry at `index`. Returns the IDs of the sessions that expire at this
+    /// entry, earliest first. `now_ns` is the simulated time.
     pub fn advance_time(
         &mut self,
         index: LogIndex,
@@ -96,43 +103,46 @@ impl Leases {
         feature_level: u16,
         now_ns: u64,
     ) -> Vec<LogIndex> {
-        let entry_time = time_in(entry).map(|time| time.elapsed()).unwrap_or_default();
-        self.cluster_time = self.cluster_time.max(entry_time);
-        let expired =
-            self.open_sessions.iter().filter(|(_, session)| session.expires_at <= self.cluster_time);
-        let mut expired: Vec<(Duration, LogIndex)> =
-            expired.map(|(session_id, session)| (session.expires_at, *session_id)).collect();
+        if let Some(entry_time) = time_in(entry) {
+            self.cluster_time = self.cluster_time.max(entry_time.elapsed());
+        }
+        let mut expired = Vec::new();
+        for (session_id, session) in &self.open_sessions {
+            if session.expires_at <= self.cluster_time {
+                expired.push((session.expires_at, *session_id));
+            }
+        }
         expired.sort_unstable();
-        // From this feature level on, one entry ends only a limited number of sessions. `Knob::or` returns the limit of this run.
+        // From this feature level on, one entry ends only a limited number of sessions.
         if feature_level >= LEASES {
             expired.truncate(Knob::SessionsPerEntry.or(ENDED_AT_ONCE));
         }
         for (expires_at, session_id) in &expired {
             let lifetime = self.open_sessions.remove(session_id).expect("it was open").lifetime;
+            // State machines are not notified below this feature level.
             if feature_level >= LEASES {
-                let ended = EndedSession {
-                    lifetime,
-                    delay: self.cluster_time - *expires_at,
-                    committed_at_ns: now_ns,
-                };
-                self.expected_ends.insert(SessionEnd { session: *session_id, index }, ended);
+                let expiry =
+                    Expiry { lifetime, delay: self.cluster_time - *expires_at, committed_at_ns: now_ns };
+                self.expected_ends
+                    .insert(SessionEnd { session: *session_id, index }, EndCause::Expired(expiry));
             }
         }
         expired.into_iter().map(|(_, session_id)| session_id).collect()
     }
 
-    /// Checks whether an entry ends a session that may be in use, as a full table does below feature level 4.
+    /// Checks whether an entry opens a session in a full table, which below `SESSIONS_END` evicts one that may be in use.
     pub fn evicts_session(&self, entry: &[u8], feature_level: u16) -> bool {
-        feature_level < SESSIONS_END
-            && self.open_sessions.len() >= Knob::Sessions.or(usize::MAX)
-            && opens_session(entry)
+        // Only a table whose limit the simulator has lowered becomes full.
+        let is_table_full = self.open_sessions.len() >= Knob::Sessions.or(usize::MAX);
+        feature_level < SESSIONS_END && is_table_full && opens_session(entry)
     }
 
     /// Applies an entry without a command: it opens a session unless the table is full, or it terminates sessions.
     pub fn open_or_terminate(&mut self, index: LogIndex, entry: &[u8], feature_level: u16) {
-        if let Some(Termination { sessions, release, .. }) = Termination::in_entry(entry) {
-            for (_, session) in self.open_sessions.iter_mut().filter(|(id, _)| sessions.contains(id)) {
+        if let Some(Termination { sessions: terminated_ids, release, .. }) = Termination::in_entry(entry) {
+            for (_, session) in self.open_sessions.iter_mut().filter(|(id, _)| terminated_ids.contains(id)) {
                 session.is_terminated = true;
+                // With this option, the operator does not wait for the rest of the lifetime.
                 if release == Release::UnsafeImmediate {
                     session.expires_at = session.expires_at.min(self.cluster_time);
                 }
@@ -146,8 +156,10 @@ impl Leases {
         let live_sessions = self.open_sessions.values().filter(|session| !session.is_terminated);
         let mut used_slots = live_sessions.clone().count();
         if is_restricted && feature_level >= ACCESS_CHANGES {
-            // The sessions of a restricted client count twice, and a sixteenth of the table is reserved for others.
-            used_slots += live_sessions.filter(|session| session.owner == owner).count() + capacity / 16;
+            // For a restricted client, its own sessions count twice, and a part of the table is reserved for other clients.
+            let own_session_count = live_sessions.filter(|session| session.owner == owner).count();
+            let reserved_slots = capacity / 16;
+            used_slots += own_session_count + reserved_slots;
         }
         if used_slots < capacity {
             let expires_at = self.cluster_time + lifetime;
@@ -181,27 +193,33 @@ impl Leases {
             return false;
         }
         let (caller, _) = split_caller(entry);
-        let Some(EntryCaller { principal: caller, is_restricted }) = caller else { return true };
-        match session.owner {
-            Some(owner) => {
-                let are_both_unnamed = owner.name().is_none() && caller.name().is_none();
-                return owner == caller || (are_both_unnamed && !is_restricted);
-            }
-            None if feature_level < ACCESS_CHANGES => return !is_restricted,
-            None if !is_restricted => session.owner = Some(caller),
-            // In the remaining cases, a restricted client uses a session without an owner. It may renew it, but not end it.
-            None if command.is_empty() && ticket.number == Ticket::END => return false,
-            None if command.is_empty() => {
+        let Some(EntryCaller { principal, is_restricted }) = caller else { return true };
+        if let Some(owner) = session.owner {
+            // Unrestricted clients whose certificates have no name share their sessions.
+            let are_both_unnamed = owner.name().is_none() && principal.name().is_none();
+            return owner == principal || (are_both_unnamed && !is_restricted);
+        }
+        if feature_level < ACCESS_CHANGES {
+            return !is_restricted;
+        }
+        if !is_restricted {
+            session.owner = Some(principal);
+            return true;
+        }
+        // A restricted client uses a session without an owner. With an empty command, it may renew the session, but not end it.
+        if command.is_empty() {
+            if ticket.number != Ticket::END {
                 session.expires_at = self.cluster_time + session.lifetime;
-                return false;
             }
-            None if session.claimant.is_some() => return session.claimant == Some(caller),
-            None => {
-                // The claimant cannot repeat the commands that were executed before its claim.
-                session.claimant = Some(caller);
-                session.oldest_number =
-                    session.executed_numbers.last().map_or(session.oldest_number, |last| last + 1);
-            }
+            return false;
+        }
+        if let Some(claimant) = session.claimant {
+            return claimant == principal;
+        }
+        session.claimant = Some(principal);
+        // The claimant cannot repeat the commands that were executed before its claim.
+        if let Some(last_number) = session.executed_numbers.last() {
+            session.oldest_number = last_number + 1;
         }
         true
     }
@@ -223,6 +241,7 @@ impl Leases {
         }
         session.expires_at = cluster_time + session.lifetime;
         if !command.is_empty() || feature_level >= SESSIONS_END {
+            // The client has received the answers below `ticket.oldest`, so the session forgets those commands.
             session.oldest_number = session.oldest_number.max(ticket.oldest);
             session.executed_numbers = session.executed_numbers.split_off(&session.oldest_number);
         }
@@ -233,30 +252,25 @@ impl Leases {
                 session.executed_numbers.insert(ticket.number);
             }
             // A session keeps a limited number of answers. A command whose answer is dropped cannot be repeated.
-            if session.executed_numbers.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
-                session.oldest_number =
-                    session.executed_numbers.pop_first().map_or(session.oldest_number, |oldest| oldest + 1);
+            if session.executed_numbers.len() > Knob::SessionAnswers.or(ANSWERS_MAX)
+                && let Some(dropped_number) = session.executed_numbers.pop_first()
+            {
+                session.oldest_number = dropped_number + 1;
             }
             return if is_new { CommandEffect::Executes } else { CommandEffect::Nothing };
         }
+        // An empty command only renews the session, unless it has the sequence number that ends it.
         if feature_level >= SESSIONS_END && ticket.number == Ticket::END {
             self.open_sessions.remove(&ticket.session);
             let end = SessionEnd { session: ticket.session, index };
-            self.expected_ends.insert(
-                end,
-                EndedSession {
-                    lifetime: Duration::ZERO,
-                    delay: Duration::ZERO,
-                    committed_at_ns: ENDED_BY_CLIENT,
-                },
-            );
+            self.expected_ends.insert(end, EndCause::Requested);
             return CommandEffect::Ends;
         }
         self.renewal_count += 1;
         CommandEffect::Nothing
     }
 
-    /// Ends all sessions, as a recovery does, and returns them.
+    /// Ends all sessions, as a forced recovery does, and returns their IDs.
     pub fn on_recovery(&mut self) -> Vec<LogIndex> {
         let open_sessions = core::mem::take(&mut self.open_sessions);
         *self = Leases { cluster_time: self.cluster_time, ..Leases::default() };
@@ -275,20 +289,18 @@ impl Leases {
 
     /// Checks that no session has expired before the time that its client was promised.
     ///
-    /// `try_excuse` tells whether a lease with this lifetime may have ended early at this time, because of a wrong clock.
+    /// `try_excuse(lifetime, ended_at)` returns whether a clock fault explains the early end of a lease, and counts the exemption.
     pub fn check_no_early_expiry(&self, try_excuse: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
-        for (SessionEnd { session: session_id, index }, ended) in &self.expected_ends {
-            if ended.committed_at_ns == ENDED_BY_CLIENT {
-                continue;
-            }
+        for (SessionEnd { session: session_id, index }, cause) in &self.expected_ends {
+            let EndCause::Expired(expiry) = cause else { continue };
             let Some(&relied_until_ns) = self.relied_until_ns.get(session_id) else { continue };
-            if relied_until_ns < ended.committed_at_ns {
+            if relied_until_ns < expiry.committed_at_ns {
                 continue;
             }
-            if try_excuse(ended.lifetime, Duration::from_nanos(ended.committed_at_ns)) {
+            if try_excuse(expiry.lifetime, Duration::from_nanos(expiry.committed_at_ns)) {
                 continue;
             }
-            let early_by = Duration::from_nanos(relied_until_ns - ended.committed_at_ns);
+            let early_by = Duration::from_nanos(relied_until_ns - expiry.committed_at_ns);
             let description = format!(
                 "session {session_id} expired at index {index}, {early_by:?} before its client expected that"
             );
@@ -318,47 +330,41 @@ impl Leases {
     /// Compares the ends in the log with those that the state machines have learned of. The log was read up to `last_read_index`, and
     /// some state machine has applied it up to `applied_index`.
     pub fn check(&self, last_read_index: LogIndex, applied_index: LogIndex) -> Verdict {
-        if let Some(end) = self
-            .notified_ends
-            .iter()
-            .find(|end| end.index <= last_read_index && !self.expected_ends.contains_key(*end))
+        let is_unexpected =
+            |end: &&SessionEnd| end.index <= last_read_index && !self.expected_ends.contains_key(*end);
+        if let Some(SessionEnd { session: session_id, index }) = self.notified_ends.iter().find(is_unexpected)
         {
-            let SessionEnd { session: session_id, index } = end;
-            let expected =
-                self.expected_ends.keys().find(|ended| ended.session == *session_id).map(|ended| ended.index);
+            let expected_index =
+                self.expected_ends.keys().find(|end| end.session == *session_id).map(|end| end.index);
             let description = format!(
-                "session {session_id} ended at index {index}, by the times in the log it ends at {expected:?}"
+                "session {session_id} ended at index {index}, by the times in the log it ends at {expected_index:?}"
             );
             return broken(Rule::Leases, description);
         }
         let checked_until = last_read_index.min(applied_index);
-        match self
-            .expected_ends
-            .keys()
-            .find(|end| end.index <= checked_until && !self.notified_ends.contains(*end))
-        {
-            None => Ok(()),
-            Some(SessionEnd { session: session_id, index }) => {
-                let description =
-                    format!("no state machine has learned that session {session_id} ended at index {index}");
-                broken(Rule::Leases, description)
-            }
+        let is_missed = |end: &&SessionEnd| end.index <= checked_until && !self.notified_ends.contains(*end);
+        if let Some(SessionEnd { session: session_id, index }) = self.expected_ends.keys().find(is_missed) {
+            let description =
+                format!("no state machine has learned that session {session_id} ended at index {index}");
+            return broken(Rule::Leases, description);
         }
+        Ok(())
     }
 
     /// Checks that no session ended later than `delay_max` after its lifetime, once the cluster was healthy. `healthy_since_ns` is
     /// the simulated time from which the cluster counts as healthy.
     pub fn check_delays(&self, healthy_since_ns: u64, delay_max: Duration) -> Verdict {
-        let is_late =
-            |ended: &EndedSession| ended.committed_at_ns >= healthy_since_ns && ended.delay > delay_max;
-        match self.expected_ends.iter().find(|(_, ended)| is_late(ended)) {
-            None => Ok(()),
-            Some((SessionEnd { session: session_id, .. }, EndedSession { delay, .. })) => {
+        for (SessionEnd { session: session_id, .. }, cause) in &self.expected_ends {
+            if let EndCause::Expired(Expiry { delay, committed_at_ns, .. }) = cause
+                && *committed_at_ns >= healthy_since_ns
+                && *delay > delay_max
+            {
                 let description =
                     format!("session {session_id} of a healthy cluster ended {delay:?} too late");
-                broken(Rule::Leases, description)
+                return broken(Rule::Leases, description);
             }
         }
+        Ok(())
     }
 }
 
@@ -371,13 +377,11 @@ struct EntryCaller {
 
 /// Splits an entry into its caller, if it names one, and the rest.
 fn split_caller(entry: &[u8]) -> (Option<EntryCaller>, &[u8]) {
-    match entry.strip_prefix(&[CALLER_TAG]).and_then(|rest| codec::decode_prefix(rest).ok()) {
-        Some(((principal, is_restricted), caller_bytes)) => (
-            Some(EntryCaller { principal, is_restricted }),
-            &entry[size_of_val(&CALLER_TAG) + caller_bytes..],
-        ),
-        None => (None, entry),
-    }
+    let Some(after_tag) = entry.strip_prefix(&[CALLER_TAG]) else { return (None, entry) };
+    let Ok(((principal, is_restricted), caller_length)) = codec::decode_prefix(after_tag) else {
+        return (None, entry);
+    };
+    (Some(EntryCaller { principal, is_restricted }), &after_tag[caller_length..])
 }
 
 fn opens_session(entry: &[u8]) -> bool {
@@ -387,8 +391,8 @@ fn opens_session(entry: &[u8]) -> bool {
 /// Returns the lifetime of the session that an entry opens, or `None` for any other entry.
 pub(super) fn lifetime_in(entry: &[u8]) -> Option<Duration> {
     let (_, body) = split_caller(entry);
-    let (kind, _cluster_time, lifetime_ms): (u32, u64, u64) = codec::decode(body).ok()?;
-    (kind == OPEN_SESSION_TAG).then_some(Duration::from_millis(lifetime_ms))
+    let (tag, _cluster_time, lifetime_ms): (u32, u64, u64) = codec::decode(body).ok()?;
+    (tag == OPEN_SESSION_TAG).then_some(Duration::from_millis(lifetime_ms))
 }
 
 #[cfg(test)]

@@ -21,41 +21,45 @@ pub fn linearizable<A: Application>(app: &A, history: &History) -> Result<Verdic
     )
 }
 
-/// Checks both branches of a history that has lost writes at this time, in nanoseconds.
+/// Checks a history in which a forced recovery has lost writes at `loss_at_ns`, as two separate histories.
 ///
-/// The first branch ends with the loss. The second branch has the commands that `survives` accepts, and the queries after the loss.
+/// The first one has the operations that began before the loss. The second one has the earlier operations whose effect `survives`
+/// the loss, and all later operations.
 pub(super) fn linearizable_across_loss<A: Application>(
     app: &A,
     history: &History,
     loss_at_ns: u64,
     survives: impl Fn(&Operation) -> bool,
 ) -> Result<Verdict, Undecided> {
-    let calls_before =
-        history.operations().iter().filter(|operation| operation.called_ns < loss_at_ns).filter_map(
-            |operation| {
-                if operation.returned_ns.is_some_and(|returned_ns| returned_ns < loss_at_ns) {
-                    timed_register_call(app, operation)
-                } else {
-                    Some((operation.called_ns..NEVER_RETURNED, app.register(&operation.call, None)?))
-                }
-            },
-        );
+    let call_before_loss = |operation: &Operation| {
+        if operation.returned_ns.is_some_and(|returned_ns| returned_ns < loss_at_ns) {
+            return timed_register_call(app, operation);
+        }
+        // The operation was in flight at the loss, so its outcome counts as unknown.
+        let no_answer = None;
+        let register_call = app.register(&operation.call, no_answer)?;
+        Some((operation.called_ns..NEVER_RETURNED, register_call))
+    };
+    let operations_before = history.operations().iter().filter(|operation| operation.called_ns < loss_at_ns);
     let operations_after = history
         .operations()
         .iter()
         .filter(|operation| operation.called_ns >= loss_at_ns || survives(operation));
-    let verdict_before = linearizable_calls(calls_before)?;
+    let verdict_before = linearizable_calls(operations_before.filter_map(call_before_loss))?;
     let verdict_after =
         linearizable_calls(operations_after.filter_map(|operation| timed_register_call(app, operation)))?;
     Ok(verdict_before.and(verdict_after))
 }
 
-/// Returns the call of an operation, with its times. There is none for a failed operation.
+/// Returns an operation as a call on a register, with the time from its invocation to its return in nanoseconds.
+///
+/// Returns `None` if the operation has failed for certain, or if it accesses no register.
 fn timed_register_call<A: Application>(app: &A, operation: &Operation) -> Option<(Range<u64>, RegisterCall)> {
     let (answer, returned_ns) = match &operation.outcome {
         Outcome::Done { answer, .. } => (Some(&answer[..]), operation.returned_ns?),
         Outcome::Failed { .. } => return None,
         Outcome::Unknown => (None, NEVER_RETURNED),
     };
-    Some((operation.called_ns..returned_ns, app.register(&operation.call, answer)?))
+    let register_call = app.register(&operation.call, answer)?;
+    Some((operation.called_ns..returned_ns, register_call))
 }

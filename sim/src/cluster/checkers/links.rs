@@ -1,7 +1,9 @@
-//! (Ours, links) A node acts on what it knows of its connections.
+//! (Ours) A node acts on what it knows of its connections, which are called *links*.
 //!
-//! It sends a hello to each peer that it reaches, which may have lost its disk and be about to bootstrap. It redirects no
-//! client to a leader that it has lost. Without a leader, it does not tell a client that the metadata is unchanged.
+//! - It sends a *hello* (a formation message) to each peer that it reaches, which may have lost its disk and be about to bootstrap.
+//! - It redirects no client to a leader from which it is disconnected.
+//! - Without a leader, it does not tell a client that the metadata is unchanged.
+//! - As the follower of a partition, it keeps fetching.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +14,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// Number of writes that a hello may wait for.
+/// Number of disk writes that a node may complete between a link coming up and its hello.
 const WRITES_BEFORE_HELLO_MAX: u64 = 2;
 /// Number of heartbeats to the controller, about 100 ms apart or more, within which a follower fetches.
 const HEARTBEATS_WITHOUT_FETCH_MAX: u64 = 25;
@@ -21,14 +23,15 @@ const HEARTBEATS_WITHOUT_FETCH_MAX: u64 = 25;
 #[derive(Default)]
 pub struct Links {
     nodes: SortedMap<u64, NodeState>,
-    /// Whether a forced recovery has lost nodes. The survivor sends those only its lineage, so any message then counts as a hello.
+    /// Whether there was a forced recovery. The survivor sends the lost nodes no formation message, so any message then counts
+    /// as a hello.
     pub(super) is_after_forced_recovery: bool,
 }
 
 #[derive(Default)]
 struct NodeState {
     links: SortedMap<PeerName, Link>,
-    /// Addresses that were sent no hello yet, with the number of writes since their links came up.
+    /// Addresses that were sent no hello yet, with the number of disk writes since their links came up.
     awaiting_hello: SortedMap<PeerName, u64>,
     /// Requests of this step that have arrived after the last change of a link.
     requests_since_link_change: BTreeSet<RequestId>,
@@ -54,7 +57,8 @@ struct Link {
 impl NodeState {
     /// Returns whether a long poll for metadata changes has waited since an earlier step, and nothing was applied meanwhile.
     fn has_poll_waited_idle(&self, id: RequestId, applied_index: LogIndex) -> bool {
-        applied_index == self.applied_index && !self.has_just_applied && !self.step_requests.contains(&id)
+        let has_applied = applied_index != self.applied_index || self.has_just_applied;
+        !has_applied && !self.step_requests.contains(&id)
     }
 
     /// Checks whether there have been links to `node`, and all of them are down.
@@ -81,12 +85,16 @@ impl Links {
                 let previous = node_state.links.insert(address.clone(), link);
                 let is_new = previous != Some(link);
                 if is_new && peer.value() != node && is_member() {
-                    node_state.awaiting_hello.insert(address.clone(), 0);
+                    let write_count = 0;
+                    node_state.awaiting_hello.insert(address.clone(), write_count);
                 }
             }
+            // The link is down.
             Input::Link { name: address, .. } => {
                 node_state.requests_since_link_change.clear();
-                node_state.links.entry(address.clone()).and_modify(|link| link.is_up = false);
+                if let Some(link) = node_state.links.get_mut(address) {
+                    link.is_up = false;
+                }
                 node_state.awaiting_hello.remove(address);
             }
             Input::Request { id, .. } => {
@@ -126,11 +134,13 @@ impl Links {
             Output::Send { message: Message::Records(io::Message::Fetch(_)), .. } => {
                 node_state.heartbeats_since_fetch = 0
             }
+            // A heartbeat to the controller.
             Output::Send { message: Message::Beat(_), .. } => node_state.heartbeats_since_fetch += 1,
             Output::HangUp(address) => {
                 node_state.links.remove(address);
                 node_state.awaiting_hello.remove(address);
             }
+            // The role, the term or the leader has changed.
             Output::Event(Event::Standing(soft_state)) => {
                 node_state.is_leaderless = soft_state.leader.is_none()
             }
@@ -144,6 +154,7 @@ impl Links {
                     format!("node {node} redirects a client to node {leader}, which it has lost");
                 return broken(Rule::Clients, description);
             }
+            // The reply to a long poll for metadata changes.
             Output::Reply { id, reply: Reply::Followed { commands, applied } }
                 if commands.is_empty()
                     && node_state.is_leaderless
@@ -164,16 +175,20 @@ impl Links {
         if node_state.heartbeats_since_fetch > 0 && !is_following() {
             node_state.heartbeats_since_fetch = 0;
         }
-        match node_state.heartbeats_since_fetch {
-            ..=HEARTBEATS_WITHOUT_FETCH_MAX => Ok(()),
-            heartbeats => broken(
-                Rule::Records,
-                format!("node {node} follows a partition, and has not fetched for {heartbeats} heartbeats"),
-            ),
+        let heartbeats = node_state.heartbeats_since_fetch;
+        if heartbeats <= HEARTBEATS_WITHOUT_FETCH_MAX {
+            return Ok(());
         }
+        broken(
+            Rule::Records,
+            format!("node {node} follows a partition, and has not fetched for {heartbeats} heartbeats"),
+        )
     }
 
-    /// Records that a step of `node` has ended, with this applied index. If it `has_more_work`, answers may still be queued.
+    /// Records that a step of `node` has ended, with this applied index.
+    ///
+    /// If the node `has_more_work`, the replies of this step may still be queued. Its requests, and whether it has applied an entry,
+    /// then carry over to the next step.
     pub fn on_step_end(&mut self, node: u64, applied_index: LogIndex, has_more_work: bool) {
         let node_state = self.nodes.entry(node).or_default();
         let has_applied = node_state.applied_index != applied_index;

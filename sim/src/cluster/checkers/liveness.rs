@@ -1,7 +1,8 @@
 //! Raft §5.4.3 and §9.3, availability: the cluster serves every client that can reach a quorum.
 //!
-//! Faults of a minority may last for a while after the others have ended. In that phase, and after all nodes are healed, every
-//! call of the application's clients that starts after a bounded recovery time must succeed.
+//! The faults end in two stages. At `Shape::faults_until`, a quorum is healed and the *quorum phase* begins. At
+//! `Shape::quorum_until`, that phase ends and the other nodes are healed, too. After each stage, the cluster has
+//! `Shape::service_bound` to recover. Every later call of the application's clients must succeed.
 
 use rivven_cluster::ClientError;
 
@@ -11,11 +12,11 @@ use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 use crate::kit::runtime::MILLISECOND;
 
-/// The rule. It works on the history of the clients.
+/// The liveness checker. It has no state, because it reads the history of the clients.
 pub struct Liveness;
 
 impl Liveness {
-    /// Checks the history of a run whose faults ended at the times of its shape.
+    /// Checks that every call has succeeded that began after the cluster had time to recover.
     pub fn check(shape: &Shape, history: &History) -> Verdict {
         let Some(Operation { ticket, called_ns, outcome, .. }) =
             required_calls(shape, history).find(|operation| has_failed(operation))
@@ -31,18 +32,24 @@ impl Liveness {
         )
     }
 
-    /// Returns the time since which every client has been served and no call has failed, if that is the case. It is not
-    /// before `from_ms`. Both are in milliseconds.
+    /// Returns the time since which no call has failed, but at least `from_ms`. Returns `None` unless each client has made a
+    /// successful call since that time.
     pub(crate) fn serving_since_ms(shape: &Shape, history: &History, from_ms: u64) -> Option<u64> {
         let recent_calls = || {
-            let oldest_ns = from_ms.saturating_sub(shape.timeout_after_faults()) * MILLISECOND;
-            history.operations().iter().rev().take_while(move |operation| operation.called_ns >= oldest_ns)
+            // A call that began one timeout before `from_ms` can still fail after it.
+            let earliest_call_ns = from_ms.saturating_sub(shape.timeout_after_faults()) * MILLISECOND;
+            history
+                .operations()
+                .iter()
+                .rev()
+                .take_while(move |operation| operation.called_ns >= earliest_call_ns)
         };
-        let last_failure_ns = recent_calls()
-            .filter(|operation| has_failed(operation))
-            .filter_map(|operation| operation.returned_ns)
-            .max();
-        let since_ns = last_failure_ns.unwrap_or_default().max(from_ms * MILLISECOND);
+        let mut since_ns = from_ms * MILLISECOND;
+        for operation in recent_calls().filter(|operation| has_failed(operation)) {
+            if let Some(failed_ns) = operation.returned_ns {
+                since_ns = since_ns.max(failed_ns);
+            }
+        }
         let is_served = |client| {
             let mut client_calls = recent_calls()
                 .filter(|operation| operation.ticket.client == client && operation.called_ns >= since_ns);
@@ -52,11 +59,13 @@ impl Liveness {
     }
 }
 
-/// Iterates over the calls that must succeed. The healing of the last nodes may disturb those that are in flight.
+/// Iterates over the calls that must succeed.
+///
+/// A call of the quorum phase must also return in that phase, since healing the last nodes may disturb the calls in flight.
 pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
     let recovered_at_ns = |healed_at_ms: u64| (healed_at_ms + shape.service_bound()) * MILLISECOND;
     let quorum_phase = recovered_at_ns(shape.faults_until)..shape.quorum_until * MILLISECOND;
-    // In liveness mode, `Rule::Availability` covers the calls of that phase.
+    // With `Trial::Lasting`, `Rule::Availability` checks the calls of the quorum phase instead.
     let checks_quorum_phase = shape.trial != Some(Trial::Lasting);
     let all_recovered_at_ns = recovered_at_ns(shape.quorum_until);
     history.operations().iter().filter(move |Operation { called_ns, returned_ns, .. }| {
@@ -66,10 +75,12 @@ pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl It
     })
 }
 
+/// Returns whether a call has failed or has an unknown outcome, except for lack of a session.
 fn has_failed(operation: &Operation) -> bool {
     !matches!(operation.outcome, Outcome::Done { .. }) && !lacks_session(operation)
 }
 
+/// Returns whether a call was rejected because the session table was full, which is a documented limit.
 pub(super) fn lacks_session(operation: &Operation) -> bool {
     matches!(&operation.outcome, Outcome::Failed { reason } if *reason == ClientError::TooManySessions.to_string())
 }

@@ -2,7 +2,7 @@
 //!
 //! Each durable entry gets a hash that covers the entry and, through the hash of its predecessor, the whole log
 //! before it. Log matching then means that each pair of index and term has only one hash. Entries that were in flight
-//! to a disk and never arrived do not count. A lone voter may use their term again for other entries.
+//! to a disk and never arrived do not count, because the only voter of a cluster may reuse their term for other entries.
 
 use rivven_cluster::id::{LogIndex, Term};
 use rivven_cluster::node::{Durable, WriteBatch};
@@ -18,7 +18,7 @@ use super::{Rule, Verdict, broken};
 pub struct LogMatching {
     /// The durable log of each node.
     logs: SortedMap<u64, HashedLog>,
-    /// The log prefix that ends at each position.
+    /// The first write of the entry at each index and term.
     first_writes: SortedMap<Position, FirstWrite>,
     /// Membership changes that any node has written.
     membership_changes: SortedMap<Position, Change>,
@@ -34,7 +34,6 @@ struct FirstWrite {
 /// A log as its terms and prefix hashes, from its snapshot on.
 #[derive(Default)]
 struct HashedLog {
-    /// Index of the snapshot.
     snapshot_index: u64,
     /// Prefix of the snapshot, followed by one prefix per entry.
     prefixes: Vec<Prefix>,
@@ -61,6 +60,7 @@ impl LogMatching {
         self.check_write(node, batch.snapshot.as_ref(), &batch.entries)
     }
 
+    /// Applies a snapshot and entries to the log of `node`, and compares each new prefix with its first write.
     fn check_write(&mut self, node: u64, snapshot: Option<&Snapshot>, entries: &[Entry]) -> Verdict {
         let log = self.logs.entry(node).or_default();
         if let Some(snapshot) = snapshot {
@@ -91,7 +91,7 @@ impl LogMatching {
         let Some(snapshot) = &durable.snapshot else { return Vec::new() };
         let mut log = HashedLog::default();
         log.reset_to(snapshot, self.first_writes.get(&snapshot.at).map(|first_write| first_write.hash));
-        for entry in durable.entries.iter() {
+        for entry in &durable.entries {
             log.append(entry);
         }
         let indexes = (log.snapshot_index..).map(LogIndex::new);
@@ -103,7 +103,7 @@ impl LogMatching {
         self.membership_changes.get(&at)
     }
 
-    /// Returns the index at which the log of `node` begins: its birth or a snapshot.
+    /// Returns the index of the snapshot with which the log of `node` begins, or 0 if the node has no log.
     pub fn first_index(&self, node: u64) -> LogIndex {
         LogIndex::new(self.logs.get(&node).map_or(0, |log| log.snapshot_index))
     }
@@ -116,6 +116,7 @@ impl LogMatching {
 }
 
 impl HashedLog {
+    /// Replaces the log by a snapshot. Without the hash of the prefix that it replaces, the snapshot itself is hashed.
     fn reset_to(&mut self, snapshot: &Snapshot, known_hash: Option<u64>) {
         self.snapshot_index = snapshot.at.index.value();
         let term = snapshot.at.term;
@@ -123,22 +124,25 @@ impl HashedLog {
         self.prefixes = vec![Prefix { term, hash }];
     }
 
-    /// Adds an entry and removes the entries from its index on. Returns the hash of the new prefix, or `None` if the entry leaves a gap.
+    /// Truncates the log before the index of `entry`, and appends the entry. Returns the hash of the new prefix, or `None` if the
+    /// log lacks the previous index.
     fn append(&mut self, entry: &Entry) -> Option<u64> {
         let offset = self.offset_of(entry.at.index)?;
-        let previous_prefix = self.prefixes.get(offset.checked_sub(1)?)?;
-        let hash = xxh3_64_with_seed(
-            &codec::encode(&entry.content),
-            previous_prefix.hash ^ entry.at.term.value().rotate_left(32),
-        );
+        let previous_prefix = self.prefixes.get(..offset)?.last()?;
+        // The seed mixes the previous hash with the term, so the hash covers both.
+        let seed = previous_prefix.hash ^ entry.at.term.value().rotate_left(32);
+        let hash = xxh3_64_with_seed(&codec::encode(&entry.content), seed);
         self.prefixes.truncate(offset);
         self.prefixes.push(Prefix { term: entry.at.term, hash });
         Some(hash)
     }
 
-    /// Returns the position of a log index in `prefixes`, or `None` if it is before the snapshot.
+    /// Returns the offset of a log index in `prefixes`, or `None` if it is before the snapshot.
     fn offset_of(&self, index: LogIndex) -> Option<usize> {
-        usize::try_from(index.value().checked_sub(self.snapshot_index)?).ok()
+        if index.value() < self.snapshot_index {
+            return None;
+        }
+        usize::try_from(index.value() - self.snapshot_index).ok()
     }
 }
 

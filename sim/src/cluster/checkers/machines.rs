@@ -1,8 +1,10 @@
 //! (Ours) A slow or failing state machine costs its cluster as little as possible.
 //!
-//! A leader whose state machine lags appends no further command. A leader appends a burst of timers only after it has applied the
-//! previous burst, and with at most twice as many timers. Commands do not keep a due timer out of the log.
-//! A node that cannot restore a snapshot does not take the next one at once.
+//! - A leader whose state machine lags appends no further command.
+//! - A leader fires the timers of its state machine by appending timer entries, in *bursts*. It appends a burst only after it has
+//!   applied the previous one, and with at most twice as many entries.
+//! - Commands do not keep a due timer out of the log.
+//! - A node that fails to restore a snapshot backs off before it tries the next one.
 
 use core::time::Duration;
 
@@ -19,11 +21,11 @@ use crate::cluster::app::recorded::{INJECTED_FAULT_MESSAGE, Recorded};
 
 /// Shortest time between two attempts to restore a snapshot.
 const RESTORE_BACKOFF: Duration = Duration::from_secs(2);
-/// Number of commands that a leader may append while it knows that a timer is due. Each counts only if it is
-/// [`OVERTAKING_INTERVAL`] later than the previous one, and that one is applied.
+/// Number of commands that may *overtake* a timer, which means that a leader appends them while it knows that the timer is due.
 ///
-/// A timer may wait for one earlier entry, and then for the commands that the leader holds, which it does for up to 3 s.
+/// A timer may wait for one earlier entry, and then for the commands that the leader has queued, which takes up to 3 s.
 const OVERTAKING_COMMANDS_MAX: u64 = 5;
+/// An overtaking command counts only if it is this much later than the last counted one, and that one is applied.
 const OVERTAKING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Remembers the last step of each node.
@@ -36,13 +38,14 @@ pub struct StateMachines {
 
 #[derive(Clone, Copy, Default)]
 struct Process {
-    /// End of the log after the previous step, if no admitted command waited to be appended.
+    /// Last index of the log after the previous step. It is `None` if the leader had queued commands then, because it may still
+    /// append those while it lags.
     previous_last_index: Option<LogIndex>,
     /// Index of a command that the node has appended and sent in this step.
     sent_command_index: Option<LogIndex>,
     /// The last timers that the node has written to its log.
     latest_burst: Option<TimerBurst>,
-    /// The burst before `burst`, if that one began in this step.
+    /// The burst before `latest_burst`. It is set only in the step in which `latest_burst` begins.
     previous_burst: Option<TimerBurst>,
     /// The last command that the node has written in this step, with its cluster time.
     written_command: Option<WrittenCommand>,
@@ -53,10 +56,9 @@ struct Process {
     restore_failed_at: Option<Instant>,
 }
 
-/// Timer entries with the same term and time.
+/// Timer entries with the same term and cluster time.
 #[derive(Clone, Copy)]
 struct TimerBurst {
-    /// Position of the last entry.
     last_entry_at: Position,
     time: Option<ClusterTime>,
     entry_count: u64,
@@ -76,6 +78,7 @@ struct OverdueTimer {
 #[derive(Clone, Copy)]
 struct WrittenCommand {
     index: LogIndex,
+    /// Cluster time of the entry.
     time: Duration,
 }
 
@@ -98,16 +101,19 @@ impl StateMachines {
             ..
         } = output
         {
-            let is_new =
-                |entry: &&Entry| process.previous_last_index.is_some_and(|last| entry.at.index > last);
+            let is_new = |entry: &&Entry| {
+                process.previous_last_index.is_some_and(|last_index| entry.at.index > last_index)
+            };
             process.sent_command_index =
                 entries.iter().filter(is_new).find(|entry| is_command(entry)).map(|entry| entry.at.index);
         } else if let Output::Write(batch) = output {
             for entry in &batch.entries {
                 process.record_written(entry);
             }
-        } else if let Output::Event(Event::SnapshotUnreadable { reason }) = output {
-            process.has_failed_to_restore |= reason.contains(INJECTED_FAULT_MESSAGE);
+        } else if let Output::Event(Event::SnapshotUnreadable { reason }) = output
+            && reason.contains(INJECTED_FAULT_MESSAGE)
+        {
+            process.has_failed_to_restore = true;
         }
     }
 
@@ -136,7 +142,7 @@ impl StateMachines {
         process.check_timer_burst(node, running_node)?;
         process.check_overdue_timer(node, running_node)?;
         let Some(index) = process.sent_command_index.take() else { return Ok(()) };
-        // The lag is checked only while the state machine has a task outstanding.
+        // The lag is checked only while a background task uses the state machine or waits for it.
         if running_node.pending_task().is_none() {
             return Ok(());
         }
@@ -151,8 +157,10 @@ impl StateMachines {
     }
 }
 
+/// Returns whether an entry has a command for the state machine. An empty command only renews or ends a session.
 fn is_command(entry: &Entry) -> bool {
-    entry.command().and_then(|content| command_in(content)).is_some_and(|(_, command)| !command.is_empty())
+    let Some(content) = entry.command() else { return false };
+    command_in(content).is_some_and(|(_ticket, command)| !command.is_empty())
 }
 
 impl Process {
@@ -174,8 +182,8 @@ impl Process {
         running_node: &Node<Recorded<M>>,
     ) -> Verdict {
         let written_command = self.written_command.take();
-        let fires_timers = running_node.standing().is_some_and(|soft_state| soft_state.role == Role::Leader)
-            && running_node.metadata().feature_level() >= TIMERS;
+        let is_leader = running_node.standing().is_some_and(|soft_state| soft_state.role == Role::Leader);
+        let fires_timers = is_leader && running_node.metadata().feature_level() >= TIMERS;
         let deadline = if fires_timers { running_node.state_machine().reported_deadline() } else { None };
         // The count starts again when the timer has fired or moved, or the node no longer leads.
         if self.overdue_timer.is_some_and(|overdue| Some(overdue.deadline) != deadline) {
@@ -193,9 +201,8 @@ impl Process {
             overtaking_count: 1,
             last_overtaking: written_command,
         });
-        if overdue.last_overtaking.index <= indexes.applied
-            && overdue.last_overtaking.time + OVERTAKING_INTERVAL <= time
-        {
+        let is_last_applied = overdue.last_overtaking.index <= indexes.applied;
+        if is_last_applied && overdue.last_overtaking.time + OVERTAKING_INTERVAL <= time {
             overdue.overtaking_count += 1;
             overdue.last_overtaking = written_command;
         }
@@ -206,10 +213,12 @@ impl Process {
         Ok(())
     }
 
+    /// Adds a timer entry to the latest burst, or begins a new burst with it.
     fn record_timer(&mut self, at: Position, time: Option<ClusterTime>) {
         match &mut self.latest_burst {
             Some(burst) if burst.last_entry_at.term == at.term && burst.time == time => {
-                *burst = TimerBurst { last_entry_at: at, time, entry_count: burst.entry_count + 1 }
+                burst.last_entry_at = at;
+                burst.entry_count += 1;
             }
             Some(_) | None => {
                 self.previous_burst =
@@ -219,7 +228,7 @@ impl Process {
     }
 
     /// Checks the timers that a leader has written in this step.
-    fn check_timer_burst<S: StateMachine>(&mut self, node: u64, running_node: &Node<S>) -> Verdict {
+    fn check_timer_burst<M: StateMachine>(&mut self, node: u64, running_node: &Node<M>) -> Verdict {
         let Some(previous_burst) = self.previous_burst.take() else { return Ok(()) };
         let Some(soft_state) = running_node.standing() else { return Ok(()) };
         let Some(indexes) = running_node.indexes() else { return Ok(()) };

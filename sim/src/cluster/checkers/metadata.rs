@@ -1,6 +1,9 @@
 //! KIP-500, KIP-966: equal logs produce equal metadata, an epoch has one leader, and all ISR members are active.
 //!
 //! The invariants are implemented from these sources, independently of the code that they check.
+//!
+//! The ISR is `Partition::in_sync`, and `Partition::eligible` has the eligible leader replicas (ELR) of KIP-966. A node is
+//! *active* if it is registered and not fenced.
 
 use std::collections::BTreeSet;
 
@@ -15,19 +18,19 @@ use super::{Rule, Verdict, broken};
 /// Remembers the metadata of each node.
 #[derive(Default)]
 pub struct MetadataRules {
-    /// The metadata after the command at each index.
+    /// Hash of the metadata after the command at each index.
     first_hashes: SortedMap<LogIndex, FirstHash>,
     /// Leader in each leader epoch; `None` for an epoch without a leader.
     leaders: SortedMap<(PartitionId, LeaderEpoch), Option<NodeId>>,
-    /// Last epochs of each partition that each node had.
-    epochs: SortedMap<(u64, PartitionId), (PartitionEpoch, LeaderEpoch)>,
+    /// The epochs at the last check, by node and partition.
+    epochs: SortedMap<(u64, PartitionId), Epochs>,
     /// Nodes whose metadata has changed since their last check, with the index of the last command.
     unchecked_changes: SortedMap<u64, LogIndex>,
-    /// Newest metadata of any node, and the index of its last command.
-    newest: Option<(LogIndex, Metadata)>,
+    /// Newest metadata of any node.
+    newest: Option<IndexedMetadata>,
     /// Hash of the metadata of each running node.
     current_hashes: SortedMap<u64, u64>,
-    /// Whether the cluster continues with one node whose metadata was not checked yet.
+    /// Whether there was a forced recovery, and the survivor's metadata was not checked yet.
     is_recovering: bool,
 }
 
@@ -38,17 +41,29 @@ struct FirstHash {
     node: u64,
 }
 
+#[derive(Clone, Copy)]
+struct Epochs {
+    partition: PartitionEpoch,
+    leader: LeaderEpoch,
+}
+
+struct IndexedMetadata {
+    /// Index of the last metadata command.
+    index: LogIndex,
+    metadata: Metadata,
+}
+
 impl MetadataRules {
     /// Records that a process of `node` started. Its state may be older than before.
     pub fn on_start(&mut self, node: u64) {
-        self.epochs.retain(|(owner, _), _| *owner != node);
+        self.epochs.retain(|(observer, _), _| *observer != node);
         self.unchecked_changes.remove(&node);
         self.current_hashes.remove(&node);
     }
 
-    /// Records that the cluster continues with one node, which has the committed log up to `common_prefix_end`.
+    /// Records a forced recovery whose survivor has the committed log up to and including `common_prefix_end`.
     pub fn on_recovery(&mut self, common_prefix_end: LogIndex) {
-        self.first_hashes.split_off(&common_prefix_end.next());
+        self.first_hashes.retain(|index, _| *index <= common_prefix_end);
         self.epochs.clear();
         self.unchecked_changes.clear();
         self.current_hashes.clear();
@@ -61,22 +76,26 @@ impl MetadataRules {
         self.unchecked_changes.insert(node, index);
     }
 
-    /// Checks the metadata of `node`. Also returns whether it has changed since the last check.
-    pub fn on_drained(&mut self, node: u64, metadata: &Metadata) -> (Verdict, bool) {
-        let Some(index) = self.unchecked_changes.remove(&node) else { return (Ok(()), false) };
+    /// Returns whether the metadata of `node` has changed since its last check.
+    pub fn has_unchecked_change(&self, node: u64) -> bool {
+        self.unchecked_changes.contains_key(&node)
+    }
+
+    /// Checks the metadata of `node` at the end of a step, if it has changed.
+    pub fn on_drained(&mut self, node: u64, metadata: &Metadata) -> Verdict {
+        let Some(index) = self.unchecked_changes.remove(&node) else { return Ok(()) };
         let hash = xxh3_64(&codec::encode(metadata));
         self.current_hashes.insert(node, hash);
         if self.is_recovering {
             self.is_recovering = false;
-            // Partitions that the node does not know are gone. A topic that grows again assigns the same partition
-            // numbers again.
+            // Partitions that the survivor does not know are lost. If their topic grows, new partitions reuse their numbers and epochs.
             self.leaders.retain(|(id, _), _| metadata.partition(*id).is_some());
         }
         let verdict = self.check(node, index, hash, metadata);
-        if self.newest.as_ref().is_none_or(|(newest_index, _)| *newest_index < index) {
-            self.newest = Some((index, metadata.clone()));
+        if self.newest.as_ref().is_none_or(|newest| newest.index < index) {
+            self.newest = Some(IndexedMetadata { index, metadata: metadata.clone() });
         }
-        (verdict, true)
+        verdict
     }
 
     fn check(&mut self, node: u64, index: LogIndex, hash: u64, metadata: &Metadata) -> Verdict {
@@ -93,19 +112,20 @@ impl MetadataRules {
                 {
                     return violation(format!("partition {id}: {description}: {partition:?}"));
                 }
-                let key = (id, partition.leader_epoch);
-                let leader = *self.leaders.entry(key).or_insert(partition.leader);
-                if leader != partition.leader {
-                    let epoch = partition.leader_epoch;
-                    let current_leader = partition.leader;
+                let epoch = partition.leader_epoch;
+                let current_leader = partition.leader;
+                let first_leader = *self.leaders.entry((id, epoch)).or_insert(current_leader);
+                if first_leader != current_leader {
                     return violation(format!(
-                        "partition {id} is led by {leader:?} and {current_leader:?} in epoch {epoch}"
+                        "partition {id} is led by {first_leader:?} and {current_leader:?} in epoch {epoch}"
                     ));
                 }
-                let epochs = (partition.epoch, partition.leader_epoch);
-                let previous_epochs = self.epochs.insert((node, id), epochs).unwrap_or_default();
-                let (previous_epoch, previous_leader_epoch) = previous_epochs;
-                if partition.epoch < previous_epoch || partition.leader_epoch < previous_leader_epoch {
+                let current = Epochs { partition: partition.epoch, leader: partition.leader_epoch };
+                if let Some(previous) = self.epochs.insert((node, id), current)
+                    && (current.partition < previous.partition || current.leader < previous.leader)
+                {
+                    let previous_epochs = (previous.partition, previous.leader);
+                    let epochs = (current.partition, current.leader);
                     return violation(format!(
                         "the epochs of partition {id} went from {previous_epochs:?} to {epochs:?}"
                     ));
@@ -117,33 +137,35 @@ impl MetadataRules {
 
     /// Returns the newest metadata of any node.
     pub fn newest(&self) -> Option<&Metadata> {
-        self.newest.as_ref().map(|(_, metadata)| metadata)
+        self.newest.as_ref().map(|newest| &newest.metadata)
     }
 
     /// Checks whether the run waits for a placement plan that cannot proceed: a plan is active or needed, while some node is not
     /// active or a partition that is being reassigned has no leader.
     pub(crate) fn has_blocked_plan(&self, removed_nodes: &BTreeSet<u64>) -> bool {
         let Some(metadata) = self.newest() else { return false };
-        if metadata.last_plan().is_none() {
+        let has_ever_planned = metadata.last_plan().is_some();
+        if !has_ever_planned {
             return false;
         }
-        let lacks_node = metadata.nodes().any(|(_, record)| record.state != NodeState::Active);
+        let has_inactive_node = metadata.nodes().any(|(_, record)| record.state != NodeState::Active);
         let mut partitions = metadata.topics().flat_map(|(_, topic)| &topic.partitions);
-        let lacks_leader =
+        let has_leaderless_reassignment =
             partitions.any(|partition| partition.reassignment.is_some() && partition.leader.is_none());
-        if !lacks_node && !lacks_leader {
+        if !has_inactive_node && !has_leaderless_reassignment {
             return false;
         }
         metadata.plan().is_some() || describe_undrained_partition(metadata, removed_nodes).is_some()
     }
 
-    /// Returns a description of what is missing at the end of the run. `running_nodes` are the running nodes.
+    /// Describes why the metadata has not converged at the end of the run, or returns `None` if it has.
     pub fn describe_unsettled(
         &self,
         running_nodes: &BTreeSet<u64>,
         removed_nodes: impl IntoIterator<Item = u64>,
     ) -> Option<String> {
-        let Some((newest_index, metadata)) = &self.newest else {
+        let Some(IndexedMetadata { index: newest_index, metadata }) = &self.newest else {
+            // The first metadata command is the registration of a node with the controller.
             return Some("no node has begun a session".to_owned());
         };
         let hash = xxh3_64(&codec::encode(metadata));
@@ -160,15 +182,14 @@ impl MetadataRules {
             return Some(format!("node {node} is active, and was removed"));
         }
         if let Some(plan) = metadata.plan() {
-            let change = plan.changes.iter().find(|change| {
-                // The first change that has not taken effect.
-                metadata.partition(change.partition).is_some_and(|record| record.replicas != change.to)
+            let pending_change = plan.changes.iter().find(|change| {
+                metadata.partition(change.partition).is_some_and(|partition| partition.replicas != change.to)
             });
-            let current_record = change.and_then(|change| metadata.partition(change.partition));
+            let current_partition = pending_change.and_then(|change| metadata.partition(change.partition));
             let is_complete = plan.is_complete;
             let is_cancelled = plan.is_cancelled;
             return Some(format!(
-                "plan {} has not ended, complete: {is_complete}, cancelled: {is_cancelled}; {change:?} is to become of {current_record:?}",
+                "plan {} has not ended, complete: {is_complete}, cancelled: {is_cancelled}; {pending_change:?} is to become of {current_partition:?}",
                 plan.id
             ));
         }
@@ -176,17 +197,18 @@ impl MetadataRules {
             return Some(description);
         }
         let is_active = |node: &NodeId| state_of(node.value()) == Some(NodeState::Active);
-        for (topic, record) in metadata.topics() {
-            for (number, partition) in (0..).zip(&record.partitions) {
+        for (topic, topic_record) in metadata.topics() {
+            for (number, partition) in (0..).zip(&topic_record.partitions) {
+                // Without a leader, no replica can catch up.
+                if partition.leader.is_none() {
+                    continue;
+                }
                 let id = PartitionId { topic, number };
                 let is_out_of_sync = |node: &&NodeId| is_active(node) && !partition.in_sync.contains(node);
-                if partition.leader.is_some()
-                    && let Some(node) = partition.replicas.iter().find(is_out_of_sync)
-                {
+                if let Some(node) = partition.replicas.iter().find(is_out_of_sync) {
                     return Some(format!("node {node} is there, and not in sync in partition {id}"));
                 }
-                if partition.leader.is_some()
-                    && let Some(reassignment) = &partition.reassignment
+                if let Some(reassignment) = &partition.reassignment
                     && reassignment.target.iter().all(is_active)
                 {
                     return Some(format!("partition {id} has not come where it should be"));
@@ -207,6 +229,7 @@ fn describe_undrained_partition(metadata: &Metadata, removed_nodes: &BTreeSet<u6
         |(node, record): &(NodeId, &NodeRecord)| record.is_draining || removed_nodes.contains(&node.value());
     for (node, _) in metadata.nodes().filter(is_leaving) {
         let could_move = |id: &PartitionId| {
+            // Even without a topic, a partition needs one replica.
             let min_in_sync = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
             // Only a leader can supply a copy.
             metadata.partition(*id).is_some_and(|partition| {
@@ -245,7 +268,8 @@ fn check_partition(partition: &Partition, min_in_sync: u16, metadata: &Metadata)
     if leader.is_none() && in_sync.iter().chain(eligible).any(is_active) {
         return Err("a complete replica is available, and the partition has no leader");
     }
-    if in_sync.len() >= usize::from(min_in_sync).min(replicas.len()) && !eligible.is_empty() {
+    let effective_min_in_sync = usize::from(min_in_sync).min(replicas.len());
+    if in_sync.len() >= effective_min_in_sync && !eligible.is_empty() {
         return Err("enough are in sync, and others are eligible, too");
     }
     Ok(())
@@ -303,20 +327,22 @@ pub(super) mod tests {
     fn two_states_at_one_index_and_two_leaders_in_one_epoch_are_violations() {
         let (at, state) = metadata();
         let mut rules = MetadataRules::default();
-        assert_eq!(rules.on_drained(1, &state), (Ok(()), false), "nothing is new");
+        assert!(!rules.has_unchecked_change(1), "nothing is new");
+        assert_eq!(rules.on_drained(1, &state), Ok(()));
         for node in [1, 2] {
             rules.on_change(node, at);
-            assert_eq!(rules.on_drained(node, &state), (Ok(()), true));
+            assert!(rules.has_unchecked_change(node));
+            assert_eq!(rules.on_drained(node, &state), Ok(()));
         }
         rules.on_change(3, at);
-        assert!(rules.on_drained(3, &Metadata::default()).0.is_err());
+        assert!(rules.on_drained(3, &Metadata::default()).is_err());
 
         let mut other = state.clone();
         assert_eq!(other.apply(at.next(), &fence(&state, 1)).0, Ok(Outcome::Changed));
         let mut rules = MetadataRules::default();
         rules.leaders.insert((place(&other), LeaderEpoch::new(2)), Some(id(3)));
         rules.on_change(1, at.next());
-        assert!(rules.on_drained(1, &other).0.is_err(), "node 3 led in epoch 2, and now node 2 does");
+        assert!(rules.on_drained(1, &other).is_err(), "node 3 led in epoch 2, and now node 2 does");
     }
 
     pub fn place(metadata: &Metadata) -> PartitionId {
@@ -358,7 +384,7 @@ pub(super) mod tests {
         assert!(rules.describe_unsettled(&BTreeSet::from([1]), []).is_some(), "nothing was ever seen");
         for node in 1..=3 {
             rules.on_change(node, at);
-            assert_eq!(rules.on_drained(node, &state), (Ok(()), true));
+            assert_eq!(rules.on_drained(node, &state), Ok(()));
         }
         assert_eq!(rules.describe_unsettled(&BTreeSet::from([1, 2, 3]), []), None);
         assert!(rules.describe_unsettled(&BTreeSet::from([1, 2, 4]), []).is_some(), "node 4 never came");

@@ -84,7 +84,6 @@ use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::partition::metadata::Metadata;
-use rivven_cluster::sorted_map::SortedMap;
 
 pub use self::after_loss::AfterLoss;
 pub(crate) use self::attempts::Attempts;
@@ -159,6 +158,7 @@ pub struct Checkers {
     monotone: Monotone,
     /// The commands that the state machines have applied, with their results.
     applied_commands: StateMachineSafety,
+    /// Checks that a node sends a message only after the state behind it is durable.
     durable_promises: DurablePromise,
     formation: Formation,
     features: Features,
@@ -167,14 +167,15 @@ pub struct Checkers {
     gossip: Gossip,
     metadata: MetadataRules,
     records: Records,
-    /// Knows the nodes that belong to a second cluster.
+    /// Checks for a split brain, and knows the *foreign* nodes, which belong to a second cluster.
     one_cluster: OneCluster,
     session_ids: SessionIds,
     fencing_tokens: FencingTokens,
     /// The checkers' own replica of the cluster state, built from the committed log.
     replayed_log: CompleteCopies,
+    /// Checks the metadata of the survivor after a forced recovery.
     survivor: Survivor,
-    /// `None` without the coordination workload, and after events that its rules do not cover.
+    /// Checks sessions, transactions, watches and locks. `None` without the coordination workload, and after checking has stopped.
     coordination: Option<Coordination>,
     /// The sequential model of the log. `None` if the workload is unknown, and in a run with thousands of partitions.
     model: Option<model::Model>,
@@ -184,34 +185,40 @@ pub struct Checkers {
     forced_recovery_at: Option<Duration>,
     /// The IDs that joining nodes were given.
     enrolled_ids: BTreeSet<NodeId>,
+    /// Checks the consumer group.
     groups: Groups,
     cluster_time: ClusterTime,
     read_indexes: ReadIndexes,
     read_leases: ReadLeases,
     readiness: Readiness,
+    /// Checks planned operations, such as a rolling restart.
     procedures: Procedures,
+    /// Checks that a follower that has heard from its leader votes for no other node for `vote_promise_duration`.
     vote_promises: Promises,
     /// Whether leaders use read leases. Then an uneven clock does not excuse a voter that breaks its promise.
     has_read_leases: bool,
     disruption: Disruption,
-    /// Checks the budgets of each step.
+    /// Checks that the work of each step is bounded.
     steps: Steps,
     /// Checks how nodes cope with a slow or failing state machine.
     state_machines: StateMachines,
     databases: Databases,
-    /// Indexes at which a leader has appended the command that makes state machines fail.
+    /// Indexes at which a leader has appended the poison pill, a command that makes state machines fail.
     poison_indexes: BTreeSet<LogIndex>,
     compaction: Compaction,
+    /// Checks the proposals that followers forward to the leader.
     forwards: Forwards,
     access: access::AccessControl,
+    /// Checks that nodes act on the state of their connections.
     links: Links,
     controller: Controller,
-    /// Length of the latest backup so far.
+    /// Bytes that the latest backup has written so far.
     pub(crate) backup_bytes: usize,
-    /// Bytes that the nodes without their state have fetched so far.
+    /// Bytes of application state that nodes have fetched so far to replace a missing state.
     pub(crate) fetched_bytes: u64,
     /// The time in which the cluster must recover from the faults. It has nothing to do with a forced recovery.
     pub(crate) recovery: Recovery,
+    /// Knows when a clock has jumped or drifted.
     uneven_clocks: UnevenClocks,
     /// Knows when calls must succeed.
     service: Service,
@@ -228,28 +235,28 @@ pub struct Checkers {
     commit_index: LogIndex,
     /// The latest term with a leader, and that leader.
     latest_leader: Leadership,
-    /// Whether the state of the application is undecodable at some time, by the plan of faults.
+    /// Whether a planned fault makes the snapshots of the application undecodable at some time.
     expects_unreadable_state: bool,
     divergence: InjectedDivergence,
     /// Nodes that an operator wants to remove.
     nodes_to_remove: BTreeSet<NodeId>,
     /// Nodes whose disks may have lost or changed data without an error.
     damaged_nodes: BTreeSet<u64>,
-    /// Whether each node considers its disk full.
-    nodes_with_full_disk: SortedMap<u64, bool>,
+    /// Nodes that consider their disks full, and accept only deletions.
+    nodes_with_full_disk: BTreeSet<u64>,
     /// Nodes on whose disks a fault has corrupted partition records.
     nodes_with_corrupt_records: BTreeSet<u64>,
     /// Description of damage that could be repaired, and is still there.
     unrepaired_damage: Option<String>,
-    /// Nodes whose disks were emptied at least once.
+    /// Nodes whose disks were wiped at least once.
     wiped_nodes: BTreeSet<u64>,
-    /// The value of `last_index` when the last disk was emptied.
+    /// The value of `last_index` at the latest wipe of a disk.
     last_index_at_wipe: LogIndex,
     /// Nodes whose stores were quarantined and that have made nothing durable since.
     awaiting_first_write: BTreeSet<u64>,
     /// Nodes that run on an empty store because their damaged one was quarantined.
     quarantined_nodes: BTreeSet<u64>,
-    /// Nodes that send forged messages, by the plan of faults.
+    /// Nodes that a planned fault makes send forged messages.
     forgers: BTreeSet<u64>,
     /// Divergence that a node has reported in this step. It becomes a violation only after the commands of the step were
     /// checked, because a violation in one of those describes the cause better.
@@ -268,7 +275,7 @@ struct Leadership {
     node: u64,
 }
 
-/// Whether the plan of faults has made a state machine diverge, and whether any node has reported that.
+/// Whether a planned fault has made a state machine diverge, and whether any node has reported that.
 #[derive(Clone, Copy, Default, Eq, PartialEq)]
 enum InjectedDivergence {
     #[default]
@@ -316,15 +323,15 @@ impl Checkers {
         self.count_checks(rule, 1);
     }
 
-    fn count_check_if(&mut self, rule: Rule, applies: bool) {
-        if applies {
+    fn count_check_if(&mut self, rule: Rule, is_checked: bool) {
+        if is_checked {
             self.count_check(rule);
         }
     }
 
-    fn count_checks(&mut self, rule: Rule, cases: u64) {
+    fn count_checks(&mut self, rule: Rule, case_count: u64) {
         if !self.ignored_rules.contains(&rule) {
-            self.tally.count_checks(rule, cases);
+            self.tally.count_checks(rule, case_count);
         }
     }
 
@@ -367,8 +374,8 @@ impl Checkers {
 
 /// Returns the metadata at the commit index.
 ///
-/// Nodes of earlier releases show no metadata, and one that replays its log shows an outdated one. So the nodes' metadata counts
-/// only while the checker's own copy lacks an entry, as after a recovery.
+/// The checkers' own replica is preferred: nodes of earlier releases do not expose their metadata, and a node that replays its log
+/// has outdated metadata. The nodes' metadata is used only while that replica lacks an entry, as after a forced recovery.
 fn newest_metadata<'a>(
     replayed_log: &'a CompleteCopies,
     node_metadata: &'a MetadataRules,

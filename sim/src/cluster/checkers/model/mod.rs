@@ -6,7 +6,9 @@
 //!   call, result ─► Claim ─────────────────────┘
 //! ```
 //!
-//! Topics, tokens, timers, keys and sessions are implemented from the manual, independently of the library. The placement of
+//! A forced recovery or a restore begins a new *branch* of the log, with a new model.
+//!
+//! Topics, join tokens, timers, keys and sessions are implemented from the manual, independently of the library. The placement of
 //! partitions, the members and the access policy are the library's own types, which other rules check. Records are in logs of
 //! their own, whose model is [`Records`](super::Records).
 
@@ -41,16 +43,21 @@ pub(super) struct Model {
     program: Program,
     /// Index after which the branch begins. No earlier branch has reached it.
     base_index: LogIndex,
-    /// Last index that was read.
+    /// Index of the last committed entry that the model has read.
     last_read_index: LogIndex,
-    /// Cluster time at that index.
+    /// Cluster time at `last_read_index`.
     cluster_time: Duration,
-    /// The join tokens at that index; `None` once an entry is missing.
+    /// The join tokens at `last_read_index`; `None` once an entry is missing.
     join_tokens: Option<Arc<Enrollment>>,
     /// The state after each entry.
     states: SortedMap<LogIndex, State>,
-    /// Each claim, with the last index of the longest log when its call returned.
-    claims: Vec<(Claim, LogIndex)>,
+    claims: Vec<RecordedClaim>,
+}
+
+struct RecordedClaim {
+    claim: Claim,
+    /// Last index of the longest log when the call returned.
+    last_index: LogIndex,
 }
 
 /// What the other checkers know after a committed entry.
@@ -64,7 +71,7 @@ pub(super) struct Replayed<'a> {
 }
 
 impl Model {
-    /// Creates the model of a log that continues after `base_index`. No token survives a recovery or a restore.
+    /// Creates the model of a log that continues after `base_index`. No join token survives a forced recovery or a restore.
     pub(super) fn new(program: Program, base_index: LogIndex) -> Model {
         Model {
             program,
@@ -77,7 +84,7 @@ impl Model {
         }
     }
 
-    /// Begins the branch of a survivor.
+    /// Begins the branch that continues after a forced recovery.
     pub(super) fn on_recovery(&mut self, base_index: LogIndex) {
         *self = Model::new(self.program, base_index);
     }
@@ -88,16 +95,19 @@ impl Model {
         if index <= self.last_read_index {
             return Ok(());
         }
-        if index != self.last_read_index.next() {
+        let is_entry_missing = index != self.last_read_index.next();
+        if is_entry_missing {
             self.join_tokens = None;
         }
         self.last_read_index = index;
         if let Some(command) = entry.command() {
-            self.cluster_time = self.cluster_time.max(time_in(command).unwrap_or_default().elapsed());
-            if let Some(tokens) = &mut self.join_tokens
+            if let Some(entry_time) = time_in(command) {
+                self.cluster_time = self.cluster_time.max(entry_time.elapsed());
+            }
+            if let Some(join_tokens) = &mut self.join_tokens
                 && let Some(change) = tokens::change_in(command)
             {
-                Arc::make_mut(tokens).apply(self.cluster_time, change);
+                Arc::make_mut(join_tokens).apply(self.cluster_time, change);
             }
         }
         let Some(cluster_state) = replayed.cluster_state else { return Ok(()) };
@@ -115,22 +125,22 @@ impl Model {
 
     /// Records a claim whose call returned when the longest log ended at `last_index`.
     pub(super) fn record_claim(&mut self, claim: Claim, last_index: LogIndex) {
-        self.claims.push((claim, last_index));
+        self.claims.push(RecordedClaim { claim, last_index });
     }
 
     /// Checks all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.
-    pub(super) fn check(&mut self, commands: &StateMachineSafety) -> Vec<Option<Verdict>> {
-        // The rows that a survivor has adopted do not follow from its log.
-        if commands.adopted_rows.is_none() {
-            self.add_accounts(commands);
+    pub(super) fn check(&mut self, applied_commands: &StateMachineSafety) -> Vec<Option<Verdict>> {
+        // If a forced recovery has adopted the rows of the survivor's database, the ledger does not follow from the log.
+        if applied_commands.adopted_rows.is_none() {
+            self.add_accounts(applied_commands);
         }
-        self.claims.iter().map(|(claim, last_index)| self.check_claim(claim, *last_index)).collect()
+        self.claims.iter().map(|recorded| self.check_claim(&recorded.claim, recorded.last_index)).collect()
     }
 
-    /// Replays the commands for the ledger, and adds its state to the state at each index.
-    fn add_accounts(&mut self, commands: &StateMachineSafety) {
+    /// Replays the commands of the ledger application, and sets `State::accounts` at each index.
+    fn add_accounts(&mut self, applied_commands: &StateMachineSafety) {
         let mut accounts = Arc::new(Accounts::new(self.program));
-        let mut commands = commands.in_order().peekable();
+        let mut commands = applied_commands.in_order().peekable();
         for (index, state) in &mut self.states {
             while let Some(executed) = commands.next_if(|executed| executed.index <= *index) {
                 if let Some(command) = accounts.decode_command(executed) {
@@ -144,39 +154,30 @@ impl Model {
     }
 
     /// Checks a claim whose call returned when the longest log ended at `last_index`. Returns `None` if a state is missing.
-    fn check_claim(
-        &self,
-        Claim { when, description, holds }: &Claim,
-        last_index: LogIndex,
-    ) -> Option<Verdict> {
-        // The first and the last index of the states that may explain the claim. The first state follows `BIRTH`.
-        let range_since =
-            |first_index: LogIndex| (first_index.max(BIRTH.index.next()).min(last_index), last_index);
-        let (first_index, last_candidate_index) = match *when {
+    fn check_claim(&self, claim: &Claim, last_index: LogIndex) -> Option<Verdict> {
+        let Claim { when, description, holds } = claim;
+        let range_since = |start: LogIndex| {
+            // `BIRTH` is the position of a cluster's initial snapshot, so the first entry follows it.
+            let first_index = start.max(BIRTH.index.next());
+            first_index.min(last_index)..=last_index
+        };
+        // The indexes of the states that may explain the claim.
+        let candidate_indexes = match *when {
             When::At(index) if index > last_index => {
                 return Some(broken(
                     Rule::Model,
                     format!("{description} for index {index}, but all logs end at {last_index}"),
                 ));
             }
-            When::At(index) => (index, index),
+            When::At(index) => index..=index,
             When::Since(first_index) => range_since(first_index),
             // The first entry of a branch is empty, so its state also stands for the one at the base.
             When::InBranchOf(index) if index > self.base_index => range_since(self.base_index.next()),
             // The index belongs to an earlier branch, so any state so far may explain the claim.
             When::InBranchOf(_) => range_since(BIRTH.index),
-            When::Never => {
-                let Some((index, _)) = self.states.iter().find(|(_, state)| holds(state) == Some(true))
-                else {
-                    let is_decidable = self.states.values().any(|state| holds(state).is_some());
-                    return is_decidable.then_some(Ok(()));
-                };
-                return Some(broken(
-                    Rule::Model,
-                    format!("{description}, but has taken effect at index {index}"),
-                ));
-            }
+            When::Never => return self.check_never_holds(claim),
         };
+        let (first_index, last_candidate_index) = candidate_indexes.into_inner();
         let mut refuted_count = 0;
         for (_, state) in self.states.range(first_index..=last_candidate_index).rev() {
             match holds(state) {
@@ -186,6 +187,7 @@ impl Model {
             }
         }
         let index_count = last_candidate_index.value() - first_index.value() + 1;
+        // A state is undecided if it is missing, or if it lacks the part that the claim is about.
         let has_undecided_state = refuted_count < index_count;
         if has_undecided_state {
             return None;
@@ -196,6 +198,19 @@ impl Model {
                 "{description}, which no state from index {first_index} to {last_candidate_index} explains"
             ),
         ))
+    }
+
+    /// Checks that no state shows the effect of a call that has failed for certain. Returns `None` if all states are undecided.
+    fn check_never_holds(&self, claim: &Claim) -> Option<Verdict> {
+        let Claim { description, holds, .. } = claim;
+        if let Some((index, _)) = self.states.iter().find(|(_, state)| holds(state) == Some(true)) {
+            return Some(broken(
+                Rule::Model,
+                format!("{description}, but has taken effect at index {index}"),
+            ));
+        }
+        let is_decidable = self.states.values().any(|state| holds(state).is_some());
+        is_decidable.then_some(Ok(()))
     }
 }
 

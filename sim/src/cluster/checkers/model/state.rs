@@ -20,26 +20,29 @@ use crate::cluster::checkers::Verdict;
 use crate::cluster::checkers::coordination::Coordination;
 use crate::cluster::checkers::transactions::Keys;
 
-/// A part is `None` if an entry that it depends on is missing, or if the run does not use it.
+/// The state after a committed entry. A part is `None` if an entry that it depends on is missing, or if the run does not use it.
 #[derive(Clone)]
 pub(crate) struct State {
-    /// The entry that has led to it.
+    /// The last applied entry.
     pub(crate) entry: Entry,
-    /// That entry's command and result, if it is about the metadata.
+    /// The metadata command in `entry` and its result, if there is one.
     pub(crate) ordered: Option<Arc<Ordered>>,
     /// Cluster time.
     pub(crate) time: Duration,
     pub(crate) members: Arc<Membership>,
     pub(crate) metadata: Arc<Metadata>,
+    /// The access policy.
     pub(crate) policy: Arc<Policy>,
     pub(crate) topics: Arc<Topics>,
+    /// The join tokens.
     pub(crate) tokens: Option<Arc<Enrollment>>,
+    /// The state of the ledger application.
     pub(crate) accounts: Option<Arc<Accounts>>,
-    /// Lifetime of each open session.
+    /// Lifetime of each open session, by its ID.
     pub(crate) sessions: Option<Arc<SortedMap<LogIndex, Duration>>>,
-    /// The keys, which include locks and consumer groups.
+    /// The key-value store, which includes locks and consumer groups.
     keys: Option<Arc<Keys>>,
-    /// Whether a transaction has begun the history of the keys.
+    /// Whether the key-value store records its changes for watches, which it does from the first transaction on.
     pub(crate) has_history: bool,
 }
 
@@ -66,7 +69,7 @@ impl State {
         }
     }
 
-    /// Returns the next state, and whether the library agrees with its topics.
+    /// Returns the state after `entry`, and the verdict on whether the library's metadata matches the model's topics.
     pub(super) fn successor(
         &self,
         entry: Entry,
@@ -91,31 +94,42 @@ impl State {
         (next, verdict)
     }
 
-    /// Takes over the parts that other checkers derive from the log.
+    /// Copies the parts that other checkers derive from the log.
     pub(super) fn copy_derived_parts(&mut self, members: &Membership, coordination: Option<&Coordination>) {
         if *self.members != *members {
             self.members = Arc::new(members.clone());
         }
-        let coordination = coordination.filter(|coordination| coordination.is_complete());
-        self.sessions =
-            coordination.map(|part| reuse_if_equal(self.sessions.take(), part.session_lifetimes()));
-        let transactions = coordination.map(Coordination::transactions);
-        self.keys = transactions.map(|part| reuse_if_equal(self.keys.take(), part.keys().iter()));
-        self.has_history = transactions.is_some_and(|part| part.first_transaction().is_some());
+        if let Some(coordination) = coordination
+            && coordination.is_complete()
+        {
+            let transactions = coordination.transactions();
+            self.sessions = Some(reuse_if_equal(self.sessions.take(), coordination.session_lifetimes()));
+            self.keys = Some(reuse_if_equal(self.keys.take(), transactions.keys().iter()));
+            self.has_history = transactions.first_transaction().is_some();
+        } else {
+            self.sessions = None;
+            self.keys = None;
+            self.has_history = false;
+        }
     }
 
-    /// Returns the entries in a range of keys. This method and the next two return `None` if the keys are unknown.
+    /// Returns the keys in a range with their entries, or `None` if the keys are unknown.
     pub(crate) fn entries(&self, range: &Range) -> Option<Vec<(Bytes, kv::Entry)>> {
         let entries = self.keys.as_ref()?.iter().filter(|(key, _)| range.contains(key));
-        Some(entries.map(|(key, (entry, _))| (key.clone(), entry.clone())).collect())
+        Some(entries.map(|(key, (entry, _version))| (key.clone(), entry.clone())).collect())
     }
 
+    /// Returns whether a key has this value, or is absent if `value` is `None`. Returns `None` if the keys are unknown.
     pub(crate) fn has_value(&self, key: &[u8], value: Option<&Bytes>) -> Option<bool> {
-        Some(self.keys.as_ref()?.get(key).map(|(entry, _)| &entry.value) == value)
+        let keys = self.keys.as_ref()?;
+        let current_value = keys.get(key).map(|(entry, _version)| &entry.value);
+        Some(current_value == value)
     }
 
+    /// Returns the version counter of a key, which is 0 for an absent key. Returns `None` if the keys are unknown.
     pub(crate) fn version(&self, key: &[u8]) -> Option<u64> {
-        Some(self.keys.as_ref()?.get(key).map_or(0, |(_, version)| *version))
+        let keys = self.keys.as_ref()?;
+        Some(keys.get(key).map_or(0, |(_entry, version)| *version))
     }
 }
 
@@ -124,10 +138,10 @@ fn reuse_if_equal<'a, K: Clone + Ord + 'a, V: Clone + PartialEq + 'a>(
     previous: Option<Arc<SortedMap<K, V>>>,
     entries: impl Iterator<Item = (&'a K, &'a V)> + Clone,
 ) -> Arc<SortedMap<K, V>> {
-    let is_same = |map: &Arc<SortedMap<K, V>>| {
-        map.len() == entries.clone().count() && map.iter().zip(entries.clone()).all(|(old, new)| old == new)
-    };
-    previous
-        .filter(is_same)
-        .unwrap_or_else(|| Arc::new(entries.map(|(key, value)| (key.clone(), value.clone())).collect()))
+    if let Some(previous) = previous
+        && previous.iter().eq(entries.clone())
+    {
+        return previous;
+    }
+    Arc::new(entries.map(|(key, value)| (key.clone(), value.clone())).collect())
 }

@@ -17,7 +17,8 @@ impl Checkers {
         }
         let verdict = self.survivor.on_drained(node, metadata);
         self.record_verdict(verdict);
-        let (verdict, has_changed) = self.metadata.on_drained(node, metadata);
+        let has_changed = self.metadata.has_unchecked_change(node);
+        let verdict = self.metadata.on_drained(node, metadata);
         self.record_verdict(verdict);
         self.count_check_if(Rule::Metadata, has_changed);
         if has_changed
