@@ -23,7 +23,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::metadata::{ActivePlan, Command, Metadata, Partition};
 use crate::partition::planner::Change;
-use crate::partition::planner::steps::{self, Step};
+use crate::partition::planner::steps::{self, Step, StepStatus};
 
 /// Maximum number of reassignments that are started or canceled in one review.
 const REASSIGNMENTS_PER_REVIEW_MAX: usize = 64;
@@ -207,20 +207,19 @@ impl Controller {
         let unblocked_reassignments = reassigning
             .iter()
             .filter(|(_, partition)| reassignment_obstacle(partition, metadata, &self.disks).is_none());
-        // The target of each step, or `None` for a reassignment in progress, which only counts against the limits.
-        let mut targets: SortedMap<PartitionId, Option<Vec<NodeId>>> =
-            unblocked_reassignments.map(|(id, _)| (*id, None)).collect();
+        let mut step_statuses: SortedMap<PartitionId, StepStatus> =
+            unblocked_reassignments.map(|(id, _)| (*id, StepStatus::UnderWay)).collect();
         for (id, status) in statuses {
             if let ChangeStatus::Ready(target) = status {
-                targets.insert(id, Some(target));
+                step_statuses.insert(id, StepStatus::Ready { target });
             }
         }
         // The steps borrow from these inputs.
-        let inputs: Vec<_> = targets.keys().map(|id| StepInput::of(*id, metadata)).collect();
+        let inputs: Vec<_> = step_statuses.keys().map(|id| StepInput::of(*id, metadata)).collect();
         let mut candidate_steps = Vec::new();
-        for ((id, target), input) in targets.into_iter().zip(&inputs) {
+        for ((id, status), input) in step_statuses.into_iter().zip(&inputs) {
             if let Some(input) = input {
-                candidate_steps.push(Step { partition: id, state: input.current_state(), target });
+                candidate_steps.push(Step { partition: id, state: input.current_state(), status });
             }
         }
         let mut admitted_count = 0;

@@ -1,4 +1,6 @@
-//! The record of a node, and its state in its session.
+//! The record of a node in the metadata.
+//!
+//! A *session* of a node lasts from one registration to the next, like a broker epoch in Kafka.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,18 +10,18 @@ use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, PeerName, Token};
 /// The record of a node in the metadata.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NodeRecord {
-    /// Identity of the node's disk.
+    /// Identity of the node's disk. A new token means that the node has lost its earlier records.
     pub token: Token,
-    /// Identity of the process that uses the disk.
+    /// Identity of the process that registered the node. It increases with each start on the same disk.
     pub boot: BootId,
     /// Address at which nodes and clients reach the node.
     pub address: PeerName,
     /// Current session of the node: the log index of its registration.
     pub epoch: NodeEpoch,
-    /// Version of this record: the log index of its last change. Commands carry it, so that a delayed copy of a command
-    /// has no effect.
+    /// Version of this record: the log index of its last change. Commands carry the version that their sender saw, so
+    /// that a delayed duplicate has no effect.
     pub changed: LogIndex,
-    /// Whether the node syncs records to disk before it reports them in this session.
+    /// Whether the node, in this session, syncs the records of partitions to disk before it acknowledges them.
     pub is_durable: bool,
     /// Whether the node is active, fenced or shutting down.
     pub state: NodeState,

@@ -9,8 +9,11 @@
 //! ```
 //!
 //! A node can register again only while it is fenced, so two processes with one id cannot take part at the same time.
-//! The id of a session, its *node epoch*, is the log index of the registration. So no two sessions have the same id, not even after the
-//! node was removed.
+//! The id of a session, its *node epoch*, is the log index of the registration. So no two sessions have the same id,
+//! not even after the node was removed.
+//!
+//! The parameter `index` is the log index of the command. It becomes the version of the node record that the command
+//! changes.
 
 use super::command::Registration;
 use super::node::{NodeRecord, NodeState};
@@ -19,6 +22,7 @@ use crate::base::id::{LogIndex, NodeEpoch, NodeId, PartitionId};
 use crate::base::primitives::to_u64;
 
 impl Metadata {
+    /// Starts a new session of a node. The node is fenced until it has caught up.
     pub(super) fn register(
         &mut self,
         index: LogIndex,
@@ -49,11 +53,13 @@ impl Metadata {
         if let Some(old_record) = old_record
             && old_record.state != NodeState::Fenced
         {
+            // The process of the previous session may still be running.
             return Err(Refusal::NodeIsHere { node, boot: old_record.boot });
         }
         // The state of the previous session decides whether the node may have lost records.
         let has_kept_records = old_record.is_some_and(|old_record| {
             let has_same_disk = old_record.token == token && old_record.reason != FenceReason::Disk;
+            // `ended` is the session that the node has ended with a graceful shutdown, if any.
             let has_shut_down_cleanly = registration.ended == current_epoch;
             has_same_disk && (old_record.is_durable || has_shut_down_cleanly)
         });
@@ -67,6 +73,7 @@ impl Metadata {
             is_durable: registration.is_durable,
             state: NodeState::Fenced,
             reason: FenceReason::New,
+            // These two are set by the operator, so they outlive a session.
             is_draining: old_record.is_some_and(|old_record| old_record.is_draining),
             weight: old_record.map_or(weight, |old_record| old_record.weight),
             rack: registration.rack.clone(),
@@ -75,6 +82,7 @@ impl Metadata {
         self.state.nodes.insert(node, record);
         self.deltas.push(Delta::Node(node));
         if !has_kept_records {
+            // The node was fenced, so it is in no ISR, but it may still be eligible for election.
             for id in self.collect_partitions_of(node) {
                 let is_eligible =
                     self.partition(id).is_some_and(|partition| partition.eligible.contains(&node));
@@ -86,8 +94,8 @@ impl Metadata {
         Ok(Outcome::Registered(epoch))
     }
 
-    /// Fences a node. The cost grows with the node's own partitions, not with all partitions of the cluster, and it is
-    /// a single command for any number of them.
+    /// Fences a node, which removes it from all ISRs. The cost grows with the node's own partitions, not with all
+    /// partitions of the cluster.
     pub(super) fn fence(
         &mut self,
         index: LogIndex,
@@ -97,7 +105,7 @@ impl Metadata {
         reason: FenceReason,
     ) -> Result<Outcome, Refusal> {
         let record = self.record_at_epoch(node, epoch)?;
-        // A failed disk is reported even if the node is already fenced for another reason.
+        // A disk failure is recorded even if the node is already fenced for another reason.
         let is_new_disk_failure = reason == FenceReason::Disk && record.reason != FenceReason::Disk;
         if record.state == NodeState::Fenced && !is_new_disk_failure {
             return Ok(Outcome::Same);
@@ -112,6 +120,7 @@ impl Metadata {
         Ok(Outcome::Changed)
     }
 
+    /// Makes a fenced node active. `applied_index` is the last log index that the node has applied.
     pub(super) fn unfence(
         &mut self,
         index: LogIndex,
@@ -182,6 +191,7 @@ impl Metadata {
         Ok(Outcome::Changed)
     }
 
+    /// Sets the weight and the rack of a node, which determine its share of the replicas.
     pub(super) fn set_share(
         &mut self,
         index: LogIndex,
@@ -227,16 +237,18 @@ impl Metadata {
         Ok(record)
     }
 
+    /// Returns the partitions that have a replica on a node, as a list, so that the caller can change them.
     fn collect_partitions_of(&self, node: NodeId) -> Vec<PartitionId> {
         self.partitions_of(node).collect()
     }
 
-    /// Removes a node from all in-sync sets. If it may have lost records, it is also no longer eligible.
+    /// Removes a node from all ISRs. If it may have lost records, it is also no longer eligible for election.
     fn remove_from_isrs(&mut self, node: NodeId, cause: Why, may_have_lost_records: bool) {
         for id in self.collect_partitions_of(node) {
             let Some(partition) = self.partition(id) else { continue };
             let is_in_sync = partition.in_sync.contains(&node);
-            if may_have_lost_records && (is_in_sync || partition.eligible.contains(&node)) {
+            let is_eligible = partition.eligible.contains(&node);
+            if may_have_lost_records && (is_in_sync || is_eligible) {
                 self.change_partition(id, cause, |partition| partition.mark_doubted(node));
             } else if is_in_sync {
                 self.change_partition(id, cause, |partition| {

@@ -1,15 +1,16 @@
-//! The state of a partition, and the steps that complete every change to it.
+//! The state of a partition, and the steps that follow every change to it.
 //!
-//! A command changes only the fields that it targets. [`Partition::finalize_change`] then updates the others, in this order
-//! (KIP-966, KIP-455):
+//! A command changes only the fields that it targets. [`Partition::finalize_change`] then updates the others, in this
+//! order (KIP-966, KIP-455):
 //!
-//! 1. Reassignment: it is complete when all target replicas are in the ISR.
+//! 1. Reassignment: it ends when all target replicas are in the ISR.
 //! 2. Eligibility: while the ISR is below its minimum size, no record is committed. A replica that drops out of the ISR
-//!    at that point still has every committed record, and remains eligible.
+//!    at that point still has every committed record, and remains *eligible* for election.
 //! 3. Leader: the current leader if it can still lead, else the first ISR member, else an eligible replica, else none.
 //! 4. Epochs: the partition epoch is incremented, and so is the leader epoch if the leader changed or a replica was
 //!    removed.
 
+use core::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,11 @@ use super::Recovery;
 use crate::base::id::{LeaderEpoch, NodeId, PartitionEpoch};
 use crate::base::sorted_map::SortedMap;
 
-/// Highest valid epoch. No log is long enough to reach a higher one, so a partition that has one is not from this cluster.
+/// Highest valid leader epoch or partition epoch. Each increment takes a log entry, so a higher one means corrupt data.
 const EPOCH_MAX: u64 = u64::MAX / 2;
+
+/// Simulated [effort](crate::base::effort) of creating, changing or deleting one partition.
+pub(super) const PARTITION_CHANGE_EFFORT: u64 = 10;
 
 /// The state of a partition in the metadata: its replicas, ISR, leader and epochs.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
@@ -30,10 +34,11 @@ pub struct Partition {
     pub reassignment: Option<Box<Reassignment>>,
     /// The ISR, in ascending order. Its members have every committed record, and a commit waits for all of them.
     pub in_sync: Vec<NodeId>,
-    /// Replicas outside the ISR that have every committed record, in ascending order. The list is empty unless the ISR
-    /// is below its minimum size.
+    /// Replicas outside the ISR that have every committed record, in ascending order: the eligible leader replicas
+    /// (ELR) of KIP-966. The list is empty unless the ISR is below its minimum size.
     pub eligible: Vec<NodeId>,
-    /// Replicas that were in sync or eligible but may have lost records since, in ascending order.
+    /// Replicas that were in sync or eligible but may have lost records since, in ascending order: the "last known
+    /// ELR" of KIP-966. An unclean election prefers them.
     pub doubted: Vec<NodeId>,
     /// Leader of the partition, if there is one.
     pub leader: Option<NodeId>,
@@ -92,7 +97,9 @@ pub enum Why {
 /// What [`Partition::finalize_change`] needs to know of the topic and the nodes.
 pub(super) struct TopicRules<'a> {
     pub(super) min_in_sync: u16,
+    /// Whether the topic allows unclean elections.
     pub(super) recovery: Recovery,
+    /// Returns whether a node is active.
     pub(super) is_active: &'a dyn Fn(NodeId) -> bool,
 }
 
@@ -101,10 +108,12 @@ pub(super) struct TopicRules<'a> {
 pub(super) enum ElectionSafety {
     /// The leader is unchanged, has every committed record, or there is none.
     Clean,
+    /// The new leader may lack acknowledged records.
     Unclean,
 }
 
 impl Partition {
+    /// Creates a partition whose replicas are all in sync, and whose first replica is the leader.
     pub(super) fn new(replicas: &[NodeId]) -> Partition {
         let mut in_sync = replicas.to_vec();
         in_sync.sort_unstable();
@@ -129,16 +138,17 @@ impl Partition {
         })
     }
 
-    /// Iterates over the replicas that are out of sync although the partition has a leader. Replicas that a reassignment is
-    /// adding do not count: the partition has never relied on them.
+    /// Iterates over the replicas that are out of sync although the partition has a leader. Replicas that a
+    /// reassignment is adding do not count: the partition has never relied on them.
     pub(super) fn lagging_replicas(&self) -> impl Iterator<Item = NodeId> {
-        let original_replicas =
-            self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.original);
         let has_leader = self.leader.is_some();
-        original_replicas.iter().copied().filter(move |node| has_leader && !self.in_sync.contains(node))
+        self.original_replicas()
+            .iter()
+            .copied()
+            .filter(move |node| has_leader && !self.in_sync.contains(node))
     }
 
-    /// Adds this partition to the number of partitions for which each node lags.
+    /// Increments the count of each node that has a lagging replica of this partition.
     pub(super) fn add_to_lagging_counts(&self, counts: &mut SortedMap<NodeId, usize>) {
         for node in self.lagging_replicas() {
             *counts.entry(node).or_default() += 1;
@@ -148,16 +158,17 @@ impl Partition {
     /// Undoes [`add_to_lagging_counts`](Partition::add_to_lagging_counts).
     pub(super) fn remove_from_lagging_counts(&self, counts: &mut SortedMap<NodeId, usize>) {
         for node in self.lagging_replicas() {
-            let remaining_count = counts.remove(&node).unwrap_or_default().saturating_sub(1);
-            if remaining_count > 0 {
-                counts.insert(node, remaining_count);
+            let Some(count) = counts.get_mut(&node) else { continue };
+            *count -= 1;
+            if *count == 0 {
+                counts.remove(&node);
             }
         }
     }
 
-    /// Returns the effective minimum ISR size: the topic's minimum `topic_min_in_sync`, capped at the number of replicas.
+    /// Returns the effective minimum ISR size: the topic's minimum, capped at the number of replicas.
     ///
-    /// A replica that is being added counts only once it has caught up, so that its copy blocks no writes.
+    /// A replica that is being added counts only once it has caught up, so that copying it does not block writes.
     #[must_use]
     pub fn min_in_sync(&self, topic_min_in_sync: u16) -> usize {
         let is_catching_up = |node: &NodeId| !self.in_sync.contains(node) && !self.eligible.contains(node);
@@ -165,11 +176,11 @@ impl Partition {
         usize::from(topic_min_in_sync).min(self.replicas.len() - catching_up_count)
     }
 
-    /// Returns whether the ISR is so large that no replica outside of it stays eligible.
+    /// Returns whether the ISR has its minimum size, in which case no replica outside of it stays eligible.
     ///
-    /// Unlike [`min_in_sync`](Partition::min_in_sync), the threshold here counts replicas that are still being added, because all
-    /// releases must compute the same state. A smaller ISR can commit only if no replica is eligible, so no eligible replica
-    /// misses a commit.
+    /// Unlike [`min_in_sync`](Partition::min_in_sync), this minimum counts replicas that are still catching up,
+    /// because all releases must compute the same state. The difference is safe: an ISR between the two minimums
+    /// can commit only if no replica is eligible, so no eligible replica misses a commit.
     fn isr_meets_minimum(&self, topic_min_in_sync: u16) -> bool {
         self.in_sync.len() >= usize::from(topic_min_in_sync).min(self.replicas.len())
     }
@@ -180,7 +191,6 @@ impl Partition {
     }
 
     /// Returns the replicas that the partition had before its reassignment, or else its replicas.
-    #[cfg(feature = "driver-core")]
     pub(crate) fn original_replicas(&self) -> &[NodeId] {
         self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.original)
     }
@@ -194,9 +204,11 @@ impl Partition {
         complete_replicas.is_empty() || complete_replicas.iter().any(|node| replicas.contains(node))
     }
 
-    /// Returns whether enough complete copies stay on `replicas`: as many as writes need, or all that there are if
-    /// those are fewer. An acknowledged record may be on only `min_in_sync` disks. Copies on inactive nodes do not
-    /// count: they may never come back, and must not block an operator who wants to replace them.
+    /// Returns whether `replicas` includes enough replicas that have every committed record: the minimum ISR size, or
+    /// all such replicas if there are fewer.
+    ///
+    /// Replicas on inactive nodes do not count: they may never come back, and must not block an operator who wants to
+    /// replace them.
     pub(super) fn keeps_enough_copies(
         &self,
         replicas: &[NodeId],
@@ -205,7 +217,8 @@ impl Partition {
     ) -> bool {
         let complete_replicas = || self.in_sync.iter().chain(&self.eligible).filter(|node| is_active(**node));
         let kept_count = complete_replicas().filter(|node| replicas.contains(node)).count();
-        kept_count >= self.min_in_sync(topic_min_in_sync).min(complete_replicas().count())
+        let required_count = self.min_in_sync(topic_min_in_sync).min(complete_replicas().count());
+        kept_count >= required_count
     }
 
     /// Marks that `node` may have lost records: it is neither in sync nor eligible any longer.
@@ -215,7 +228,7 @@ impl Partition {
         insert_sorted(&mut self.doubted, node);
     }
 
-    /// Completes a change of this partition, whose state before the change is `previous`.
+    /// Updates the fields that depend on a change of this partition. `previous` is the state before the change.
     pub(super) fn finalize_change(
         &mut self,
         previous: &Partition,
@@ -225,6 +238,7 @@ impl Partition {
         self.finish_reassignment_if_done();
         self.update_eligible(previous, rules);
         let election_safety = self.elect_if_needed(rules);
+        // The election may have added the leader to an empty ISR, which is enough if the minimum is 1.
         if self.isr_meets_minimum(rules.min_in_sync) {
             self.clear_eligible_and_doubted();
         }
@@ -239,6 +253,7 @@ impl Partition {
         election_safety
     }
 
+    /// Switches to the target replicas if all of them are in sync, and removes former replicas from the ISR.
     fn finish_reassignment_if_done(&mut self) {
         let is_done =
             |reassignment: &Reassignment| reassignment.target.iter().all(|node| self.in_sync.contains(node));
@@ -248,8 +263,8 @@ impl Partition {
         self.in_sync.retain(|node| self.replicas.contains(node));
     }
 
-    /// Updates the eligible replicas. Those that were in sync when too few were left stay eligible, since nothing is
-    /// acknowledged from then on.
+    /// Updates the eligible replicas. If the ISR is below its minimum size, the replicas that have just left it are
+    /// eligible, because nothing is committed without them.
     fn update_eligible(&mut self, previous: &Partition, rules: &TopicRules<'_>) {
         if self.isr_meets_minimum(rules.min_in_sync) {
             self.clear_eligible_and_doubted();
@@ -258,15 +273,13 @@ impl Partition {
         for node in &previous.in_sync {
             insert_sorted(&mut self.eligible, *node);
         }
-        let replicas = &self.replicas;
-        let in_sync = &self.in_sync;
-        let doubted = &self.doubted;
-        self.eligible
-            .retain(|node| replicas.contains(node) && !in_sync.contains(node) && !doubted.contains(node));
-        self.doubted.retain(|node| replicas.contains(node) && !self.in_sync.contains(node));
+        let is_replica_outside_isr =
+            |node: &NodeId| self.replicas.contains(node) && !self.in_sync.contains(node);
+        self.eligible.retain(|node| is_replica_outside_isr(node) && !self.doubted.contains(node));
+        self.doubted.retain(is_replica_outside_isr);
     }
 
-    /// Forgets the eligible and the doubted replicas, which matter only while the ISR is below its minimum size.
+    /// Clears both lists, which matter only while the ISR is below its minimum size.
     fn clear_eligible_and_doubted(&mut self) {
         self.eligible.clear();
         self.doubted.clear();
@@ -276,36 +289,42 @@ impl Partition {
     /// not eligible.
     fn elect_if_needed(&mut self, rules: &TopicRules<'_>) -> ElectionSafety {
         let can_lead = |node: &NodeId| (rules.is_active)(*node);
-        let is_active_isr_member = |node: &&NodeId| self.in_sync.contains(*node) && can_lead(node);
-        if self.leader.as_ref().is_some_and(|leader| is_active_isr_member(&leader)) {
+        let is_active_isr_member = |node: &NodeId| self.in_sync.contains(node) && can_lead(node);
+        if self.leader.as_ref().is_some_and(is_active_isr_member) {
             return ElectionSafety::Clean;
         }
-        self.leader = self.replicas.iter().find(is_active_isr_member).copied();
-        if self.leader.is_some() || !self.in_sync.is_empty() {
+        self.leader = self.replicas.iter().copied().find(is_active_isr_member);
+        // A replica outside the ISR is elected only if the ISR is empty.
+        if !self.in_sync.is_empty() {
             return ElectionSafety::Clean;
         }
-        let is_active_and_eligible = |node: &&NodeId| self.eligible.contains(*node) && can_lead(node);
-        if let Some(node) = self.replicas.iter().find(is_active_and_eligible).copied() {
+        let is_active_and_eligible = |node: &NodeId| self.eligible.contains(node) && can_lead(node);
+        if let Some(node) = self.replicas.iter().copied().find(is_active_and_eligible) {
             self.make_sole_leader(node);
             return ElectionSafety::Clean;
         }
-        if rules.recovery != Recovery::Unclean || !self.eligible.is_empty() {
-            return ElectionSafety::Clean;
+        // An eligible replica is waited for, even though its node is not active.
+        if rules.recovery == Recovery::Unclean
+            && self.eligible.is_empty()
+            && let Some(node) = self.best_unclean_candidate(rules)
+        {
+            self.make_sole_leader(node);
+            self.is_recovering = true;
+            return ElectionSafety::Unclean;
         }
-        // A doubted replica was eligible before, so it probably has the most records. One that is still being added has the
-        // fewest.
-        let adding: Vec<NodeId> = self.adding().collect();
-        let risk = |node: &&NodeId| {
-            let was_never_eligible = !self.doubted.contains(*node);
-            let is_being_added = adding.contains(*node);
-            (was_never_eligible, is_being_added)
-        };
-        let Some(node) = self.replicas.iter().filter(|node| can_lead(node)).min_by_key(risk).copied() else {
-            return ElectionSafety::Clean;
-        };
-        self.make_sole_leader(node);
-        self.is_recovering = true;
-        ElectionSafety::Unclean
+        // The partition has no leader.
+        ElectionSafety::Clean
+    }
+
+    /// Returns the replica on an active node that probably has the most records.
+    fn best_unclean_candidate(&self, rules: &TopicRules<'_>) -> Option<NodeId> {
+        let candidates = self.replicas.iter().copied().filter(|node| (rules.is_active)(*node));
+        // Doubted replicas come first, because they once had every record. Those that are being added come last.
+        candidates.min_by_key(|node| {
+            let is_doubted = self.doubted.contains(node);
+            let is_being_added = self.adding().any(|added_node| added_node == *node);
+            (Reverse(is_doubted), is_being_added)
+        })
     }
 
     /// Makes `node` the leader, and the only replica in sync.
@@ -322,15 +341,15 @@ impl Partition {
         topic_min_in_sync: u16,
         is_active: impl Fn(NodeId) -> bool,
     ) -> Result<(), &'static str> {
-        let is_ascending = |nodes: &[NodeId]| nodes.windows(2).all(|pair| pair[0] < pair[1]);
+        let is_strictly_ascending = |nodes: &[NodeId]| nodes.windows(2).all(|pair| pair[0] < pair[1]);
         let are_replicas = |nodes: &[NodeId]| nodes.iter().all(|node| self.replicas.contains(node));
         let mut sorted_replicas = self.replicas.clone();
         sorted_replicas.sort_unstable();
-        if sorted_replicas.is_empty() || !is_ascending(&sorted_replicas) {
+        if sorted_replicas.is_empty() || !is_strictly_ascending(&sorted_replicas) {
             return Err("it has no replicas, or two on one node");
         }
         for nodes in [&self.in_sync, &self.eligible, &self.doubted] {
-            if !is_ascending(nodes) || !are_replicas(nodes) {
+            if !is_strictly_ascending(nodes) || !are_replicas(nodes) {
                 return Err("a node that is in sync, eligible or doubted has no replica, or is listed twice");
             }
         }
@@ -355,13 +374,14 @@ impl Partition {
         if self.isr_meets_minimum(topic_min_in_sync) && !self.eligible.is_empty() {
             return Err("a replica is listed as eligible although enough are in sync");
         }
-        if self.epoch.value().max(self.leader_epoch.value()) > EPOCH_MAX {
+        if self.epoch.value() > EPOCH_MAX || self.leader_epoch.value() > EPOCH_MAX {
             return Err("its epoch exceeds the maximum");
         }
         if let Some(reassignment) = self.reassignment.as_deref() {
             let original_and_target: BTreeSet<&NodeId> =
                 reassignment.target.iter().chain(&reassignment.original).collect();
-            if original_and_target != self.replicas.iter().collect() {
+            let replicas: BTreeSet<&NodeId> = self.replicas.iter().collect();
+            if original_and_target != replicas {
                 return Err("its replicas are not those before and after the reassignment");
             }
             let are_distinct = |nodes: &[NodeId]| nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::limits::PARTITIONS_ACCEPTED;
-use super::partition::{ElectionSafety, TopicRules};
+use super::node::NodeState;
+use super::partition::{ElectionSafety, PARTITION_CHANGE_EFFORT, TopicRules};
 use super::{Alteration, Command, Delta, Election, Metadata, Outcome, Partition, Reassignment, Refusal, Why};
 use crate::base::effort;
 use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
@@ -18,12 +19,12 @@ impl Metadata {
         cause: Why,
         edit: impl FnOnce(&mut Partition),
     ) {
-        effort::spend(10);
+        effort::spend(PARTITION_CHANGE_EFFORT);
         let Metadata { state, deltas, leaderless, reassigning, lagging_counts, partitions_by_node, .. } =
             self;
         let nodes = &state.nodes;
         let is_active =
-            |node: NodeId| nodes.get(&node).is_some_and(|record| record.state == super::NodeState::Active);
+            |node: NodeId| nodes.get(&node).is_some_and(|record| record.state == NodeState::Active);
         let Some(topic) = state.topics.get_mut(&id.topic) else { return };
         let topic = Arc::make_mut(topic);
         let rules = TopicRules {
@@ -36,7 +37,9 @@ impl Metadata {
         let previous = partition.clone();
         edit(partition);
         let election_safety = partition.finalize_change(&previous, &rules, cause);
-        for node in previous.replicas.iter().filter(|node| !partition.replicas.contains(node)) {
+        // Update the derived indexes.
+        let removed_nodes = previous.replicas.iter().filter(|node| !partition.replicas.contains(node));
+        for node in removed_nodes {
             if let Some(partitions) = partitions_by_node.get_mut(node) {
                 partitions.remove(&id);
                 if partitions.is_empty() {
@@ -44,19 +47,22 @@ impl Metadata {
                 }
             }
         }
-        for node in partition.replicas.iter().filter(|node| !previous.replicas.contains(node)) {
+        let added_nodes = partition.replicas.iter().filter(|node| !previous.replicas.contains(node));
+        for node in added_nodes {
             partitions_by_node.entry(*node).or_default().insert(id);
         }
         previous.remove_from_lagging_counts(lagging_counts);
         partition.add_to_lagging_counts(lagging_counts);
-        match partition.reassignment {
-            Some(_) => reassigning.insert(id),
-            None => reassigning.remove(&id),
-        };
-        match partition.leader {
-            Some(_) => leaderless.remove(&id),
-            None => leaderless.insert(id),
-        };
+        if partition.reassignment.is_some() {
+            reassigning.insert(id);
+        } else {
+            reassigning.remove(&id);
+        }
+        if partition.leader.is_none() {
+            leaderless.insert(id);
+        } else {
+            leaderless.remove(&id);
+        }
         deltas.push(Delta::Partition(id));
         if election_safety == ElectionSafety::Unclean {
             deltas.push(Delta::MayHaveLost(id));
@@ -65,7 +71,8 @@ impl Metadata {
 
     /// Updates the eligible replicas and the leader of a partition after a change of its topic or of a node.
     pub(super) fn reevaluate_partition(&mut self, id: PartitionId, cause: Why) {
-        self.change_partition(id, cause, |_| ());
+        let no_edit = |_: &mut Partition| ();
+        self.change_partition(id, cause, no_edit);
     }
 
     /// Returns a partition if it has this partition epoch.
@@ -81,7 +88,12 @@ impl Metadata {
         Ok(partition)
     }
 
-    /// Runs the checks that the Raft leader performs before it appends a command to the log.
+    /// Returns the configured minimum ISR size of a partition's topic. The partition must exist.
+    fn topic_min_in_sync(&self, id: PartitionId) -> u16 {
+        self.topic(id.topic).expect("the caller has found the partition").spec.min_in_sync
+    }
+
+    /// Validates a command, as the Raft leader does before it appends the command to the log.
     ///
     /// Canceling or replacing a reassignment removes the replicas that it added, and those may hold some of the
     /// `min_in_sync` copies of an acknowledged record. All releases must apply a command identically, so the leader
@@ -90,21 +102,21 @@ impl Metadata {
     ///
     /// # Errors
     ///
-    /// * [`Refusal::NoneInSync`] if too few complete copies would remain.
+    /// * [`Refusal::NoneInSync`] if too few replicas with every committed record would remain.
     /// * [`Refusal::PartitionUnknown`] or [`Refusal::PartitionEpochStale`] if the command does not match the partition.
-    ///   This can also mean that the log is ahead of this state.
+    ///   This can also mean that the log has commands that this metadata has not applied yet.
     /// * [`Refusal::TooManyPartitions`] if the cluster would exceed [`PARTITIONS_ACCEPTED`].
     pub fn judge(&self, command: &Command) -> Result<(), Refusal> {
         let (id, expected_epoch) = match command {
             Command::CreateTopic { assignments, .. } | Command::AddPartitions { assignments, .. } => {
                 let partition_count = self.partition_count.saturating_add(assignments.len());
-                let refusal = Refusal::TooManyPartitions(to_u64(partition_count));
-                return if partition_count <= PARTITIONS_ACCEPTED { Ok(()) } else { Err(refusal) };
+                if partition_count > PARTITIONS_ACCEPTED {
+                    return Err(Refusal::TooManyPartitions(to_u64(partition_count)));
+                }
+                return Ok(());
             }
-            Command::CancelReassignment { partition, epoch: expected_epoch }
-            | Command::StartReassignment { partition, epoch: expected_epoch, .. } => {
-                (*partition, *expected_epoch)
-            }
+            Command::CancelReassignment { partition, epoch }
+            | Command::StartReassignment { partition, epoch, .. } => (*partition, *epoch),
             Command::RegisterNode(_)
             | Command::FenceNode { .. }
             | Command::UnfenceNode { .. }
@@ -125,14 +137,17 @@ impl Metadata {
         let partition = self.partition_at_epoch(id, expected_epoch)?;
         let Some(reassignment) = partition.reassignment.as_deref() else { return Ok(()) };
         // A cancellation keeps only the original replicas. A new reassignment keeps those and its own target.
-        let target = if let Command::StartReassignment { target, .. } = command { &target[..] } else { &[] };
-        let remaining_replicas: Vec<NodeId> = target.iter().chain(&reassignment.original).copied().collect();
-        let min_in_sync = self.topic(id.topic).map_or(1, |topic| topic.spec.min_in_sync);
+        let mut remaining_replicas = reassignment.original.clone();
+        if let Command::StartReassignment { target, .. } = command {
+            remaining_replicas.extend_from_slice(target);
+        }
+        let min_in_sync = self.topic_min_in_sync(id);
         let keeps_enough_copies =
             partition.keeps_enough_copies(&remaining_replicas, min_in_sync, |node| self.is_active(node));
         if keeps_enough_copies { Ok(()) } else { Err(Refusal::NoneInSync) }
     }
 
+    /// Applies several ISR changes. Each is accepted or rejected on its own.
     pub(super) fn alter_isrs(&mut self, alterations: &[Alteration]) -> Outcome {
         Outcome::Each(alterations.iter().map(|alteration| self.alter_isr(alteration)).collect())
     }
@@ -162,12 +177,15 @@ impl Metadata {
             let is_valid_member = partition.replicas.contains(node)
                 && self.is_active(*node)
                 && current_epoch == Some(*proposed_epoch);
-            if !is_valid_member || (is_still_recovering && *node != leader) {
+            // Until the leader has recovered from an unclean election, no follower can join the ISR.
+            let joins_too_early = is_still_recovering && *node != leader;
+            if !is_valid_member || joins_too_early {
                 return Err(Refusal::NotInSync(*node));
             }
         }
         let in_sync: Vec<NodeId> = in_sync.into_iter().collect();
         let completes_recovery = partition.is_recovering && alteration.is_recovered;
+        // `voids_earlier` asks for a new partition epoch in any case, which invalidates the leader's earlier proposals.
         if partition.in_sync == in_sync && !completes_recovery && !alteration.voids_earlier {
             return Ok(Outcome::Same);
         }
@@ -203,9 +221,11 @@ impl Metadata {
         Ok(Outcome::Changed)
     }
 
+    /// Elects a replica that may lack acknowledged records. The partition must have no leader.
     fn elect_unclean(&mut self, id: PartitionId, node: NodeId) -> Result<Outcome, Refusal> {
         let partition = self.partition(id).ok_or(Refusal::PartitionUnknown(id))?;
         if let Some(leader) = partition.leader {
+            // The refusal means that a leader exists, so an unclean election is not needed.
             return Err(Refusal::IsEligible(leader));
         }
         if !partition.replicas.contains(&node) || !self.is_active(node) {
@@ -213,9 +233,9 @@ impl Metadata {
         }
         self.change_partition(id, Why::Unclean, |partition| {
             partition.make_sole_leader(node);
-            // Eligible replicas have records that the new leader lacks, so they are no longer eligible.
-            for node in partition.eligible.clone() {
-                partition.mark_doubted(node);
+            // The new leader may lack records of the eligible replicas. Their logs diverge, so they lose eligibility.
+            for eligible_node in partition.eligible.clone() {
+                partition.mark_doubted(eligible_node);
             }
             partition.is_recovering = true;
         });
@@ -232,15 +252,12 @@ impl Metadata {
         target: &[NodeId],
     ) -> Result<Outcome, Refusal> {
         let partition = self.partition_at_epoch(id, expected_epoch)?;
-        let min_in_sync = self.topic(id.topic).map_or(1, |topic| topic.spec.min_in_sync);
+        let min_in_sync = self.topic_min_in_sync(id);
         let distinct_nodes: BTreeSet<&NodeId> = target.iter().collect();
         if distinct_nodes.len() != target.len() || target.len() < usize::from(min_in_sync) {
             return Err(Refusal::Target(min_in_sync));
         }
-        let original_replicas = match partition.reassignment.as_deref() {
-            Some(reassignment) => reassignment.original.clone(),
-            None => partition.replicas.clone(),
-        };
+        let original_replicas = partition.original_replicas().to_vec();
         for node in target {
             if self.node(*node).is_none() {
                 return Err(Refusal::NodeUnknown(*node));
@@ -248,6 +265,7 @@ impl Metadata {
             if !original_replicas.contains(node) && !self.is_active(*node) {
                 return Err(Refusal::NodeIsNotActive(*node));
             }
+            // The same refusal covers a draining node.
             if !partition.replicas.contains(node) && self.refuses_replicas(*node) {
                 return Err(Refusal::NodeIsNotActive(*node));
             }

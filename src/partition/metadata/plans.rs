@@ -1,8 +1,8 @@
-//! The plan in progress. There is at most one, so that no two plans contradict each other.
+//! Commands for the plan: a list of changes to the replicas of partitions, which the controller carries out.
 //!
-//! A plan may be large, so it is submitted in parts, and starts when it is complete. It does not store its progress.
-//! The partitions show what is done and what is next (see [`steps`](crate::partition::planner::steps)), so a crash
-//! cannot make the two disagree.
+//! At most one plan is in progress, so that no two plans contradict each other. A plan may be large, so it is submitted
+//! in parts, and starts when its last part has arrived. Its progress is not stored, but derived from the state of the
+//! partitions (see [`steps`](crate::partition::planner::steps)), so a crash cannot make the two disagree.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,14 +14,15 @@ use crate::base::id::{LogIndex, NodeId};
 use crate::partition::planner::Change;
 
 impl Metadata {
+    /// Starts a new plan with its first part, or appends a further part. `index` is the log index of the command.
     pub(super) fn submit_plan(
         &mut self,
         index: LogIndex,
         part: PlanPart,
         changes: &[Change],
-        is_last: bool,
+        is_last_part: bool,
     ) -> Result<Outcome, Refusal> {
-        let continued_plan = match part {
+        let id = match part {
             PlanPart::First { last: expected_last_plan } => {
                 if let Some(active_plan) = self.plan() {
                     return Err(Refusal::PlanIsActive(active_plan.id));
@@ -29,30 +30,35 @@ impl Metadata {
                 if expected_last_plan != self.state.last_plan {
                     return Err(Refusal::PlanStale(self.state.last_plan));
                 }
-                None
+                // The ID of a plan is the log index of its first part.
+                index
             }
-            PlanPart::Further { plan, from: expected_change_count } => {
-                let active_plan = self.active_plan_mut(plan)?;
+            PlanPart::Further { plan: id, from: expected_change_count } => {
+                let active_plan = self.active_plan_mut(id)?;
                 if active_plan.is_complete || active_plan.is_cancelled {
-                    return Err(Refusal::PlanUnknown(plan));
+                    return Err(Refusal::PlanUnknown(id));
                 }
                 let submitted_count = u32::try_from(active_plan.changes.len()).expect("changes are bounded");
                 if submitted_count != expected_change_count {
                     return Err(Refusal::PlanPartStale(submitted_count));
                 }
-                Some(active_plan)
+                id
             }
         };
-        let earlier_changes = continued_plan.as_deref().map_or(&[][..], |active_plan| &active_plan.changes);
+        let earlier_changes: &[Change] = match self.plan() {
+            Some(active_plan) => &active_plan.changes,
+            None => &[],
+        };
+        // A plan has at most one change for each partition.
         if earlier_changes.len().saturating_add(changes.len()) > PARTITIONS_MAX {
             return Err(Refusal::PlanTooLarge);
         }
         check_changes(earlier_changes.last(), changes)?;
-        let id = continued_plan.as_deref().map_or(index, |active_plan| active_plan.id);
         let empty_plan = || ActivePlan { id, changes: Vec::new(), is_complete: false, is_cancelled: false };
-        let active_plan = Arc::make_mut(self.state.plan.get_or_insert_with(|| Arc::new(empty_plan())));
+        let shared_plan = self.state.plan.get_or_insert_with(|| Arc::new(empty_plan()));
+        let active_plan = Arc::make_mut(shared_plan);
         active_plan.changes.extend_from_slice(changes);
-        active_plan.is_complete = is_last;
+        active_plan.is_complete = is_last_part;
         self.state.last_plan = Some(id);
         self.deltas.push(Delta::Plan);
         Ok(Outcome::Planned(id))
@@ -69,7 +75,9 @@ impl Metadata {
     }
 
     pub(super) fn finish_plan(&mut self, id: PlanId) -> Result<Outcome, Refusal> {
-        self.active_plan_mut(id)?;
+        if self.plan().is_none_or(|plan| plan.id != id) {
+            return Err(Refusal::PlanUnknown(id));
+        }
         self.state.plan = None;
         self.deltas.push(Delta::Plan);
         Ok(Outcome::Changed)
@@ -84,8 +92,10 @@ impl Metadata {
     }
 }
 
-/// Checks that the changes name each partition once, in ascending order, and with different replicas. Two changes of
-/// one partition could undo each other forever.
+/// Checks that the changes name each partition once, in ascending order, and that each has a non-empty list of distinct
+/// target nodes. Two changes of one partition could undo each other forever.
+///
+/// `previous_change` is the last change of the earlier parts, if any.
 fn check_changes<'a>(mut previous_change: Option<&'a Change>, changes: &'a [Change]) -> Result<(), Refusal> {
     for change in changes {
         let is_ordered =

@@ -20,7 +20,7 @@ use crate::base::id::{
 use crate::base::sorted_map::SortedMap;
 
 impl Partition {
-    /// Returns how complete the copy on `node` is, according to the metadata.
+    /// Returns whether `node` has a complete replica, a partial one or none, according to the metadata.
     #[must_use]
     pub fn holding(&self, node: NodeId) -> Holding {
         if self.in_sync.contains(&node) || self.eligible.contains(&node) {
@@ -34,8 +34,8 @@ impl Partition {
 
     /// Keeps only the replica of `survivor`.
     ///
-    /// The epochs continue at the log index `recovery_index`. Each earlier epoch took a log entry, so none of them is higher. A
-    /// client that knows one of them therefore accepts the new ones, even if a backup is restored twice.
+    /// Both epochs are set to the log index `recovery_index`. Each earlier increment took a log entry, so no earlier
+    /// epoch is higher. Clients therefore accept the new epochs, even if a backup is restored twice.
     fn keep_only_survivor(&mut self, recovery_index: LogIndex, survivor: NodeId) {
         let holding = self.holding(survivor);
         let has_replica = holding != Holding::Nothing;
@@ -48,6 +48,7 @@ impl Partition {
             leader: None,
             leader_epoch: LeaderEpoch::new(recovery_index.value()),
             epoch: PartitionEpoch::new(recovery_index.value()),
+            // Electing a partial replica is an unclean election.
             is_recovering: match holding {
                 Holding::Complete => self.is_recovering,
                 Holding::Partial => true,
@@ -59,16 +60,18 @@ impl Partition {
 }
 
 impl Metadata {
-    /// Rewrites each partition so that [`holding`](Partition::holding) reports what the restored node has.
+    /// Rewrites each partition so that the node that was restored from a backup is its only replica. `copies` lists
+    /// the partitions that the backup lacks, fully or in part, for [`holding`](Partition::holding) to report.
     ///
     /// The result violates the invariants until [`keep_only`](Self::keep_only) is called.
     pub(crate) fn adopt_copies(&mut self, copies: &Copies) {
         let mut state = core::mem::take(self).state;
-        state.topics.retain(|topic, _| !copies.deleted.contains(topic));
-        state.names.retain(|_, topic| !copies.deleted.contains(topic));
-        for (topic, topic_record) in &mut state.topics {
-            for (number, partition) in (0..).zip(&mut Arc::make_mut(topic_record).partitions) {
-                let id = PartitionId { topic: *topic, number };
+        state.topics.retain(|topic_id, _| !copies.deleted.contains(topic_id));
+        state.names.retain(|_, topic_id| !copies.deleted.contains(topic_id));
+        for (topic_id, topic) in &mut state.topics {
+            let partitions = &mut Arc::make_mut(topic).partitions;
+            for (number, partition) in (0..).zip(partitions) {
+                let id = PartitionId { topic: *topic_id, number };
                 let replicas = if copies.missing.contains(&id) { Vec::new() } else { vec![copies.node] };
                 let in_sync = if copies.partial.contains(&id) { Vec::new() } else { replicas.clone() };
                 *partition = Partition {
@@ -84,7 +87,8 @@ impl Metadata {
     /// Removes all nodes but `survivor`, whose address is `address`. The log continues at index `recovery_index`.
     pub(crate) fn keep_only(&mut self, recovery_index: LogIndex, survivor: NodeId, address: &PeerName) {
         let mut state = core::mem::take(self).state;
-        // No disk, process or session has the default values, so the survivor must register before it leads.
+        // For a survivor that never registered. No real token, boot ID or node epoch has the default value, so the
+        // survivor must register before it leads.
         let placeholder_record = NodeRecord {
             token: Token::default(),
             boot: BootId::default(),
@@ -104,21 +108,20 @@ impl Metadata {
             // Each partition will list the survivor, and a replica needs a node record.
             survivor_record = Some(placeholder_record);
         }
-        let reset = |record: NodeRecord| NodeRecord {
-            // A restored data directory counts its starts from the beginning. So no process must look older than the
-            // known one.
-            boot: BootId::default(),
-            changed: recovery_index,
-            // There is no other copy. So its records must not be doubted because a process has ended.
-            is_durable: true,
-            state: NodeState::Fenced,
-            reason: FenceReason::New,
-            is_draining: false,
-            ..record
-        };
         state.nodes = SortedMap::new();
-        if let Some(record) = survivor_record {
-            state.nodes.insert(survivor, reset(record));
+        if let Some(old_record) = survivor_record {
+            let record = NodeRecord {
+                // Boot IDs start over in a restored data directory. With the lowest one here, no process looks stale.
+                boot: BootId::default(),
+                changed: recovery_index,
+                // This keeps the survivor's replicas eligible when it registers again. They are the only ones left.
+                is_durable: true,
+                state: NodeState::Fenced,
+                reason: FenceReason::New,
+                is_draining: false,
+                ..old_record
+            };
+            state.nodes.insert(survivor, record);
         }
         for topic in state.topics.values_mut() {
             for partition in &mut Arc::make_mut(topic).partitions {

@@ -1,9 +1,13 @@
 //! Changes of topics: create, delete, add partitions, configure, change the replication factor.
+//!
+//! An *assignment* lists the nodes of one new partition, the preferred leader first. [`TopicSpec::replicas`] is the
+//! replication factor.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::limits::PARTITIONS_MAX;
+use super::partition::PARTITION_CHANGE_EFFORT;
 use super::topic::{FactorChange, Topic};
 use super::{Command, Delta, Metadata, Outcome, Partition, Recovery, Refusal, TopicSpec, Why};
 use crate::base::effort;
@@ -16,6 +20,7 @@ use crate::partition::retention::Retention;
 const NAME_BYTES_MAX: usize = 249;
 
 impl TopicSpec {
+    /// Checks the name, by Kafka's rules, and the minimum ISR size.
     pub(super) fn check(&self) -> Result<(), Refusal> {
         let is_allowed_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         let is_dot_or_dot_dot = self.name == "." || self.name == "..";
@@ -31,6 +36,7 @@ impl TopicSpec {
 }
 
 impl Metadata {
+    /// Creates a topic, whose ID is `index`, the log index of the command. A duplicate command returns the same ID.
     pub(super) fn create_topic(
         &mut self,
         index: LogIndex,
@@ -58,12 +64,12 @@ impl Metadata {
     pub(super) fn add_partitions(
         &mut self,
         topic_id: TopicId,
-        expected_count: u32,
+        expected_partition_count: u32,
         assignments: &[Vec<NodeId>],
     ) -> Result<Outcome, Refusal> {
         let topic = self.topic(topic_id).ok_or(Refusal::TopicUnknown(topic_id))?;
         let partition_count = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
-        if partition_count != expected_count {
+        if partition_count != expected_partition_count {
             return Err(Refusal::PartitionCountStale { current: partition_count });
         }
         self.check_assignments(topic.spec.replicas, assignments)?;
@@ -76,15 +82,15 @@ impl Metadata {
         self.state.names.remove(&topic.spec.name);
         self.partition_count -= topic.partitions.len();
         for (number, partition) in (0..).zip(&topic.partitions) {
-            effort::spend(10);
+            effort::spend(PARTITION_CHANGE_EFFORT);
             let partition_id = PartitionId { topic: topic_id, number };
             self.leaderless.remove(&partition_id);
             self.reassigning.remove(&partition_id);
             partition.remove_from_lagging_counts(&mut self.lagging_counts);
             for node in &partition.replicas {
-                let partitions = self.partitions_by_node.entry(*node).or_default();
-                partitions.remove(&partition_id);
-                if partitions.is_empty() {
+                let Some(node_partitions) = self.partitions_by_node.get_mut(node) else { continue };
+                node_partitions.remove(&partition_id);
+                if node_partitions.is_empty() {
                     self.partitions_by_node.remove(node);
                 }
             }
@@ -93,7 +99,7 @@ impl Metadata {
         Ok(Outcome::Changed)
     }
 
-    /// Changes the configuration of a topic, and updates the partitions that depend on it.
+    /// Changes the configuration of a topic, and updates its partitions. A setting that is `None` keeps its value.
     pub(super) fn configure_topic(
         &mut self,
         topic_id: TopicId,
@@ -122,9 +128,10 @@ impl Metadata {
         self.deltas.push(Delta::Topic(topic_id));
         for number in 0..partition_count {
             let partition_id = PartitionId { topic: topic_id, number };
+            // A partition without a leader may get one under a new recovery policy.
             if has_min_in_sync_changed || self.leaderless.contains(&partition_id) {
-                // While the ISR is below the new minimum, eligible replicas stay eligible, because nothing was committed
-                // without them. (KIP-966 clears them instead, since in Kafka the minimum is not in the metadata log.)
+                // While the ISR is below the new minimum, eligible replicas stay eligible, because nothing was
+                // committed without them. (KIP-966 clears them, since in Kafka the minimum is not in the metadata log.)
                 self.reevaluate_partition(partition_id, Why::Configured);
             }
         }
@@ -170,13 +177,15 @@ impl Metadata {
         assignments.iter().flatten().any(|node| !self.is_active(*node))
     }
 
-    /// Returns how many of the replicas of a new partition may be on inactive nodes: a minority.
+    /// Returns how many of the replicas of a new partition may be on inactive nodes: a minority, or none below the
+    /// feature level that allows it.
     pub(crate) fn inactive_replicas_max(&self, replication_factor: u16) -> usize {
         let largest_minority = usize::from(replication_factor.saturating_sub(1) / 2);
         if self.feature_level() < INACTIVE_REPLICAS { 0 } else { largest_minority }
     }
 
-    /// Returns whether a node takes no new replica because it is draining. An operator may already have found it empty.
+    /// Returns whether a node takes no new replica because it is draining. An operator may already have seen that
+    /// the node is empty, and be about to remove it.
     pub(super) fn refuses_replicas(&self, node: NodeId) -> bool {
         self.node(node)
             .is_some_and(|record| record.is_draining && self.feature_level() >= DRAIN_BLOCKS_REPLICAS)
@@ -193,13 +202,15 @@ impl Metadata {
         }
         for (number, assignment) in (0..).zip(assignments) {
             let distinct_nodes: BTreeSet<&NodeId> = assignment.iter().collect();
-            if distinct_nodes.len() != assignment.len() || assignment.len() != usize::from(replication_factor)
-            {
+            let has_duplicate = distinct_nodes.len() != assignment.len();
+            if has_duplicate || assignment.len() != usize::from(replication_factor) {
                 return Err(Refusal::Assignment { number, replicas: replication_factor });
             }
             let mut inactive_count = 0;
             for node in assignment {
-                self.node(*node).ok_or(Refusal::NodeUnknown(*node))?;
+                if self.node(*node).is_none() {
+                    return Err(Refusal::NodeUnknown(*node));
+                }
                 if !self.is_active(*node) {
                     inactive_count += 1;
                 }
@@ -226,12 +237,10 @@ impl Metadata {
         let topic = Arc::make_mut(topic);
         let first_number = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
         for (number, partition) in (first_number..).zip(partitions) {
-            effort::spend(10);
+            effort::spend(PARTITION_CHANGE_EFFORT);
+            let partition_id = PartitionId { topic: topic_id, number };
             for node in &partition.replicas {
-                self.partitions_by_node
-                    .entry(*node)
-                    .or_default()
-                    .insert(PartitionId { topic: topic_id, number });
+                self.partitions_by_node.entry(*node).or_default().insert(partition_id);
             }
             partition.add_to_lagging_counts(&mut self.lagging_counts);
             topic.partitions.push(partition);

@@ -1,4 +1,8 @@
 //! The quality of a plan, including a lower bound on the number of moves.
+//!
+//! A *move* copies one replica to a node that does not have it. A node's *share* is its part of all replicas by weight,
+//! and its *quota* is the share rounded down or up. In the [`PlacementTable`], a *row* is a partition, and a *slot* is
+//! one of its replicas.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +19,7 @@ pub struct Certificate {
     pub moves: u64,
     /// Lower bound on the moves of any plan that is equally valid, complete and balanced.
     ///
-    /// It counts the replicas that have no node or exceed a quota, to the extent that another node can take them.
+    /// It counts the replicas that have no node or exceed their node's share, as far as another node can take them.
     pub moves_bound: u64,
     /// Whether the number of moves is proven to be minimal.
     pub proof: Proof,
@@ -37,7 +41,7 @@ pub struct Certificate {
 pub enum Proof {
     /// No plan has fewer moves.
     Minimal,
-    /// There may be plans with fewer moves, but none with fewer than the bound.
+    /// There may be plans with fewer moves, but none with fewer than [`Certificate::moves_bound`].
     Bounded,
 }
 
@@ -64,7 +68,7 @@ pub enum Unsatisfied {
         node: NodeId,
         /// Number of its replicas in that rack.
         replicas: u32,
-        /// Maximum number that there should be.
+        /// Maximum number of its replicas that one rack should have.
         allowed: u32,
     },
     /// A node has more replicas than its share, because rack or replication constraints allow no other placement.
@@ -74,31 +78,31 @@ pub enum Unsatisfied {
         node: NodeId,
         /// Number of its replicas.
         replicas: u64,
-        /// Maximum number that it should have.
+        /// Its share of the replicas, rounded up.
         share: u64,
     },
 }
 
 /// The load of the most loaded node before the plan, in millionths of its share.
 pub(super) struct InitialBalance {
-    replicas: u64,
-    leaders: u64,
+    replica_load: u64,
+    leader_load: u64,
 }
 
 impl InitialBalance {
-    /// Rates a board that has not been changed yet. Replicas that cannot stay do not count.
+    /// Measures a table that has not been changed yet. Replicas that cannot stay do not count.
     pub(super) fn of(table: &PlacementTable<'_>) -> InitialBalance {
         InitialBalance {
-            replicas: highest_load_in_millionths(table, &table.load),
-            leaders: highest_load_in_millionths(table, &leaders::leadership_counts(table)),
+            replica_load: highest_load_in_millionths(table, &table.load),
+            leader_load: highest_load_in_millionths(table, &leaders::leadership_counts(table)),
         }
     }
 }
 
-/// Returns the number of required moves: one for each empty slot, and one for each replica above a quota.
+/// Returns the number of moves that are still needed: one for each empty slot, and one for each replica above a quota.
 ///
-/// The latter do not count if replicas were dropped where there was a choice. With another choice, their nodes might
-/// not be above their quotas.
+/// Replicas above a quota do not count if any row had a choice of which surplus replica to drop. With another choice,
+/// their nodes might not be above their quotas.
 pub(super) fn outstanding_moves(table: &PlacementTable<'_>, quotas: &Quotas) -> u64 {
     let vacancy_count = to_u64(table.slots.iter().filter(|node| **node == NO_NODE).count());
     if !table.tentative_drops.is_empty() {
@@ -109,15 +113,17 @@ pub(super) fn outstanding_moves(table: &PlacementTable<'_>, quotas: &Quotas) -> 
     vacancy_count + excess_by_node.sum::<u64>()
 }
 
-/// Returns a lower bound on the moves of any plan that achieves as much. Each required move that was made has cost one,
-/// unless it put a replica back on its node.
+/// Returns a lower bound on the moves of any plan that is as complete and balanced as the table.
+///
+/// Each of the [outstanding moves](outstanding_moves) that the planner has resolved takes a copy, unless it put a
+/// dropped replica back on its node.
 pub(super) fn moves_lower_bound(
     table: &PlacementTable<'_>,
     quotas: &Quotas,
     initial_outstanding_moves: u64,
 ) -> u64 {
-    let undone_drop_count = to_u64(table.undone_drop_count());
-    initial_outstanding_moves.saturating_sub(outstanding_moves(table, quotas) + undone_drop_count)
+    let resolved_moves = initial_outstanding_moves.saturating_sub(outstanding_moves(table, quotas));
+    resolved_moves.saturating_sub(to_u64(table.undone_drop_count()))
 }
 
 impl Certificate {
@@ -126,37 +132,38 @@ impl Certificate {
         quotas: &Quotas,
         initial_balance: &InitialBalance,
         moves_bound: u64,
-        is_minimal: bool,
+        proof: Proof,
     ) -> Certificate {
         Certificate {
             moves: table.move_count(),
             moves_bound,
-            proof: if is_minimal { Proof::Minimal } else { Proof::Bounded },
-            replicas_before: initial_balance.replicas,
+            proof,
+            replicas_before: initial_balance.replica_load,
             replicas_after: highest_load_in_millionths(table, &table.load),
-            leaders_before: initial_balance.leaders,
+            leaders_before: initial_balance.leader_load,
             leaders_after: highest_load_in_millionths(table, &leaders::leadership_counts(table)),
-            unsatisfied: unsatisfied(table, quotas),
+            unsatisfied: unsatisfied_constraints(table, quotas),
         }
     }
 }
 
-/// Returns the largest amount, in millionths of the node's share, among the nodes that take replicas.
-fn highest_load_in_millionths(table: &PlacementTable<'_>, amounts: &[u64]) -> u64 {
-    let recipients =
-        || table.racks.iter().flat_map(|rack| rack.recipients.iter().map(|node| to_usize(*node)));
-    let total_amount: u128 = recipients().map(|node| u128::from(amounts[node])).sum();
-    let total_weight: u128 = recipients().map(|node| u128::from(table.nodes[node].weight)).sum();
-    let load_in_millionths = |node: usize| {
-        // The node's share is `total_amount * weight / total_weight`. Both sides of the ratio are multiplied by `total_weight`.
-        let scaled_share = total_amount * u128::from(table.nodes[node].weight);
-        let scaled_amount = u128::from(amounts[node]) * total_weight;
-        scaled_amount * 1_000_000 / scaled_share.max(1)
-    };
-    saturating_u64(recipients().map(load_in_millionths).max().unwrap_or(0))
+/// Returns the highest load, in millionths of the node's share, among the nodes that take replicas. It is 0 if none of
+/// them has any load.
+fn highest_load_in_millionths(table: &PlacementTable<'_>, load_by_node: &[u64]) -> u64 {
+    let load_of = |node: u32| u128::from(load_by_node[to_usize(node)]);
+    let weight_of = |node: u32| u128::from(table.node(node).weight);
+    let total_load: u128 = table.recipients().map(load_of).sum();
+    let total_weight: u128 = table.recipients().map(weight_of).sum();
+    if total_load == 0 {
+        return 0;
+    }
+    // `load / share`, where the share is `total_load * weight / total_weight`.
+    let load_in_millionths =
+        |node: u32| 1_000_000 * load_of(node) * total_weight / (total_load * weight_of(node));
+    saturating_u64(table.recipients().map(load_in_millionths).max().unwrap_or(0))
 }
 
-fn unsatisfied(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
+fn unsatisfied_constraints(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
     let mut violations = Vec::new();
     for row in &table.rows {
         let partition = table.partition(row);
@@ -166,18 +173,26 @@ fn unsatisfied(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<Unsatisfied> 
         if missing > 0 {
             violations.push(Unsatisfied::Replicas { partition, missing });
         }
-        // A row whose slots all fit into one rack cannot break the cap. Checking it would cost as much as everything else.
+        // A row whose slots all fit into one rack cannot exceed the cap, which saves the expensive check below.
         if row.rack_cap >= row.slot_count() {
             continue;
         }
-        for (position, node) in slots.iter().enumerate().filter(|(_, node)| **node != NO_NODE) {
+        for (position, node) in slots.iter().enumerate() {
+            if *node == NO_NODE {
+                continue;
+            }
             let rack = table.rack_of(*node);
             let replicas = table.count_in_rack(slots, rack);
             let allowed = table.rack_cap_for(row, rack);
-            // Report each rack once, at its first node.
-            if replicas > allowed && table.count_in_rack(&slots[..position], rack) == 0 {
-                let node = table.nodes[to_usize(*node)].id;
-                violations.push(Unsatisfied::Rack { partition, node, replicas, allowed });
+            // Report each rack once.
+            let is_first_in_rack = table.count_in_rack(&slots[..position], rack) == 0;
+            if replicas > allowed && is_first_in_rack {
+                violations.push(Unsatisfied::Rack {
+                    partition,
+                    node: table.node(*node).id,
+                    replicas,
+                    allowed,
+                });
             }
         }
     }

@@ -1,214 +1,214 @@
 //! Chains of moves: if no node below its quota may take a replica, other replicas each move once to make room.
 //!
+//! For example, partition p lacks a replica and may only use node 1, which is at its quota. So p gets a replica on node
+//! 1, and partition q moves its replica from node 1 to node 2, which is below its quota:
+//!
 //! ```text
-//!   p has an empty slot, and may only use rack a      p ──► a1 (full)    q ──► a1 → b1 (has room)
+//!   empty slot ──p──► node 1 ──q──► node 2
 //! ```
 //!
-//! A chain is an augmenting path through the residual graph of the flow, from a node with too much to a node with too
-//! little (Ford and Fulkerson 1956). Breadth-first search finds a path with the fewest moves. Besides moves there is
-//! one free step: of two nodes whose share has a fraction, the one that is rounded up and the one that is rounded down
-//! can swap roles, which moves nothing.
+//! A chain is an augmenting path through the residual graph of the flow, from an empty slot or a node above its quota
+//! to a node below its quota (Ford and Fulkerson 1956). Breadth-first search finds a path with the fewest moves.
+//! Besides moves there is one free step. A quota is a fractional share that is rounded down or up, so two nodes can
+//! swap the direction of their rounding, which moves nothing.
 //!
-//! The search itself does not depend on replicas, so [`super::leaders`] uses it for leaderships, too.
+//! In the [`PlacementTable`], a *row* is a partition, a *slot* is one of its replicas, and a node is a `u32` index. The
+//! search itself does not depend on replicas, so [`super::leaders`] uses it for leaderships, too.
 
-use core::cell::RefCell;
 use core::cmp::Reverse;
 use std::collections::VecDeque;
 
 use super::super::hash;
 use super::fill::{Unresolved, Vacancy};
 use super::quota::Quotas;
-use super::table::{NO_NODE, PlacementTable, fixed_point_ratio};
+use super::table::{NO_NODE, PlacementTable, Row, fixed_point_ratio};
 use crate::base::primitives::to_usize;
 
-/// The step by which the search reached a node.
+/// One step of a path. It takes one unit of load to the next node, or one unit of quota from it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// A replica or the leadership of this row moves here from node `from`, or fills an empty slot if that is `NO_NODE`.
-    Move { row: usize, from: u32 },
-    /// The share of this node is rounded down, and that of node `rounded_up` is rounded up.
-    Round { rounded_up: u32 },
+    /// Node `to` fills an empty slot of a row. This can only be the first step.
+    FillVacancy { row_index: usize, to: u32 },
+    /// A replica or the leadership of a row moves from one node to another.
+    Move { row_index: usize, from: u32, to: u32 },
+    /// The quota of node `rounded_up` grows by one, and that of node `rounded_down` shrinks by one.
+    SwapRounding { rounded_up: u32, rounded_down: u32 },
 }
 
-/// A path that the search found: its last node, and the step by which each node was reached.
+impl Step {
+    /// Returns the node before this step, or `None` if the step begins at an empty slot.
+    fn previous_node(self) -> Option<u32> {
+        match self {
+            Step::FillVacancy { .. } => None,
+            Step::Move { from, .. } => Some(from),
+            Step::SwapRounding { rounded_up, .. } => Some(rounded_up),
+        }
+    }
+
+    fn next_node(self) -> u32 {
+        match self {
+            Step::FillVacancy { to, .. } | Step::Move { to, .. } => to,
+            Step::SwapRounding { rounded_down, .. } => rounded_down,
+        }
+    }
+}
+
+/// A path that a [`PathSearch`] has found.
 pub(super) struct AugmentingPath {
-    pub(super) end: u32,
-    /// Indexed by node. `None` for the start, and for nodes that the search did not reach.
-    steps: Vec<Option<Step>>,
+    /// The node below its quota at which the path ends.
+    end_node: u32,
+    /// The step by which each node was reached. `None` for the start node, and for nodes that were not reached.
+    step_by_node: Vec<Option<Step>>,
 }
 
 impl AugmentingPath {
-    /// Returns the steps in reverse order, each with the node that it reaches.
-    pub(super) fn backwards(&self) -> impl Iterator<Item = (u32, Step)> {
-        let mut next_node = self.end;
-        core::iter::from_fn(move || {
-            if next_node == NO_NODE {
-                return None;
+    pub(super) fn steps_from_end(&self) -> impl Iterator<Item = Step> {
+        let step_to = |node: u32| self.step_by_node[to_usize(node)];
+        core::iter::successors(step_to(self.end_node), move |step| step.previous_node().and_then(step_to))
+    }
+
+    /// Updates the quotas and loads along the path. The caller moves the replicas or leaderships.
+    pub(super) fn update_quotas(&self, quotas: &mut Quotas) {
+        for step in self.steps_from_end() {
+            match step {
+                Step::FillVacancy { to, .. } => quotas.load[to_usize(to)] += 1,
+                Step::Move { from, to, .. } => {
+                    quotas.load[to_usize(to)] += 1;
+                    quotas.load[to_usize(from)] -= 1;
+                }
+                Step::SwapRounding { rounded_up, rounded_down } => {
+                    quotas.quota[to_usize(rounded_down)] -= 1;
+                    quotas.quota[to_usize(rounded_up)] += 1;
+                }
             }
-            let node = next_node;
-            let step = self.steps[to_usize(node)]?;
-            next_node = match step {
-                Step::Move { from, .. } => from,
-                Step::Round { rounded_up } => rounded_up,
-            };
-            Some((node, step))
-        })
+        }
     }
 }
 
-/// State of a search: the nodes that were reached so far.
+/// A breadth-first search for a shortest path to a node below its quota.
 pub(super) struct PathSearch<'a> {
     quotas: &'a Quotas,
     /// The step by which each node was reached, or `None` if it was not.
-    steps: Vec<Option<Step>>,
+    step_by_node: Vec<Option<Step>>,
     /// Nodes that were reached, and have yet to be expanded.
     queue: VecDeque<u32>,
-    /// The node above its quota at which the path begins, or `NO_NODE` if it begins at an empty slot.
-    start: u32,
-    /// A node below its quota, if one was reached.
-    end: Option<u32>,
+    /// The node above its quota at which the path begins, or `None` if it begins at an empty slot.
+    start_node: Option<u32>,
+    /// The first node below its quota that was reached.
+    end_node: Option<u32>,
 }
 
-impl PathSearch<'_> {
-    /// Returns whether a path was found, so that the search can stop.
+impl<'a> PathSearch<'a> {
+    /// Creates a search without a start node. The caller adds the first steps with [`reach`](Self::reach).
+    fn new(quotas: &'a Quotas) -> PathSearch<'a> {
+        let step_by_node = vec![None; quotas.load.len()];
+        PathSearch { quotas, step_by_node, queue: VecDeque::new(), start_node: None, end_node: None }
+    }
+
+    /// Creates a search that begins at a node above its quota.
+    pub(super) fn starting_at(quotas: &'a Quotas, node: u32) -> PathSearch<'a> {
+        PathSearch { queue: VecDeque::from([node]), start_node: Some(node), ..PathSearch::new(quotas) }
+    }
+
+    /// Runs the search. `expand` gets each node that was reached, and calls [`reach`](Self::reach) for each move that
+    /// is possible from it.
+    pub(super) fn run(mut self, mut expand: impl FnMut(&mut PathSearch<'a>, u32)) -> Option<AugmentingPath> {
+        // The first node that can round up reaches every node that can round down, so a second one would add nothing.
+        let mut has_swapped_rounding = false;
+        loop {
+            if let Some(end_node) = self.end_node {
+                return Some(AugmentingPath { end_node, step_by_node: self.step_by_node });
+            }
+            let node = self.queue.pop_front()?;
+            if !has_swapped_rounding && self.quotas.can_round_up(node) {
+                has_swapped_rounding = true;
+                self.reach_by_rounding(node);
+            }
+            expand(&mut self, node);
+        }
+    }
+
+    /// Returns whether a path was found, so that `expand` can stop.
     pub(super) fn has_found_path(&self) -> bool {
-        self.end.is_some()
+        self.end_node.is_some()
     }
 
-    pub(super) fn is_unreached(&self, node: u32) -> bool {
-        node != self.start && self.steps[to_usize(node)].is_none()
-    }
-
-    fn reach(&mut self, node: u32, step: Step) {
-        self.steps[to_usize(node)] = Some(step);
-        if self.end.is_none() && self.quotas.deficit(node) > 0 {
-            self.end = Some(node);
+    /// Records a step and queues its next node, unless that node was reached before.
+    pub(super) fn reach(&mut self, step: Step) {
+        let node = step.next_node();
+        if self.start_node == Some(node) || self.step_by_node[to_usize(node)].is_some() {
+            return;
+        }
+        self.step_by_node[to_usize(node)] = Some(step);
+        if self.end_node.is_none() && self.quotas.deficit(node) > 0 {
+            self.end_node = Some(node);
+        }
+        match step {
+            Step::FillVacancy { .. } | Step::Move { .. } => self.queue.push_back(node),
+            // Rounding costs no move, so this node is expanded before those that moves have reached.
+            Step::SwapRounding { .. } => self.queue.push_front(node),
         }
     }
 
-    /// Reaches other nodes by rounding.
+    /// Reaches each node that can swap its rounding with node `rounded_up`.
     ///
-    /// With its share rounded up, `rounded_up_node` can keep what it gets. Another node's share is then rounded down, and
-    /// that node has one too many if it was at its quota.
-    fn reach_by_rounding(&mut self, rounded_up_node: u32) {
-        let quotas = self.quotas;
-        for (other_node, (quota, share_floor)) in (0..).zip(quotas.quota.iter().zip(&quotas.share_floor)) {
-            if quota > share_floor && self.is_unreached(other_node) {
-                self.reach(other_node, Step::Round { rounded_up: rounded_up_node });
-                // Rounding costs no move, so this node is expanded before those that moves have reached.
-                self.queue.push_front(other_node);
-            }
-        }
-    }
-
-    /// Reaches `node` by a move of `row` from `from`.
-    pub(super) fn reach_by_move(&mut self, node: u32, row: usize, from: u32) {
-        if self.is_unreached(node) {
-            self.reach(node, Step::Move { row, from });
-            self.queue.push_back(node);
-        }
-    }
-}
-
-/// Finds a shortest path to a node below its quota.
-///
-/// The path begins at `start`, a node with too much. If `start` is `NO_NODE`, it begins at the nodes that `seed`
-/// reaches. `expand` reports the nodes to which a replica or leadership of a node could move.
-pub(super) fn search(
-    quotas: &Quotas,
-    start: u32,
-    seed: impl FnOnce(&mut PathSearch<'_>),
-    mut expand: impl FnMut(u32, &mut PathSearch<'_>),
-) -> Option<AugmentingPath> {
-    let steps = vec![None; quotas.load.len()];
-    let mut search = PathSearch { quotas, steps, queue: VecDeque::new(), start, end: None };
-    // One rounding step reaches every node that rounding can reach, so a second one is useless.
-    let mut has_rounded = false;
-    if start != NO_NODE {
-        search.queue.push_back(start);
-    }
-    seed(&mut search);
-    while search.end.is_none() {
-        let node = search.queue.pop_front()?;
-        if !has_rounded && quotas.can_round_up(node) {
-            has_rounded = true;
-            search.reach_by_rounding(node);
-        }
-        expand(node, &mut search);
-    }
-    search.end.map(|end| AugmentingPath { end, steps: search.steps })
-}
-
-/// Updates the quotas and amounts along a path. The caller moves the replicas or leaderships.
-pub(super) fn update_quotas(quotas: &mut Quotas, path: &AugmentingPath) {
-    for (node, step) in path.backwards() {
-        if let Step::Round { rounded_up } = step {
-            quotas.quota[to_usize(node)] -= 1;
-            quotas.quota[to_usize(rounded_up)] += 1;
-        }
-    }
-    for (node, step) in path.backwards() {
-        if let Step::Move { from, .. } = step {
-            quotas.load[to_usize(node)] += 1;
-            if from != NO_NODE {
-                quotas.load[to_usize(from)] -= 1;
+    /// With its share rounded up, that node can keep one more unit of load. The other node's share is rounded down
+    /// instead, so it must pass on one unit if it was at its quota.
+    fn reach_by_rounding(&mut self, rounded_up: u32) {
+        for rounded_down in self.quotas.nodes() {
+            if self.quotas.can_round_down(rounded_down) {
+                self.reach(Step::SwapRounding { rounded_up, rounded_down });
             }
         }
     }
 }
 
-/// Places by chains the replicas that no single move could place, as far as possible. The remaining missing replicas go
-/// to any node that may take them at all.
+/// Resolves by chains of moves what direct moves could not. A slot that no chain can fill gets a [`fallback_node`].
 pub(super) fn place_by_chains(table: &mut PlacementTable<'_>, quotas: &mut Quotas, unresolved: Unresolved) {
     if unresolved.vacancies.is_empty() && unresolved.overloaded_nodes.is_empty() {
         return;
     }
-    let mut rows_by_node = RowsByNode::of(table);
+    let mut rows_by_node = rows_by_node(table);
     let mut unfilled_vacancies = Vec::new();
     for vacancy in unresolved.vacancies {
-        match find_replica_path(table, quotas, &rows_by_node, PathStart::VacancyInRow(vacancy.row_index)) {
+        let start = PathStart::Vacancy { row_index: vacancy.row_index };
+        match find_replica_path(table, quotas, &rows_by_node, start) {
             Some(path) => apply_path(table, quotas, &mut rows_by_node, &path),
             None => unfilled_vacancies.push(vacancy),
         }
     }
     for node in unresolved.overloaded_nodes {
+        let start = PathStart::OverloadedNode(node);
         while quotas.is_overloaded(node) {
-            let Some(path) = find_replica_path(table, quotas, &rows_by_node, PathStart::OverloadedNode(node))
-            else {
-                break;
-            };
+            let Some(path) = find_replica_path(table, quotas, &rows_by_node, start) else { break };
             apply_path(table, quotas, &mut rows_by_node, &path);
         }
     }
-    // Rows with a dropped replica go first: it may be put back on its node, and copying another one instead is useless.
+    // Rows from which a surplus replica was dropped go first: putting that replica back on its node needs no copy.
     unfilled_vacancies.sort_by_key(|vacancy| Reverse(table.has_tentative_drop(vacancy.row_index)));
-    for Vacancy { row_index: row, slot } in unfilled_vacancies {
-        if let Some(node) = fallback_node(table, quotas, row) {
+    for Vacancy { row_index, slot } in unfilled_vacancies {
+        if let Some(node) = fallback_node(table, quotas, &table.rows[row_index]) {
             table.set_slot(slot, node);
             quotas.load[to_usize(node)] += 1;
         }
     }
 }
 
-/// The rows that have a replica on each node.
-struct RowsByNode(Vec<Vec<usize>>);
-
-impl RowsByNode {
-    fn of(table: &PlacementTable<'_>) -> RowsByNode {
-        let mut rows_by_node = vec![Vec::new(); table.nodes.len()];
-        for (row_index, row) in table.rows.iter().enumerate() {
-            for node in table.slots_of(row).iter().filter(|node| **node != NO_NODE) {
-                rows_by_node[to_usize(*node)].push(row_index);
-            }
+/// Returns, for each node, the indexes of the rows that have a replica on it.
+fn rows_by_node(table: &PlacementTable<'_>) -> Vec<Vec<usize>> {
+    let mut row_indexes = vec![Vec::new(); table.nodes.len()];
+    for (row_index, row) in table.rows.iter().enumerate() {
+        for node in table.nodes_of(row) {
+            row_indexes[to_usize(node)].push(row_index);
         }
-        RowsByNode(rows_by_node)
     }
+    row_indexes
 }
 
-/// The reason for a chain of moves.
+/// Where a chain of replica moves begins.
 #[derive(Clone, Copy)]
 enum PathStart {
-    VacancyInRow(usize),
+    Vacancy { row_index: usize },
     OverloadedNode(u32),
 }
 
@@ -216,94 +216,97 @@ enum PathStart {
 fn find_replica_path(
     table: &PlacementTable<'_>,
     quotas: &Quotas,
-    rows_by_node: &RowsByNode,
+    rows_by_node: &[Vec<usize>],
     start: PathStart,
 ) -> Option<AugmentingPath> {
-    // Nodes that were not reached yet, by rack, so that none is examined repeatedly.
-    let unreached_by_rack: RefCell<Vec<Vec<u32>>> =
-        RefCell::new(table.racks.iter().map(|rack| rack.recipients.clone()).collect());
-    // Reaches each node to which the replica of `row` on node `from` may move.
-    let reach_by_moving = |row: usize, from: u32, search: &mut PathSearch<'_>| {
-        let slots = table.slots_of(&table.rows[row]);
-        for (rack, unreached_nodes) in unreached_by_rack.borrow_mut().iter_mut().enumerate() {
-            if !unreached_nodes.is_empty() && table.rack_has_room(&table.rows[row], rack, from) {
-                // Only the nodes that have a replica of this row already stay unreached.
-                unreached_nodes.retain(|node| {
-                    let has_replica = slots.contains(node);
-                    if !has_replica {
-                        search.reach_by_move(*node, row, from);
-                    }
-                    has_replica
+    // Nodes that no move has reached yet, by rack, so that none is examined repeatedly.
+    let mut unreached_by_rack: Vec<Vec<u32>> =
+        table.racks.iter().map(|rack| rack.recipients.clone()).collect();
+    // Reaches each node that may take a replica of a row: the one on `source_node`, or a new one if that is `None`.
+    let mut reach_recipients = |search: &mut PathSearch<'_>, row_index: usize, source_node: Option<u32>| {
+        let row = &table.rows[row_index];
+        let slots = table.slots_of(row);
+        for (rack, unreached_nodes) in unreached_by_rack.iter_mut().enumerate() {
+            if unreached_nodes.is_empty() || !table.rack_has_room(row, rack, source_node) {
+                continue;
+            }
+            for to in unreached_nodes.extract_if(.., |node| !slots.contains(node)) {
+                search.reach(match source_node {
+                    Some(from) => Step::Move { row_index, from, to },
+                    None => Step::FillVacancy { row_index, to },
                 });
             }
         }
     };
-
-    let expand = |node: u32, search: &mut PathSearch<'_>| {
-        for row in &rows_by_node.0[to_usize(node)] {
+    let search = match start {
+        PathStart::Vacancy { row_index } => {
+            let mut search = PathSearch::new(quotas);
+            reach_recipients(&mut search, row_index, None);
+            search
+        }
+        PathStart::OverloadedNode(node) => PathSearch::starting_at(quotas, node),
+    };
+    search.run(|search, node| {
+        for &row_index in &rows_by_node[to_usize(node)] {
             if search.has_found_path() {
                 return;
             }
-            reach_by_moving(*row, node, search);
-        }
-    };
-    match start {
-        PathStart::VacancyInRow(row) => {
-            search(quotas, NO_NODE, |search| reach_by_moving(row, NO_NODE, search), expand)
-        }
-        PathStart::OverloadedNode(node) => {
-            let no_seed = |_: &mut PathSearch<'_>| ();
-            search(quotas, node, no_seed, expand)
-        }
-    }
-}
-
-fn apply_path(
-    table: &mut PlacementTable<'_>,
-    quotas: &mut Quotas,
-    rows_by_node: &mut RowsByNode,
-    path: &AugmentingPath,
-) {
-    for (node, step) in path.backwards() {
-        let Step::Move { row, from } = step else { continue };
-        table.replace_node(row, from, node);
-        rows_by_node.0[to_usize(node)].push(row);
-        if from != NO_NODE {
-            rows_by_node.0[to_usize(from)].retain(|other_row| *other_row != row);
-        }
-    }
-    update_quotas(quotas, path);
-}
-
-/// Chooses a node for a replica that does not fit anywhere.
-///
-/// It prefers a rack that has room for the replica, then a node that has the replica already, then the node whose quota
-/// is exceeded least.
-fn fallback_node(table: &PlacementTable<'_>, quotas: &Quotas, row: usize) -> Option<u32> {
-    let row = &table.rows[row];
-    let slots = table.slots_of(row);
-    let recipients = table.racks.iter().flat_map(|rack| rack.recipients.iter().copied());
-    let can_take_replica = |node: &u32| {
-        !slots.contains(node) && table.load[to_usize(*node)] < table.nodes[to_usize(*node)].capacity
-    };
-    recipients.filter(can_take_replica).min_by_key(|node| {
-        let node_info = &table.nodes[to_usize(*node)];
-        let excess = (quotas.load[to_usize(*node)] + 1).saturating_sub(quotas.quota[to_usize(*node)]);
-        FallbackRank {
-            exceeds_rack_cap: !table.rack_has_room(row, node_info.rack, NO_NODE),
-            needs_copy: !table.had_replica(row, *node),
-            excess_per_weight: fixed_point_ratio(excess, node_info.weight),
-            tie_breaker: Reverse(hash::score(row.partition_hash, node_info.hash)),
-            node: *node,
+            reach_recipients(search, row_index, Some(node));
         }
     })
 }
 
-/// The order of [`fallback_node`]: the least is chosen.
+/// Moves the replicas along a path.
+fn apply_path(
+    table: &mut PlacementTable<'_>,
+    quotas: &mut Quotas,
+    rows_by_node: &mut [Vec<usize>],
+    path: &AugmentingPath,
+) {
+    for step in path.steps_from_end() {
+        match step {
+            Step::FillVacancy { row_index, to } => {
+                table.replace_node(row_index, NO_NODE, to);
+                rows_by_node[to_usize(to)].push(row_index);
+            }
+            Step::Move { row_index, from, to } => {
+                table.replace_node(row_index, from, to);
+                rows_by_node[to_usize(to)].push(row_index);
+                rows_by_node[to_usize(from)].retain(|other| *other != row_index);
+            }
+            Step::SwapRounding { .. } => {}
+        }
+    }
+    path.update_quotas(quotas);
+}
+
+/// Chooses a node for a missing replica of a row, even if that exceeds a quota or the rack cap.
+fn fallback_node(table: &PlacementTable<'_>, quotas: &Quotas, row: &Row) -> Option<u32> {
+    let slots = table.slots_of(row);
+    let can_take_replica =
+        |node: &u32| !slots.contains(node) && table.load[to_usize(*node)] < table.node(*node).capacity;
+    table.recipients().filter(can_take_replica).min_by_key(|&node| {
+        let node_info = table.node(node);
+        let load_with_replica = quotas.load[to_usize(node)] + 1;
+        let excess = load_with_replica.saturating_sub(quotas.quota[to_usize(node)]);
+        let source_node = None;
+        FallbackRank {
+            exceeds_rack_cap: !table.rack_has_room(row, node_info.rack, source_node),
+            needs_copy: !table.had_replica(row, node),
+            excess_per_weight: fixed_point_ratio(excess, node_info.weight),
+            tie_breaker: Reverse(hash::score(row.partition_hash, node_info.hash)),
+            node,
+        }
+    })
+}
+
+/// The preference of [`fallback_node`]. The fields are compared in order, and the least rank is the best.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct FallbackRank {
     exceeds_rack_cap: bool,
+    /// Whether the node lacks the records of the partition.
     needs_copy: bool,
+    /// How far the node would be above its quota, divided by its weight.
     excess_per_weight: u128,
     tie_breaker: Reverse<u64>,
     node: u32,

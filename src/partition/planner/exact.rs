@@ -1,62 +1,71 @@
 //! Minimizes the number of moves: changes the plan along cycles that save moves, until there are none left.
 //!
-//! A plan is a flow. A flow has minimum cost if and only if its residual graph has no cycle of negative cost (Klein
-//! 1967). Costs are compared in this order: missing replicas (one counts as much as sixteen that break a rule),
-//! replicas that break a rule, deviations from quotas, moves. So the result has the fewest moves of all plans that are
-//! as complete, valid and balanced as possible.
+//! A plan is a flow: each replica is one unit, which flows from its partition (a *row* of the [`PlacementTable`])
+//! through a rack and a node to the sink. A flow has minimum cost if and only if its residual graph has no cycle of
+//! negative cost (Klein 1967). From the highest to the lowest, the costs are those of missing replicas, of replicas
+//! that exceed a rack cap or a node's capacity, of deviations from a node's share, and of moves. So the result has the
+//! fewest moves of all plans that are as complete, valid and balanced as possible.
 //!
-//! The Bellman-Ford algorithm finds the cycles. It examines each arc up to as many times as there are vertices, so it
-//! suits plans with a few thousand arcs. For larger plans, the certificate shows how far they are from the lower bound.
+//! The Bellman-Ford algorithm finds the cycles. It examines each edge up to as many times as there are vertices, so it
+//! suits plans with a few thousand edges. For larger plans, the certificate shows the distance to the lower bound.
 
+use super::certificate::Proof;
 use super::input::PlanNodeState;
 use super::quota::Quotas;
 use super::table::{NO_NODE, PlacementTable, Rack};
 use crate::base::primitives::to_usize;
 
-/// Maximum number of times that arcs are examined, for all cycles together: a few seconds at worst.
+/// Maximum number of times that edges are examined, for all cycles together: a few seconds at worst.
 ///
 /// Each cycle improves the plan, so the search ends anyway. The limit is for plans that are large, or far from their
 /// bound.
 const RELAXATIONS_MAX: usize = 1_000_000_000;
 
-/// One arc of the residual graph.
+/// One edge of the residual graph: a way to route one more unit, or to take one back.
 #[derive(Clone, Copy)]
 struct Edge {
     from: usize,
     to: usize,
     cost: i64,
-    /// `None` for an arc that neither adds nor removes a replica.
+    /// `None` for an edge that neither adds nor removes a replica.
     change: Option<ReplicaChange>,
 }
 
-/// What an arc does to a row.
-#[derive(Clone, Copy)]
-struct ReplicaChange {
-    row: usize,
-    node: u32,
-    /// Whether the node gets a replica. Otherwise it loses its replica.
-    is_addition: bool,
-}
-
-/// Improves the plan as long as possible. Returns whether it is proven that no plan is better.
-pub(super) fn minimize_moves(table: &mut PlacementTable<'_>, quotas: &mut Quotas) -> bool {
-    // One vertex for each node, one sink, and for each row one vertex plus one per rack.
-    let vertex_count = table.nodes.len() + 1 + table.rows.len() * (1 + table.racks.len());
-    let mut relaxation_count = 0_usize;
-    loop {
-        // Upper limit on the number of arcs: one between each node and each row, and two for each vertex.
-        let edge_count_max = 2 * vertex_count + table.rows.len().saturating_mul(table.nodes.len());
-        relaxation_count = relaxation_count.saturating_add(vertex_count.saturating_mul(edge_count_max));
-        if relaxation_count > RELAXATIONS_MAX {
-            return false;
-        }
-        let edges = edges(table, quotas);
-        let Some(cycle) = find_negative_cycle(vertex_count, &edges) else { return true };
-        apply_cycle(table, quotas, &cycle);
+impl Edge {
+    /// Creates an edge that neither adds nor removes a replica.
+    fn new(from: usize, to: usize, cost: i64) -> Edge {
+        Edge { from, to, cost, change: None }
     }
 }
 
-/// Numbers of the vertices: first the nodes, then the sink, the rows, and the racks of each row.
+/// The replica that an edge between a rack and a node adds or removes.
+#[derive(Clone, Copy)]
+enum ReplicaChange {
+    Add { row_index: usize, node: u32 },
+    Remove { row_index: usize, node: u32 },
+}
+
+/// Improves the plan until it is proven minimal, or until [`RELAXATIONS_MAX`] would be exceeded.
+pub(super) fn minimize_moves(table: &mut PlacementTable<'_>, quotas: &mut Quotas) -> Proof {
+    let vertices = VertexNumbering {
+        node_count: table.nodes.len(),
+        row_count: table.rows.len(),
+        rack_count: table.racks.len(),
+    };
+    let vertex_count = vertices.count();
+    // There is at most one edge between each node and each row, plus two for each vertex.
+    let edge_count_max = 2 * vertex_count + vertices.row_count.saturating_mul(vertices.node_count);
+    let relaxations_per_search = vertex_count.saturating_mul(edge_count_max);
+    let search_count_max = RELAXATIONS_MAX / relaxations_per_search;
+    for _ in 0..search_count_max {
+        let edges = residual_edges(table, quotas, &vertices);
+        let Some(cycle) = find_negative_cycle(vertex_count, &edges) else { return Proof::Minimal };
+        apply_cycle(table, quotas, &cycle);
+    }
+    Proof::Bounded
+}
+
+/// Numbers of the vertices: first the nodes, by their index, then the sink, the rows, and the racks of each row.
 struct VertexNumbering {
     node_count: usize,
     row_count: usize,
@@ -68,95 +77,131 @@ impl VertexNumbering {
         self.node_count
     }
 
-    fn row(&self, row: usize) -> usize {
-        self.node_count + 1 + row
+    fn row(&self, row_index: usize) -> usize {
+        self.sink() + 1 + row_index
     }
 
-    fn rack(&self, row: usize, rack: usize) -> usize {
-        self.node_count + 1 + self.row_count + row * self.rack_count + rack
+    fn rack(&self, row_index: usize, rack: usize) -> usize {
+        self.first_rack() + row_index * self.rack_count + rack
+    }
+
+    fn first_rack(&self) -> usize {
+        self.sink() + 1 + self.row_count
+    }
+
+    fn count(&self) -> usize {
+        self.first_rack() + self.row_count * self.rack_count
+    }
+}
+
+/// Cost of one replica with each kind of defect, in moves.
+///
+/// One imbalance outweighs all moves of a plan, and one violation outweighs all imbalances.
+struct Costs {
+    /// The replica takes a node above its share, rounded up, or a node lacks it to reach its share, rounded down.
+    imbalance: i64,
+    /// The replica exceeds a rack cap or the capacity of its node.
+    violation: i64,
+    /// The replica is missing. This counts as much as sixteen violations.
+    vacancy: i64,
+}
+
+impl Costs {
+    fn of(table: &PlacementTable<'_>) -> Costs {
+        // A plan has at most one move and one imbalance for each slot, so this factor has a safe margin.
+        let factor = 4 * (i64::try_from(table.slots.len()).expect("bounded") + 1);
+        let imbalance = factor;
+        let violation = factor * imbalance;
+        Costs { imbalance, violation, vacancy: 16 * violation }
     }
 }
 
 /// Builds the residual graph of the current plan.
-fn edges(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<Edge> {
-    let vertices = VertexNumbering {
-        node_count: table.nodes.len(),
-        row_count: table.rows.len(),
-        rack_count: table.racks.len(),
-    };
-    // A move costs 1. One unit of each kind of cost outweighs all units of the kind before it, except that a missing
-    // replica counts as sixteen violations.
-    let slot_bound = i64::try_from(table.slots.len()).expect("bounded") + 1;
-    let imbalance_cost = 4 * slot_bound;
-    let violation_cost = 16 * slot_bound * slot_bound;
-    let vacancy_cost = 16 * violation_cost;
+fn residual_edges(table: &PlacementTable<'_>, quotas: &Quotas, vertices: &VertexNumbering) -> Vec<Edge> {
+    let costs = Costs::of(table);
     let mut edges = Vec::new();
+    push_node_edges(&mut edges, table, quotas, vertices, &costs);
+    push_row_edges(&mut edges, table, vertices, &costs);
+    edges
+}
+
+/// Adds the edges between the sink and each node that takes replicas.
+fn push_node_edges(
+    edges: &mut Vec<Edge>,
+    table: &PlacementTable<'_>,
+    quotas: &Quotas,
+    vertices: &VertexNumbering,
+    costs: &Costs,
+) {
     for (node, node_info) in table.nodes.iter().enumerate() {
         if node_info.state != PlanNodeState::Takes {
             continue;
         }
-        // Cost of one more replica on the node, if it has `load`.
+        // Cost of one more replica on the node, if it has `load` replicas.
         let marginal_cost = |load: u64| {
             if load < quotas.share_floor[node] {
-                -imbalance_cost
+                -costs.imbalance
             } else if load >= node_info.capacity {
-                violation_cost
+                costs.violation
             } else if load < quotas.share_ceil[node] {
                 0
             } else {
-                imbalance_cost
+                costs.imbalance
             }
         };
         let load = quotas.load[node];
-        // A rule may be broken if necessary, but the capacity of a node is never exceeded.
+        // A rack cap may be exceeded if necessary, but a full node never gets another replica.
         if load < node_info.capacity {
-            edges.push(Edge { from: node, to: vertices.sink(), cost: marginal_cost(load), change: None });
+            edges.push(Edge::new(node, vertices.sink(), marginal_cost(load)));
         }
         if load > 0 {
-            edges.push(Edge {
-                from: vertices.sink(),
-                to: node,
-                cost: -marginal_cost(load - 1),
-                change: None,
-            });
+            edges.push(Edge::new(vertices.sink(), node, -marginal_cost(load - 1)));
         }
     }
+}
+
+/// Adds the edges between each row and its racks, and between those racks and their nodes.
+fn push_row_edges(
+    edges: &mut Vec<Edge>,
+    table: &PlacementTable<'_>,
+    vertices: &VertexNumbering,
+    costs: &Costs,
+) {
     for (row_index, row) in table.rows.iter().enumerate() {
         let slots = table.slots_of(row);
         let row_vertex = vertices.row(row_index);
-        let sink = vertices.sink();
-        edges.push(Edge { from: row_vertex, to: sink, cost: vacancy_cost, change: None });
+        // A missing replica is a unit that flows from its row directly to the sink.
+        edges.push(Edge::new(row_vertex, vertices.sink(), costs.vacancy));
         if slots.contains(&NO_NODE) {
-            edges.push(Edge { from: sink, to: row_vertex, cost: -vacancy_cost, change: None });
+            edges.push(Edge::new(vertices.sink(), row_vertex, -costs.vacancy));
         }
         for (rack, Rack { recipients, .. }) in table.racks.iter().enumerate() {
-            let replicas_in_rack = table.count_in_rack(slots, rack);
-            let has_movable_replica = slots.iter().any(|node| recipients.contains(node));
-            let marginal_cost =
-                |count: u32| if count < table.rack_cap_for(row, rack) { 0 } else { violation_cost };
             let rack_vertex = vertices.rack(row_index, rack);
-            let cost = marginal_cost(replicas_in_rack);
-            edges.push(Edge { from: row_vertex, to: rack_vertex, cost, change: None });
+            let rack_cap = table.rack_cap_for(row, rack);
+            // Cost of one more replica of the row in the rack, if it has `count` replicas there.
+            let marginal_cost = |count: u32| if count < rack_cap { 0 } else { costs.violation };
+            let replicas_in_rack = table.count_in_rack(slots, rack);
+            edges.push(Edge::new(row_vertex, rack_vertex, marginal_cost(replicas_in_rack)));
+            let has_movable_replica = slots.iter().any(|node| recipients.contains(node));
             if has_movable_replica {
-                let cost = -marginal_cost(replicas_in_rack - 1);
-                edges.push(Edge { from: rack_vertex, to: row_vertex, cost, change: None });
+                edges.push(Edge::new(rack_vertex, row_vertex, -marginal_cost(replicas_in_rack - 1)));
             }
-            for node in recipients {
-                let move_cost = if table.had_replica(row, *node) { 0 } else { 1 };
-                let has_replica = slots.contains(node);
-                let change = Some(ReplicaChange { row: row_index, node: *node, is_addition: !has_replica });
-                edges.push(if has_replica {
-                    Edge { from: to_usize(*node), to: rack_vertex, cost: -move_cost, change }
+            for &node in recipients {
+                let node_vertex = to_usize(node);
+                let move_cost = if table.had_replica(row, node) { 0 } else { 1 };
+                if slots.contains(&node) {
+                    let change = Some(ReplicaChange::Remove { row_index, node });
+                    edges.push(Edge { from: node_vertex, to: rack_vertex, cost: -move_cost, change });
                 } else {
-                    Edge { from: rack_vertex, to: to_usize(*node), cost: move_cost, change }
-                });
+                    let change = Some(ReplicaChange::Add { row_index, node });
+                    edges.push(Edge { from: rack_vertex, to: node_vertex, cost: move_cost, change });
+                }
             }
         }
     }
-    edges
 }
 
-/// Finds a cycle of arcs with a negative total cost.
+/// Finds a cycle of edges with a negative total cost.
 fn find_negative_cycle(vertex_count: usize, edges: &[Edge]) -> Option<Vec<Edge>> {
     let mut distance = vec![0_i64; vertex_count];
     let mut incoming_edge: Vec<Option<usize>> = vec![None; vertex_count];
@@ -171,12 +216,14 @@ fn find_negative_cycle(vertex_count: usize, edges: &[Edge]) -> Option<Vec<Edge>>
                 last_relaxed = Some(edge.to);
             }
         }
-        // A pass without a change proves that there is no negative cycle.
-        last_relaxed?;
+        if last_relaxed.is_none() {
+            break;
+        }
     }
-    // Going back as many steps as there are vertices, from a vertex that still changes, always ends on the cycle.
-    let predecessor_edge = |vertex: usize| edges[incoming_edge[vertex].expect("it was reached")];
+    // A pass that relaxed no edge proves that there is no negative cycle.
     let mut current_vertex = last_relaxed?;
+    // Going back as many steps as there are vertices, from a vertex that the last pass changed, always ends on a cycle.
+    let predecessor_edge = |vertex: usize| edges[incoming_edge[vertex].expect("it was reached")];
     for _ in 0..vertex_count {
         current_vertex = predecessor_edge(current_vertex).from;
     }
@@ -193,13 +240,17 @@ fn find_negative_cycle(vertex_count: usize, edges: &[Edge]) -> Option<Vec<Edge>>
 
 /// Changes the plan along a cycle. In each row, the nodes that lose a replica are replaced by those that get one.
 fn apply_cycle(table: &mut PlacementTable<'_>, quotas: &mut Quotas, cycle: &[Edge]) {
-    let changes = || cycle.iter().filter_map(|edge| edge.change);
-    for ReplicaChange { row, node, .. } in changes().filter(|change| !change.is_addition) {
-        table.replace_node(row, node, NO_NODE);
-        quotas.load[to_usize(node)] -= 1;
+    // Removals come first, so that each addition finds an empty slot.
+    for edge in cycle {
+        if let Some(ReplicaChange::Remove { row_index, node }) = edge.change {
+            table.replace_node(row_index, node, NO_NODE);
+            quotas.load[to_usize(node)] -= 1;
+        }
     }
-    for ReplicaChange { row, node, .. } in changes().filter(|change| change.is_addition) {
-        table.replace_node(row, NO_NODE, node);
-        quotas.load[to_usize(node)] += 1;
+    for edge in cycle {
+        if let Some(ReplicaChange::Add { row_index, node }) = edge.change {
+            table.replace_node(row_index, NO_NODE, node);
+            quotas.load[to_usize(node)] += 1;
+        }
     }
 }

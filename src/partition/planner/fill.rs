@@ -1,25 +1,29 @@
 //! Direct moves: an empty slot is filled by a node below its quota, or a replica moves to one.
 //!
-//! Each costs one move, which is the minimum. Of the racks that may take the replica, the one that lacks most is
-//! chosen, which keeps the rest feasible (Gale 1957, Ryser 1957: largest first). In that rack, the node that lacks the
-//! largest part of its quota is chosen. Ties are broken by hashes that change with each replica. So the partitions of
-//! one node have their other replicas on many nodes, and if the node is lost, many nodes copy its data.
+//! In the [`PlacementTable`], a *row* is a partition, a *slot* is one of its replicas, and a node is a `u32` index.
+//! A node's *deficit* is the number of replicas by which it is below its quota.
 //!
-//! A topic should not be concentrated on one node, not even on a new and empty one that lacks most. So no node gets
-//! more than twice its share of a topic, as long as another node can take the replica.
+//! Each direct move costs one copy, which is the minimum. Of the racks that may take the replica, the one with the
+//! largest deficit is chosen, which keeps the rest feasible (Gale 1957, Ryser 1957: largest first). In that rack, the
+//! node with the largest deficit relative to its quota is chosen. Ties are broken by hashes that change with each
+//! replica. So the partitions of one node have their other replicas on many nodes, and if the node is lost, many nodes
+//! copy its data.
+//!
+//! A topic should not be concentrated on one node, not even on a new and empty one. So no node gets more than twice its
+//! share of a topic, the *topic limit*, as long as another node can take the replica.
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::super::hash;
+use super::super::hash::{self, place as scramble};
 use super::quota::Quotas;
 use super::table::{NO_NODE, PlacementTable, Row, fixed_point_ratio};
 use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
 
-/// Replicas that could not be placed by a direct move.
-#[derive(Default)]
+/// What direct moves could not resolve.
 pub(super) struct Unresolved {
+    /// Slots that are still empty.
     pub(super) vacancies: Vec<Vacancy>,
     /// Nodes that are still above their quota.
     pub(super) overloaded_nodes: Vec<u32>,
@@ -28,49 +32,57 @@ pub(super) struct Unresolved {
 /// An empty slot, and the row that it belongs to.
 pub(super) struct Vacancy {
     pub(super) row_index: usize,
+    /// Index in [`PlacementTable::slots`].
     pub(super) slot: usize,
 }
 
 /// Makes all possible direct moves.
 pub(super) fn move_directly(table: &mut PlacementTable<'_>, quotas: &mut Quotas) -> Unresolved {
-    let mut unresolved = Unresolved::default();
     let mut nodes_below_quota = NodesBelowQuota::new(table, quotas);
-    fill_vacancies(table, quotas, &mut nodes_below_quota, &mut unresolved);
+    let vacancies = fill_vacancies(table, quotas, &mut nodes_below_quota);
+    unload_overloaded_nodes(table, quotas, &mut nodes_below_quota);
+    Unresolved { vacancies, overloaded_nodes: quotas.overloaded_nodes().collect() }
+}
+
+/// Moves replicas from nodes above their quota to nodes below it, as far as possible.
+fn unload_overloaded_nodes(
+    table: &mut PlacementTable<'_>,
+    quotas: &mut Quotas,
+    nodes_below_quota: &mut NodesBelowQuota,
+) {
     let overloaded_nodes: Vec<u32> = quotas.overloaded_nodes().collect();
     if overloaded_nodes.is_empty() {
-        return unresolved;
+        return;
     }
-    let mut topic_counts = TopicCountsByNode::of(table, &nodes_below_quota);
-    for (node, mut movable_slots) in overloaded_nodes.iter().zip(movable_slots_of(table, &overloaded_nodes)) {
-        while quotas.is_overloaded(*node) {
+    let mut topic_counts = AllTopicCounts::of(table, nodes_below_quota);
+    let slot_heaps = movable_slots_of(table, &overloaded_nodes);
+    for (node, mut movable_slots) in overloaded_nodes.into_iter().zip(slot_heaps) {
+        while quotas.is_overloaded(node) {
             let Some(MovableSlot { slot: Reverse(slot), row_index, .. }) = movable_slots.pop() else { break };
-            let topic_index = table.rows[row_index].topic_index;
-            let is_below_topic_limit =
+            let row = &table.rows[row_index];
+            let topic_index = row.topic_index;
+            let is_below_limit =
                 |recipient: u32| topic_counts.is_below_topic_limit(table, topic_index, recipient);
-            if let Some(recipient) =
-                nodes_below_quota.reserve(table, quotas, row_index, *node, is_below_topic_limit)
+            if let Some(recipient) = nodes_below_quota.reserve(table, quotas, row, Some(node), is_below_limit)
             {
                 table.set_slot(slot, recipient);
-                quotas.load[to_usize(*node)] -= 1;
+                quotas.load[to_usize(node)] -= 1;
                 topic_counts.add(topic_index, recipient);
             }
         }
-        if quotas.is_overloaded(*node) {
-            unresolved.overloaded_nodes.push(*node);
-        }
     }
-    unresolved
 }
 
+/// Fills empty slots with nodes below their quota. Returns the slots that stay empty.
 fn fill_vacancies(
     table: &mut PlacementTable<'_>,
     quotas: &mut Quotas,
     nodes_below_quota: &mut NodesBelowQuota,
-    unresolved: &mut Unresolved,
-) {
+) -> Vec<Vacancy> {
     if table.initial_vacancy_count == 0 {
-        return;
+        return Vec::new();
     }
+    let mut unfilled_vacancies = Vec::new();
     let mut topic_counts = CurrentTopicCounts::new(table);
     for row_index in 0..table.rows.len() {
         for slot in table.rows[row_index].slot_range() {
@@ -78,19 +90,27 @@ fn fill_vacancies(
                 continue;
             }
             topic_counts.select_topic(table, row_index);
-            let is_below_topic_limit = |recipient: u32| topic_counts.is_below_topic_limit(table, recipient);
-            match nodes_below_quota.reserve(table, quotas, row_index, NO_NODE, is_below_topic_limit) {
+            let is_below_limit = |recipient: u32| topic_counts.is_below_topic_limit(table, recipient);
+            let source_node = None;
+            match nodes_below_quota.reserve(
+                table,
+                quotas,
+                &table.rows[row_index],
+                source_node,
+                is_below_limit,
+            ) {
                 Some(recipient) => {
                     table.set_slot(slot, recipient);
-                    topic_counts.counts[to_usize(recipient)] += 1;
+                    topic_counts.count_by_node[to_usize(recipient)] += 1;
                 }
-                None => unresolved.vacancies.push(Vacancy { row_index, slot }),
+                None => unfilled_vacancies.push(Vacancy { row_index, slot }),
             }
         }
     }
+    unfilled_vacancies
 }
 
-/// A slot that may be emptied. The greatest is emptied first.
+/// A slot whose replica may move to another node. The fields are compared in order, and the greatest slot moves first.
 #[derive(Clone, Eq, Ord, PartialEq, PartialOrd)]
 struct MovableSlot {
     /// Position of its replica among those of the same topic on its node, from 1.
@@ -100,7 +120,7 @@ struct MovableSlot {
     row_index: usize,
 }
 
-/// Returns the slots of each of these nodes, in a heap.
+/// Returns the slots of each of these nodes, as one heap for each node.
 ///
 /// Slots of the topics with most replicas on the node come first, so that topics are spread. Usually only few slots are
 /// needed, so a heap is cheaper than sorting.
@@ -109,136 +129,131 @@ fn movable_slots_of(table: &PlacementTable<'_>, nodes: &[u32]) -> Vec<BinaryHeap
     for (position, node) in nodes.iter().enumerate() {
         position_in_nodes[to_usize(*node)] = Some(position);
     }
-    let mut movable_by_node: Vec<Vec<MovableSlot>> = vec![Vec::new(); nodes.len()];
-    // The last topic seen on each node, and how often it was seen.
-    let mut last_topic = vec![None; nodes.len()];
-    let mut rank_in_topic = vec![0_u64; nodes.len()];
+    let mut slot_lists: Vec<Vec<MovableSlot>> = vec![Vec::new(); nodes.len()];
     for (row_index, row) in table.rows.iter().enumerate() {
         for (slot, &node) in row.slot_range().zip(table.slots_of(row)) {
             if node == NO_NODE {
                 continue;
             }
             let Some(position) = position_in_nodes[to_usize(node)] else { continue };
-            if last_topic[position] != Some(row.topic_index) {
-                last_topic[position] = Some(row.topic_index);
-                rank_in_topic[position] = 0;
-            }
-            rank_in_topic[position] += 1;
-            movable_by_node[position].push(MovableSlot {
-                rank_in_topic: rank_in_topic[position],
-                tie_breaker: Reverse(hash::place(row.partition_hash)),
-                slot: Reverse(slot),
-                row_index,
-            });
+            let node_slots = &mut slot_lists[position];
+            // Rows are sorted by topic.
+            let rank_in_topic = match node_slots.last() {
+                Some(previous) if table.rows[previous.row_index].topic_index == row.topic_index => {
+                    previous.rank_in_topic + 1
+                }
+                Some(_) | None => 1,
+            };
+            let tie_breaker = Reverse(scramble(row.partition_hash));
+            node_slots.push(MovableSlot { rank_in_topic, tie_breaker, slot: Reverse(slot), row_index });
         }
     }
-    movable_by_node.into_iter().map(BinaryHeap::from).collect()
+    slot_lists.into_iter().map(BinaryHeap::from).collect()
 }
 
 /// Nodes below their quota, by rack.
 struct NodesBelowQuota {
-    /// Number of replicas that the nodes of each rack lack in total.
+    /// Total deficit of the nodes of each rack.
     deficit_by_rack: Vec<u64>,
     /// For each rack, its nodes below their quota.
     candidates_by_rack: Vec<BinaryHeap<Candidate>>,
-    /// Buffer for the nodes that [`pop_best`](Self::pop_best) puts back.
+    /// Buffer for the nodes that [`pop_best`](Self::pop_best) skips and then puts back.
     skipped: Vec<Candidate>,
 }
 
 /// A node below its quota. The greatest gets the next replica.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct Candidate {
-    /// The part of its quota that it lacks, in units of 2^-32.
+    /// Its deficit divided by its quota, in units of 2^-32.
     relative_deficit: u64,
     tie_breaker: u64,
     node: u32,
 }
 
-impl NodesBelowQuota {
-    fn new(table: &PlacementTable<'_>, quotas: &Quotas) -> NodesBelowQuota {
-        let mut recipients = NodesBelowQuota {
-            deficit_by_rack: Vec::new(),
-            candidates_by_rack: Vec::new(),
-            skipped: Vec::new(),
-        };
-        for rack in &table.racks {
-            let deficit = rack.recipients.iter().map(|node| quotas.deficit(*node)).sum();
-            let nodes_below_quota = rack.recipients.iter().filter(|node| quotas.deficit(**node) > 0);
-            recipients.candidates_by_rack.push(
-                nodes_below_quota.map(|node| NodesBelowQuota::candidate_for(table, quotas, *node)).collect(),
-            );
-            recipients.deficit_by_rack.push(deficit);
-        }
-        recipients
-    }
-
-    fn candidate_for(table: &PlacementTable<'_>, quotas: &Quotas, node: u32) -> Candidate {
+impl Candidate {
+    /// The node must be below its quota.
+    fn new(table: &PlacementTable<'_>, quotas: &Quotas, node: u32) -> Candidate {
         let deficit = quotas.deficit(node);
-        let relative_deficit = fixed_point_ratio(deficit, quotas.quota[to_usize(node)].max(1));
-        let relative_deficit = u64::try_from(relative_deficit).expect("at most one");
+        let ratio = fixed_point_ratio(deficit, quotas.quota[to_usize(node)]);
+        let relative_deficit = u64::try_from(ratio).expect("at most one");
         // The hash changes with each replica that the node gets, so ties do not always go to the same node.
-        let tie_breaker = hash::score(table.nodes[to_usize(node)].hash, hash::place(deficit));
+        let tie_breaker = hash::score(table.node(node).hash, scramble(deficit));
         Candidate { relative_deficit, tie_breaker, node }
     }
+}
 
-    /// Chooses a node for a replica of a row, and counts the replica for it. The replica moves from node `source_node`, or is
-    /// new if that is `NO_NODE`. A node for which `is_preferred` is false is chosen only if there is no other.
+impl NodesBelowQuota {
+    fn new(table: &PlacementTable<'_>, quotas: &Quotas) -> NodesBelowQuota {
+        let mut deficit_by_rack = Vec::new();
+        let mut candidates_by_rack = Vec::new();
+        for rack in &table.racks {
+            deficit_by_rack.push(rack.recipients.iter().map(|node| quotas.deficit(*node)).sum());
+            let nodes = rack.recipients.iter().filter(|node| quotas.deficit(**node) > 0);
+            candidates_by_rack.push(nodes.map(|node| Candidate::new(table, quotas, *node)).collect());
+        }
+        NodesBelowQuota { deficit_by_rack, candidates_by_rack, skipped: Vec::new() }
+    }
+
+    /// Chooses a node for a replica of a row, and adds the replica to the node's load in `quotas`.
+    ///
+    /// The replica moves from `source_node`, or is new if that is `None`. A node for which `is_preferred` is false is
+    /// chosen only if there is no other.
     fn reserve(
         &mut self,
         table: &PlacementTable<'_>,
         quotas: &mut Quotas,
-        row_index: usize,
-        source_node: u32,
+        row: &Row,
+        source_node: Option<u32>,
         is_preferred: impl Fn(u32) -> bool,
     ) -> Option<u32> {
-        self.reserve_among(table, quotas, row_index, source_node, is_preferred)
-            .or_else(|| self.reserve_among(table, quotas, row_index, source_node, |_| true))
+        let any_node = |_: u32| true;
+        self.reserve_among(table, quotas, row, source_node, is_preferred)
+            .or_else(|| self.reserve_among(table, quotas, row, source_node, any_node))
     }
 
-    /// Does the same as [`reserve`](Self::reserve), but only among the nodes for which `is_preferred` is true.
+    /// Does the same as [`reserve`](Self::reserve), but only among the nodes for which `is_allowed` is true.
     fn reserve_among(
         &mut self,
         table: &PlacementTable<'_>,
         quotas: &mut Quotas,
-        row_index: usize,
-        source_node: u32,
-        is_preferred: impl Fn(u32) -> bool,
+        row: &Row,
+        source_node: Option<u32>,
+        is_allowed: impl Fn(u32) -> bool,
     ) -> Option<u32> {
-        let mut skipped_racks: Vec<usize> = Vec::new();
-        let partition_hash = table.rows[row_index].partition_hash;
+        let mut tried_racks: Vec<usize> = Vec::new();
         loop {
-            let is_candidate_rack = |rack: &usize| {
-                let is_below_quota = self.deficit_by_rack[*rack] > 0 && !skipped_racks.contains(rack);
-                is_below_quota && table.rack_has_room(&table.rows[row_index], *rack, source_node)
-            };
-            let rack = (0..self.deficit_by_rack.len()).filter(is_candidate_rack).max_by_key(|rack| {
-                (self.deficit_by_rack[*rack], hash::score(partition_hash, table.racks[*rack].hash))
+            let untried_racks = (0..table.racks.len())
+                .filter(|rack| self.deficit_by_rack[*rack] > 0 && !tried_racks.contains(rack));
+            let racks_with_room = untried_racks.filter(|rack| table.rack_has_room(row, *rack, source_node));
+            let rack = racks_with_room.max_by_key(|rack| {
+                let tie_breaker = hash::score(row.partition_hash, table.racks[*rack].hash);
+                (self.deficit_by_rack[*rack], tie_breaker)
             })?;
-            if let Some(node) = self.pop_best(table, row_index, rack, &is_preferred) {
+            if let Some(node) = self.pop_best(table, row, rack, &is_allowed) {
                 self.deficit_by_rack[rack] -= 1;
                 quotas.load[to_usize(node)] += 1;
                 if quotas.deficit(node) > 0 {
-                    self.candidates_by_rack[rack].push(NodesBelowQuota::candidate_for(table, quotas, node));
+                    self.candidates_by_rack[rack].push(Candidate::new(table, quotas, node));
                 }
                 return Some(node);
             }
-            skipped_racks.push(rack);
+            tried_racks.push(rack);
         }
     }
 
-    /// Removes and returns the rack's best node that is preferred and has no replica of the row yet.
+    /// Removes and returns the rack's best node that is allowed and has no replica of the row yet.
     fn pop_best(
         &mut self,
         table: &PlacementTable<'_>,
-        row_index: usize,
+        row: &Row,
         rack: usize,
-        is_preferred: impl Fn(u32) -> bool,
+        is_allowed: impl Fn(u32) -> bool,
     ) -> Option<u32> {
-        let slots = table.slots_of(&table.rows[row_index]);
+        let slots = table.slots_of(row);
         let candidates = &mut self.candidates_by_rack[rack];
         let mut chosen_node = None;
         while let Some(candidate) = candidates.pop() {
-            if !slots.contains(&candidate.node) && is_preferred(candidate.node) {
+            if !slots.contains(&candidate.node) && is_allowed(candidate.node) {
                 chosen_node = Some(candidate.node);
                 break;
             }
@@ -253,10 +268,10 @@ impl NodesBelowQuota {
 struct CurrentTopicCounts {
     /// Index of the topic, or `None` before the first is selected.
     topic_index: Option<u32>,
-    /// Number of its replicas, by node.
-    counts: Vec<u64>,
-    /// Number of slots of the topic.
-    total: u64,
+    /// Number of its replicas on each node.
+    count_by_node: Vec<u64>,
+    /// Number of slots in all its rows.
+    slot_count: u64,
     /// Total weight of the nodes that take replicas.
     total_weight: u64,
 }
@@ -265,8 +280,8 @@ impl CurrentTopicCounts {
     fn new(table: &PlacementTable<'_>) -> CurrentTopicCounts {
         CurrentTopicCounts {
             topic_index: None,
-            counts: vec![0; table.nodes.len()],
-            total: 0,
+            count_by_node: vec![0; table.nodes.len()],
+            slot_count: 0,
             total_weight: total_weight(table),
         }
     }
@@ -278,63 +293,59 @@ impl CurrentTopicCounts {
             return;
         }
         self.topic_index = Some(topic_index);
-        self.total = 0;
-        self.counts.fill(0);
-        let is_same_topic = |other: &&Row| other.topic_index == topic_index;
-        // Go back to the first row of the topic.
-        let first_row = row_index - table.rows[..row_index].iter().rev().take_while(is_same_topic).count();
-        for topic_row in table.rows[first_row..].iter().take_while(is_same_topic) {
-            self.total += u64::from(topic_row.slot_count());
-            for node in table.slots_of(topic_row).iter().filter(|node| **node != NO_NODE) {
-                self.counts[to_usize(*node)] += 1;
+        self.slot_count = 0;
+        self.count_by_node.fill(0);
+        let first_row_index = table.rows.partition_point(|row| row.topic_index < topic_index);
+        for row in table.rows[first_row_index..].iter().take_while(|row| row.topic_index == topic_index) {
+            self.slot_count += u64::from(row.slot_count());
+            for node in table.nodes_of(row) {
+                self.count_by_node[to_usize(node)] += 1;
             }
         }
     }
 
     fn is_below_topic_limit(&self, table: &PlacementTable<'_>, node: u32) -> bool {
         is_below_twice_share(
-            self.counts[to_usize(node)],
-            self.total,
-            table.nodes[to_usize(node)].weight,
+            self.count_by_node[to_usize(node)],
+            self.slot_count,
+            table.node(node).weight,
             self.total_weight,
         )
     }
 }
 
-/// Returns whether `count` is below twice a node's share of `total`.
-fn is_below_twice_share(count: u64, total: u64, weight: u32, total_weight: u64) -> bool {
-    u128::from(count) * u128::from(total_weight) < u128::from(total) * 2 * u128::from(weight)
+/// Returns whether a node's `replica_count` of a topic is below twice its share of the topic's `slot_count`.
+fn is_below_twice_share(replica_count: u64, slot_count: u64, weight: u32, total_weight: u64) -> bool {
+    // `replica_count < 2 * slot_count * weight / total_weight`, without the division.
+    u128::from(replica_count) * u128::from(total_weight) < 2 * u128::from(slot_count) * u128::from(weight)
 }
 
 /// Number of replicas of each topic on each node that is below its quota.
-struct TopicCountsByNode {
-    /// Number of replicas by `(topic, node)`.
+struct AllTopicCounts {
+    /// Number of replicas by `(topic_index, node)`.
     counts: SortedMap<(u32, u32), u64>,
-    /// Number of replicas of each topic, by its number.
-    totals: Vec<u64>,
+    /// Number of slots of each topic.
+    slot_count_by_topic: Vec<u64>,
+    /// Total weight of the nodes that take replicas.
     total_weight: u64,
 }
 
-impl TopicCountsByNode {
-    fn of(table: &PlacementTable<'_>, nodes_below_quota: &NodesBelowQuota) -> TopicCountsByNode {
-        let mut topic_counts = TopicCountsByNode {
+impl AllTopicCounts {
+    fn of(table: &PlacementTable<'_>, nodes_below_quota: &NodesBelowQuota) -> AllTopicCounts {
+        let topic_count = table.rows.last().map_or(0, |row| to_usize(row.topic_index) + 1);
+        let mut topic_counts = AllTopicCounts {
             counts: SortedMap::new(),
-            totals: Vec::new(),
+            slot_count_by_topic: vec![0; topic_count],
             total_weight: total_weight(table),
         };
         let mut is_below_quota = vec![false; table.nodes.len()];
-        for candidate in nodes_below_quota.candidates_by_rack.iter().flat_map(BinaryHeap::iter) {
+        for candidate in nodes_below_quota.candidates_by_rack.iter().flatten() {
             is_below_quota[to_usize(candidate.node)] = true;
         }
         for row in &table.rows {
-            topic_counts.totals.resize(to_usize(row.topic_index) + 1, 0);
-            topic_counts.totals[to_usize(row.topic_index)] += u64::from(row.slot_count());
-            for node in table
-                .slots_of(row)
-                .iter()
-                .filter(|node| **node != NO_NODE && is_below_quota[to_usize(**node)])
-            {
-                topic_counts.add(row.topic_index, *node);
+            topic_counts.slot_count_by_topic[to_usize(row.topic_index)] += u64::from(row.slot_count());
+            for node in table.nodes_of(row).filter(|node| is_below_quota[to_usize(*node)]) {
+                topic_counts.add(row.topic_index, node);
             }
         }
         topic_counts
@@ -348,8 +359,8 @@ impl TopicCountsByNode {
         let count = self.counts.get(&(topic_index, node)).copied().unwrap_or(0);
         is_below_twice_share(
             count,
-            self.totals[to_usize(topic_index)],
-            table.nodes[to_usize(node)].weight,
+            self.slot_count_by_topic[to_usize(topic_index)],
+            table.node(node).weight,
             self.total_weight,
         )
     }
@@ -357,6 +368,5 @@ impl TopicCountsByNode {
 
 /// Returns the total weight of the nodes that take replicas.
 fn total_weight(table: &PlacementTable<'_>) -> u64 {
-    let recipients = table.racks.iter().flat_map(|rack| &rack.recipients);
-    recipients.map(|node| u64::from(table.nodes[to_usize(*node)].weight)).sum()
+    table.recipients().map(|node| u64::from(table.node(node).weight)).sum()
 }

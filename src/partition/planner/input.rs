@@ -9,18 +9,18 @@ use crate::base::id::{NodeId, PartitionId};
 pub struct PlanNode {
     /// ID of the node.
     pub id: NodeId,
-    /// Weight, at least 1. The node's share is relative to the weights of the others.
+    /// Relative weight, at least 1. The node's share of the replicas is proportional to it.
     pub weight: u32,
     /// Rack or other failure domain. A node without one counts as a rack of its own.
     pub rack: Option<String>,
-    /// How the plan may use the node.
+    /// State of the node: whether it takes new replicas, only keeps its current ones, or loses them all.
     pub standing: PlanNodeState,
-    /// Maximum number of replicas on the node. Replicas above it are moved to other nodes.
+    /// Maximum number of replicas on the node, or `None` for no limit. Replicas above it are moved to other nodes.
     pub capacity: Option<u32>,
-    /// Number of replicas on the node that are not part of this plan.
+    /// External load: the number of replicas on the node that are not part of this plan.
     ///
-    /// It determines whose share is rounded up. A topic that is planned on its own is thus spread over all nodes, and
-    /// the remainder goes to the least loaded ones.
+    /// If the replicas of the plan do not divide evenly among the nodes, the remainder goes to the nodes with the least
+    /// external load.
     pub burden: u64,
 }
 
@@ -48,9 +48,9 @@ pub enum PlanNodeState {
 pub struct Placement {
     /// ID of the partition.
     pub partition: PartitionId,
-    /// [Hash](crate::partition::hash::key) of the partition, which breaks ties.
+    /// [Hash](crate::partition::hash::key) of the partition, which breaks ties between equally good nodes.
     pub key: u64,
-    /// Replication factor: the number of replicas that it should have.
+    /// Replication factor: the number of replicas that the partition should have.
     pub factor: u16,
     /// Current replicas, the preferred leader first. The list is empty for a new partition.
     pub replicas: Vec<NodeId>,

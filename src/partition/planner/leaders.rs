@@ -8,10 +8,13 @@
 //!
 //! If the first replica of a partition is on an unavailable node, the order stays as it is, because that node is
 //! expected back.
+//!
+//! In the [`PlacementTable`], a *row* is a partition, a *slot* is one of its replicas, and a node is a `u32` index. The
+//! load in [`Quotas`] is here the number of rows that a node leads.
 
-use super::chain::{self, PathSearch, Step};
+use super::chain::{PathSearch, Step};
 use super::quota::Quotas;
-use super::table::{NO_NODE, PlacementTable};
+use super::table::{NO_NODE, PlacementTable, Row};
 use crate::base::primitives::to_usize;
 
 /// Changes the order of replicas until the leaderships are as close to their quotas as possible.
@@ -26,34 +29,11 @@ pub(super) fn balance(table: &mut PlacementTable<'_>, mut quotas: Quotas) {
             rows_by_leader[to_usize(leader_node)].push(row_index);
         }
     }
-    for node in overloaded_nodes.iter() {
-        transfer_directly(table, &mut quotas, &mut rows_by_leader, *node);
+    for &node in &overloaded_nodes {
+        transfer_directly(table, &mut quotas, &mut rows_by_leader, node);
     }
-    for node in overloaded_nodes {
-        while quotas.is_overloaded(node) {
-            let expand = |from: u32, search: &mut PathSearch<'_>| {
-                for row in &rows_by_leader[to_usize(from)] {
-                    for candidate in leader_candidates(table, *row) {
-                        search.reach_by_move(candidate, *row, from);
-                    }
-                    if search.has_found_path() {
-                        return;
-                    }
-                }
-            };
-            let Some(path) = chain::search(&quotas, node, |_| (), expand) else { break };
-            for (to, step) in path.backwards() {
-                let Step::Move { row, from } = step else { continue };
-                make_leader(table, row, to);
-                let position = rows_by_leader[to_usize(from)]
-                    .iter()
-                    .position(|other_row| *other_row == row)
-                    .expect("it leads the row");
-                rows_by_leader[to_usize(from)].swap_remove(position);
-                rows_by_leader[to_usize(to)].push(row);
-            }
-            chain::update_quotas(&mut quotas, &path);
-        }
+    for &node in &overloaded_nodes {
+        transfer_by_chains(table, &mut quotas, &mut rows_by_leader, node);
     }
 }
 
@@ -68,28 +48,62 @@ fn transfer_directly(
     let mut position = 0;
     while quotas.is_overloaded(node) && position < rows_by_leader[to_usize(node)].len() {
         let row_index = rows_by_leader[to_usize(node)][position];
-        let neediest = leader_candidates(table, row_index).max_by_key(|successor| quotas.deficit(*successor));
-        if let Some(successor) = neediest
-            && quotas.deficit(successor) > 0
+        let best_candidate =
+            leader_candidates(table, row_index).max_by_key(|candidate| quotas.deficit(*candidate));
+        if let Some(new_leader) = best_candidate
+            && quotas.deficit(new_leader) > 0
         {
+            // This puts another row at `position`.
             rows_by_leader[to_usize(node)].swap_remove(position);
-            rows_by_leader[to_usize(successor)].push(row_index);
-            make_leader(table, row_index, successor);
+            rows_by_leader[to_usize(new_leader)].push(row_index);
+            make_leader(table, row_index, new_leader);
             quotas.load[to_usize(node)] -= 1;
-            quotas.load[to_usize(successor)] += 1;
+            quotas.load[to_usize(new_leader)] += 1;
         } else {
             position += 1;
         }
     }
 }
 
-/// Returns the other nodes that could lead a row.
+/// Moves the surplus leaderships of a node along augmenting paths, as far as possible.
+fn transfer_by_chains(
+    table: &mut PlacementTable<'_>,
+    quotas: &mut Quotas,
+    rows_by_leader: &mut [Vec<usize>],
+    node: u32,
+) {
+    while quotas.is_overloaded(node) {
+        let expand = |search: &mut PathSearch<'_>, from: u32| {
+            for &row_index in &rows_by_leader[to_usize(from)] {
+                for to in leader_candidates(table, row_index) {
+                    search.reach(Step::Move { row_index, from, to });
+                }
+                if search.has_found_path() {
+                    return;
+                }
+            }
+        };
+        let Some(path) = PathSearch::starting_at(quotas, node).run(expand) else { return };
+        for step in path.steps_from_end() {
+            let Step::Move { row_index, from, to } = step else { continue };
+            make_leader(table, row_index, to);
+            let old_leader_rows = &mut rows_by_leader[to_usize(from)];
+            let position =
+                old_leader_rows.iter().position(|other| *other == row_index).expect("it leads the row");
+            old_leader_rows.swap_remove(position);
+            rows_by_leader[to_usize(to)].push(row_index);
+        }
+        path.update_quotas(quotas);
+    }
+}
+
+/// Returns the followers of a row that could lead it.
 fn leader_candidates(table: &PlacementTable<'_>, row_index: usize) -> impl Iterator<Item = u32> {
     let followers = table.slots_of(&table.rows[row_index]).iter().skip(1).copied();
     followers.filter(|node| *node != NO_NODE && table.is_recipient(*node))
 }
 
-/// Returns the number of rows that each node leads.
+/// Returns the number of rows that each node leads. It is 0 for unavailable nodes.
 pub(super) fn leadership_counts(table: &PlacementTable<'_>) -> Vec<u64> {
     let mut leadership_counts = vec![0; table.nodes.len()];
     for leader_node in table.rows.iter().filter_map(|row| movable_leader(table, row)) {
@@ -98,8 +112,8 @@ pub(super) fn leadership_counts(table: &PlacementTable<'_>) -> Vec<u64> {
     leadership_counts
 }
 
-/// Returns the leader of a row, if it is a node that takes replicas.
-fn movable_leader(table: &PlacementTable<'_>, row: &super::table::Row) -> Option<u32> {
+/// Returns the leader of a row, unless the row has none, or its leader is unavailable.
+fn movable_leader(table: &PlacementTable<'_>, row: &Row) -> Option<u32> {
     let node = *table.slots_of(row).first()?;
     (node != NO_NODE && table.is_recipient(node)).then_some(node)
 }

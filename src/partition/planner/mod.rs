@@ -23,8 +23,10 @@
 //! plan with the fewest moves is therefore a flow of minimum cost. The planner starts from the current placement as a
 //! partial flow, and extends it at the lowest cost:
 //!
-//! 1. `table` drops the replicas that cannot stay: those on departing nodes, and surplus replicas in a rack.
-//! 2. `quota` computes each node's share from its weight, and redistributes what a full rack or node cannot take.
+//! 1. `table` builds a table with one row for each partition. It drops the replicas that cannot stay: those on
+//!    departing nodes, and surplus replicas in a rack.
+//! 2. `quota` computes each node's quota: its share by weight, rounded down or up. It redistributes what a full rack or
+//!    node cannot take.
 //! 3. `fill` places missing replicas on nodes below their quota, and moves replicas directly from nodes above their
 //!    quota to nodes below it. Each costs one move, which is the minimum.
 //! 4. `chain` handles replicas that no node below its quota may take. It finds the shortest augmenting path: a chain of
@@ -36,8 +38,8 @@
 //!
 //! The [`Certificate`] reports the quality of the plan, including a lower bound on the moves of any comparable plan.
 //!
-//! The controller's automatic moves balance nothing. For them, `repair` follows the first step: it places the missing replicas
-//! on nodes that have room, and spreads each partition over the racks.
+//! The controller also repairs partitions automatically, without balancing the nodes. For that, `repair` replaces steps
+//! 2 to 6: it places the missing replicas on nodes that have room, and spreads each partition over the racks.
 //!
 //! # Scope
 //!
@@ -66,6 +68,7 @@ pub use self::certificate::{Certificate, Proof, Unsatisfied};
 pub use self::change::Change;
 pub use self::error::PlanError;
 pub use self::input::{Placement, PlanNode, PlanNodeState};
+use self::table::PlacementTable;
 use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 
@@ -116,24 +119,26 @@ pub struct Plan {
 /// Returns a [`PlanError`] if the input is invalid. Unsatisfiable constraints, such as more replicas than nodes, are
 /// not an error: the planner meets them as far as possible, and lists the rest in [`Certificate::unsatisfied`].
 pub fn plan(nodes: &[PlanNode], placements: &[Placement]) -> Result<Plan, PlanError> {
-    let mut table = table::PlacementTable::new(nodes, placements)?;
+    let mut table = PlacementTable::new(nodes, placements)?;
     let initial_balance = certificate::InitialBalance::of(&table);
-    let ReplicaBalance { quotas, moves_bound, is_minimal } = balance_replicas(&mut table);
+    let ReplicaBalance { quotas, moves_bound, proof } = balance_replicas(&mut table);
     let leader_quotas = quota::for_leaderships(&table, &leaders::leadership_counts(&table));
     leaders::balance(&mut table, leader_quotas);
-    let certificate = Certificate::of(&table, &quotas, &initial_balance, moves_bound, is_minimal);
+    let certificate = Certificate::of(&table, &quotas, &initial_balance, moves_bound, proof);
     Ok(Plan { changes: table.changes(), certificate })
 }
 
-/// Places new partitions. `existing_leaderships` is the number of other partitions of which each node is the preferred leader.
+/// Places new partitions.
+///
+/// `existing_leaderships` is the number of existing partitions of which each node is the preferred leader.
 pub(crate) fn place(
     nodes: &[PlanNode],
     placements: &[Placement],
     existing_leaderships: &SortedMap<NodeId, u64>,
 ) -> Result<Vec<Change>, PlanError> {
-    let mut table = table::PlacementTable::new(nodes, placements)?;
+    let mut table = PlacementTable::new(nodes, placements)?;
     balance_replicas(&mut table);
-    let admit_all = &mut |_, _| true;
+    let admit_all: repair::Admit<'_> = &mut |_partition, _node| true;
     for row_index in 0..table.rows.len() {
         repair::spread_over_racks(&mut table, row_index, admit_all);
     }
@@ -143,13 +148,14 @@ pub(crate) fn place(
     Ok(table.changes())
 }
 
-/// Returns the changes that give partitions their replication factor and their best spread, and no others.
+/// Returns the changes that restore the replication factor of each partition and spread it over the racks. They do not
+/// balance the nodes. `admit` can veto each copy of a partition to a node.
 pub(crate) fn repair(
     nodes: &[PlanNode],
     placements: &[Placement],
     admit: repair::Admit<'_>,
 ) -> Result<Vec<Change>, PlanError> {
-    let mut table = table::PlacementTable::new(nodes, placements)?;
+    let mut table = PlacementTable::new(nodes, placements)?;
     for row_index in 0..table.rows.len() {
         repair::fill_vacancies(&mut table, row_index, admit);
         repair::spread_over_racks(&mut table, row_index, admit);
@@ -158,27 +164,30 @@ pub(crate) fn repair(
     Ok(table.changes())
 }
 
-/// The result of steps 2 to 5.
+/// The result of [`balance_replicas`].
 struct ReplicaBalance {
     quotas: quota::Quotas,
     /// Lower bound on the moves.
     moves_bound: u64,
-    is_minimal: bool,
+    proof: Proof,
 }
 
-fn balance_replicas(table: &mut table::PlacementTable<'_>) -> ReplicaBalance {
+/// Runs steps 2 to 5 of the algorithm in the module documentation.
+fn balance_replicas(table: &mut PlacementTable<'_>) -> ReplicaBalance {
     let mut quotas = quota::for_replicas(table);
-    let outstanding_moves = certificate::outstanding_moves(table, &quotas);
+    let initial_outstanding_moves = certificate::outstanding_moves(table, &quotas);
     let unresolved = fill::move_directly(table, &mut quotas);
     chain::place_by_chains(table, &mut quotas, unresolved);
-    let reaches_lower_bound = table.move_count()
-        <= certificate::moves_lower_bound(table, &quotas, outstanding_moves)
-        && quotas.are_met();
-    // `minimize_moves` changes the plan, and returns whether it has proven the result minimal.
-    let is_minimal = if reaches_lower_bound { true } else { exact::minimize_moves(table, &mut quotas) };
-    let moves_bound = certificate::moves_lower_bound(table, &quotas, outstanding_moves);
+    let bound_after_chains = certificate::moves_lower_bound(table, &quotas, initial_outstanding_moves);
+    let proof = if quotas.are_met() && table.move_count() <= bound_after_chains {
+        Proof::Minimal
+    } else {
+        exact::minimize_moves(table, &mut quotas)
+    };
+    // The bound depends on the table, which `minimize_moves` may have changed.
+    let moves_bound = certificate::moves_lower_bound(table, &quotas, initial_outstanding_moves);
     table.restore_order();
-    ReplicaBalance { quotas, moves_bound, is_minimal }
+    ReplicaBalance { quotas, moves_bound, proof }
 }
 
 /// Returns each node's share of the replicas, rounded down and up. The exhaustive test of the planner uses it.
@@ -187,13 +196,9 @@ pub fn replica_shares(
     nodes: &[PlanNode],
     placements: &[Placement],
 ) -> Result<Vec<RangeInclusive<u64>>, PlanError> {
-    let quotas = quota::for_replicas(&table::PlacementTable::new(nodes, placements)?);
-    Ok(quotas
-        .share_floor
-        .iter()
-        .zip(&quotas.share_ceil)
-        .map(|(share_floor, share_ceil)| *share_floor..=*share_ceil)
-        .collect())
+    let table = PlacementTable::new(nodes, placements)?;
+    let quotas = quota::for_replicas(&table);
+    Ok(quotas.share_floor.iter().zip(&quotas.share_ceil).map(|(floor, ceil)| *floor..=*ceil).collect())
 }
 
 #[cfg(test)]

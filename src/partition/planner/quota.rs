@@ -1,5 +1,7 @@
-//! Quotas: the number of replicas that each node should have. It is the node's share by weight, rounded so that the sum
-//! is right.
+//! Quotas: the load that each node should have. It is the node's share by weight, rounded so that the sum is right.
+//!
+//! The *load* of a node is its number of replicas, or of preferred leaderships. In the [`PlacementTable`], a *row* is a
+//! partition, a *slot* is one of its replicas, and a node is a `u32` index.
 //!
 //! A share is a fraction, and the quota is the share rounded down or up. Some nodes and racks cannot take their share,
 //! for example because a rack may have only one replica of each partition. They take what they can. The rest is
@@ -12,17 +14,18 @@
 //! All arithmetic is in integers: a share is a number of replicas times a weight, divided by the sum of the weights.
 
 use core::cmp::Reverse;
+use core::ops::Range;
 
-use super::table::{NO_NODE, NO_RACK_CAP, PlacementTable, fixed_point_ratio};
+use super::table::{NO_RACK_CAP, PlacementTable, Row, fixed_point_ratio};
 use crate::base::id::NodeId;
 use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::sorted_map::SortedMap;
 
-/// The current and the intended number of replicas, or of leaderships, on each node. All lists are indexed by node.
+/// The current and the intended load of each node. All lists are indexed by node.
 pub(super) struct Quotas {
-    /// Current amount.
+    /// Current load.
     pub(super) load: Vec<u64>,
-    /// Intended amount: `share_floor` or `share_ceil`.
+    /// Intended load: `share_floor` or `share_ceil`.
     pub(super) quota: Vec<u64>,
     /// Share, rounded down.
     pub(super) share_floor: Vec<u64>,
@@ -31,17 +34,22 @@ pub(super) struct Quotas {
 }
 
 impl Quotas {
+    pub(super) fn nodes(&self) -> Range<u32> {
+        0..saturating_u32(self.load.len())
+    }
+
     /// Returns how far a node is below its quota.
     pub(super) fn deficit(&self, node: u32) -> u64 {
         self.quota[to_usize(node)].saturating_sub(self.load[to_usize(node)])
     }
 
-    /// Returns the nodes that are above their quota.
+    /// Returns whether a node is above its quota.
+    pub(super) fn is_overloaded(&self, node: u32) -> bool {
+        self.load[to_usize(node)] > self.quota[to_usize(node)]
+    }
+
     pub(super) fn overloaded_nodes(&self) -> impl Iterator<Item = u32> {
-        (0..)
-            .zip(self.load.iter().zip(&self.quota))
-            .filter(|(_, (load, quota))| load > quota)
-            .map(|(node, _)| node)
+        self.nodes().filter(|node| self.is_overloaded(*node))
     }
 
     /// Returns whether a node's share has a fraction, and is rounded down at present.
@@ -49,25 +57,28 @@ impl Quotas {
         self.quota[to_usize(node)] < self.share_ceil[to_usize(node)]
     }
 
+    /// Returns whether a node's share has a fraction, and is rounded up at present.
+    pub(super) fn can_round_down(&self, node: u32) -> bool {
+        self.quota[to_usize(node)] > self.share_floor[to_usize(node)]
+    }
+
+    /// Returns whether each node is exactly at its quota.
     pub(super) fn are_met(&self) -> bool {
         self.load == self.quota
     }
-
-    pub(super) fn is_overloaded(&self, node: u32) -> bool {
-        self.load[to_usize(node)] > self.quota[to_usize(node)]
-    }
 }
 
-/// A node that takes a share.
+/// A node that takes new replicas, and therefore gets a share.
 #[derive(Clone, Copy)]
 struct Recipient {
     node: u32,
+    rack: usize,
     weight: u64,
-    /// Maximum amount that it can take.
-    load_max: u64,
-    /// Current amount.
+    /// Current load.
     load: u64,
-    /// Its replicas or leaderships outside the plan, divided by its weight, in units of 2^-32. The lowest is rounded up first.
+    /// Maximum load that it can take.
+    load_max: u64,
+    /// Its load outside the plan, divided by its weight, in units of 2^-32. The lowest is rounded up first.
     external_load_per_weight: u128,
     /// Hash that breaks ties.
     hash: u64,
@@ -75,123 +86,142 @@ struct Recipient {
 
 impl Recipient {
     fn new(table: &PlacementTable<'_>, node: u32, load: u64, load_max: u64) -> Recipient {
-        let node_info = &table.nodes[to_usize(node)];
-        let burden = fixed_point_ratio(node_info.external_load, node_info.weight);
+        let node_info = table.node(node);
         Recipient {
             node,
+            rack: node_info.rack,
             weight: u64::from(node_info.weight),
-            load_max,
             load,
-            external_load_per_weight: burden,
+            load_max,
+            external_load_per_weight: fixed_point_ratio(node_info.external_load, node_info.weight),
             hash: node_info.hash,
         }
     }
 }
 
-/// Computes the quotas of replicas. A node that takes no new replicas keeps its current load as its quota.
+/// Computes the quotas of replicas.
 pub(super) fn for_replicas(table: &PlacementTable<'_>) -> Quotas {
-    let mut quotas = Quotas {
-        load: table.load.clone(),
-        quota: table.load.clone(),
-        share_floor: table.load.clone(),
-        share_ceil: table.load.clone(),
-    };
-    let limits = DistributionLimits::of(table);
-    let mut uncapped_racks: Vec<usize> = (0..table.racks.len()).collect();
-    let recipient = |node: &u32| {
-        let load_max = table.nodes[to_usize(*node)].capacity.min(limits.row_count);
-        Recipient::new(table, *node, table.load[to_usize(*node)], load_max)
+    let limits = ReplicaLimits::of(table);
+    let recipient_of = |&node: &u32| {
+        let load_max = table.node(node).capacity.min(limits.per_node);
+        Recipient::new(table, node, table.load[to_usize(node)], load_max)
     };
     let recipients_by_rack: Vec<Vec<Recipient>> =
-        table.racks.iter().map(|rack| rack.recipients.iter().map(recipient).collect()).collect();
+        table.racks.iter().map(|rack| rack.recipients.iter().map(recipient_of).collect()).collect();
+    let mut racks_within_limit: Vec<usize> = (0..table.racks.len()).collect();
     let mut undistributed = limits.total;
     let mut final_shares = Vec::new();
     // A rack whose share exceeds its limit gets exactly the limit. The others share the rest, which increases their
     // shares.
     loop {
-        let uncapped_recipients: Vec<Recipient> =
-            uncapped_racks.iter().flat_map(|rack| recipients_by_rack[*rack].iter().copied()).collect();
-        let tentative_shares = exact_shares(&uncapped_recipients, undistributed);
+        let recipients: Vec<Recipient> =
+            racks_within_limit.iter().flat_map(|rack| &recipients_by_rack[*rack]).copied().collect();
+        let tentative_shares = exact_shares(&recipients, undistributed);
         let exceeds_limit = |rack: &usize| {
-            let rack_shares: Vec<Share> = tentative_shares
-                .iter()
-                .filter(|(recipient, _)| table.nodes[to_usize(recipient.node)].rack == *rack)
-                .map(|(_, share)| *share)
-                .collect();
+            let rack_shares: Vec<&Share> =
+                tentative_shares.iter().filter(|share| share.recipient.rack == *rack).collect();
             sum_exceeds(&rack_shares, limits.by_rack[*rack])
         };
-        let Some(position) = uncapped_racks.iter().position(exceeds_limit) else {
+        let Some(position) = racks_within_limit.iter().position(exceeds_limit) else {
             final_shares.extend(tentative_shares);
             break;
         };
-        let rack = uncapped_racks.remove(position);
+        let rack = racks_within_limit.remove(position);
         final_shares.extend(exact_shares(&recipients_by_rack[rack], limits.by_rack[rack]));
         undistributed -= limits.by_rack[rack];
     }
-    let rack_limit_of = |recipient: &Recipient| {
-        let rack = table.nodes[to_usize(recipient.node)].rack;
-        RackLimit { rack, limit: limits.by_rack[rack] }
-    };
-    round_shares(&mut quotas, &final_shares, limits.total, rack_limit_of);
-    quotas
+    round_shares(&table.load, &final_shares, limits.total, Some(&limits.by_rack))
 }
 
-/// Computes the quotas of leaderships: by weight, but at most one for each replica of the node.
+/// Computes the quotas of leaderships, given the number of rows that each node leads.
 pub(super) fn for_leaderships(table: &PlacementTable<'_>, leadership_counts: &[u64]) -> Quotas {
-    leadership_quotas(table, leadership_counts, |recipient| recipient)
+    leadership_quotas(leadership_counts, &leadership_recipients(table, leadership_counts))
 }
 
 /// Computes the quotas of leaderships for new partitions, whose order costs nothing to change.
 ///
-/// `existing_leaderships` counts the existing partitions that each node leads. The nodes that lead the fewest are rounded up.
+/// `existing_leaderships` counts the existing partitions that each node leads. The shares of the nodes that lead the
+/// fewest are rounded up.
 pub(super) fn for_new_leaderships(
     table: &PlacementTable<'_>,
     leadership_counts: &[u64],
     existing_leaderships: &SortedMap<NodeId, u64>,
 ) -> Quotas {
-    leadership_quotas(table, leadership_counts, |recipient| {
-        let existing_count =
-            existing_leaderships.get(&table.nodes[to_usize(recipient.node)].id).copied().unwrap_or(0);
-        // With an amount of 0, no node is preferred for what it leads already, so the burden decides.
-        Recipient {
-            load: 0,
-            external_load_per_weight: fixed_point_ratio(existing_count, recipient.weight),
-            ..recipient
-        }
-    })
+    let mut recipients = leadership_recipients(table, leadership_counts);
+    for recipient in &mut recipients {
+        let existing_count = existing_leaderships.get(&table.node(recipient.node).id).copied().unwrap_or(0);
+        recipient.external_load_per_weight = fixed_point_ratio(existing_count, recipient.weight);
+        // No node is preferred for the new partitions that it leads so far.
+        recipient.load = 0;
+    }
+    leadership_quotas(leadership_counts, &recipients)
 }
 
-/// Computes the quotas of leaderships. `adjust` can change the properties by which a node's share is rounded.
-fn leadership_quotas(
-    table: &PlacementTable<'_>,
-    leadership_counts: &[u64],
-    adjust: impl Fn(Recipient) -> Recipient,
-) -> Quotas {
-    let mut quotas = Quotas {
-        load: leadership_counts.to_vec(),
-        quota: leadership_counts.to_vec(),
-        share_floor: leadership_counts.to_vec(),
-        share_ceil: leadership_counts.to_vec(),
+/// Returns the nodes that get a share of the leaderships. Each can lead at most as many rows as it has replicas.
+fn leadership_recipients(table: &PlacementTable<'_>, leadership_counts: &[u64]) -> Vec<Recipient> {
+    let recipient_of = |node: u32| {
+        let replica_count = table.load[to_usize(node)];
+        Recipient::new(table, node, leadership_counts[to_usize(node)], replica_count)
     };
-    let recipient = |node: &u32| {
-        Recipient::new(table, *node, leadership_counts[to_usize(*node)], table.load[to_usize(*node)])
-    };
-    let recipients: Vec<Recipient> =
-        table.racks.iter().flat_map(|rack| &rack.recipients).map(recipient).map(adjust).collect();
-    let total = leadership_counts.iter().sum();
-    let shares = exact_shares(&recipients, total);
-    round_shares(&mut quotas, &shares, total, |_| RackLimit::UNLIMITED);
-    quotas
+    table.recipients().map(recipient_of).collect()
+}
+
+fn leadership_quotas(leadership_counts: &[u64], recipients: &[Recipient]) -> Quotas {
+    let total_load = leadership_counts.iter().sum();
+    let shares = exact_shares(recipients, total_load);
+    let rack_limits = None;
+    round_shares(leadership_counts, &shares, total_load, rack_limits)
 }
 
 /// The number of replicas to distribute, and the limits of racks and nodes.
-struct DistributionLimits {
-    /// Number of replicas to distribute: the slots that are not on unavailable nodes, as far as the racks can take them.
+struct ReplicaLimits {
+    /// Number of replicas to distribute: the slots that are not on unavailable nodes, as far as the racks have room.
     total: u64,
-    /// Number of partitions with replicas to distribute. A node can have at most one of each.
-    row_count: u64,
-    /// Maximum number of replicas in each rack.
+    /// Maximum number of these replicas on one node: one for each row that has any.
+    per_node: u64,
+    /// Maximum number of these replicas in each rack.
     by_rack: Vec<u64>,
+}
+
+impl ReplicaLimits {
+    fn of(table: &PlacementTable<'_>) -> ReplicaLimits {
+        let mut movable_count = 0;
+        let mut per_node = 0;
+        // Each rack can take equally many replicas of all rows of one shape, so those rows are processed together.
+        let mut row_count_by_shape = SortedMap::new();
+        // The room in each rack that replicas on unavailable nodes use up.
+        let mut lost_room_by_rack = vec![0; table.racks.len()];
+        for row in &table.rows {
+            let shape = RowShape::of(table, row);
+            movable_count += u64::from(shape.movable_count);
+            if shape.movable_count > 0 {
+                per_node += 1;
+            }
+            *row_count_by_shape.entry(shape).or_insert(0) += 1;
+            let mut unavailable_by_rack = SortedMap::new();
+            for node in unavailable_nodes(table, row) {
+                *unavailable_by_rack.entry(table.rack_of(node)).or_insert(0) += 1;
+            }
+            for (rack, unavailable_count) in unavailable_by_rack {
+                let remaining_cap = table.rack_cap_for(row, rack).saturating_sub(unavailable_count);
+                let lost_room = shape.room_in(table, rack).saturating_sub(remaining_cap);
+                lost_room_by_rack[rack] += u64::from(lost_room);
+            }
+        }
+        let limit_of_rack = |rack: usize| {
+            let room_by_shape = row_count_by_shape
+                .iter()
+                .map(|(shape, row_count)| u64::from(shape.room_in(table, rack)) * row_count);
+            let limit_by_rows = room_by_shape.sum::<u64>() - lost_room_by_rack[rack];
+            let recipients = &table.racks[rack].recipients;
+            let limit_by_nodes: u64 =
+                recipients.iter().map(|node| table.node(*node).capacity.min(per_node)).sum();
+            limit_by_rows.min(limit_by_nodes)
+        };
+        let by_rack: Vec<u64> = (0..table.racks.len()).map(limit_of_rack).collect();
+        let total = movable_count.min(by_rack.iter().sum());
+        ReplicaLimits { total, per_node, by_rack }
+    }
 }
 
 /// The properties of a row that determine how many of its replicas a rack can take.
@@ -199,82 +229,48 @@ struct DistributionLimits {
 struct RowShape {
     /// Number of its slots that are not on unavailable nodes.
     movable_count: u32,
+    /// Maximum number of its replicas in one rack.
     rack_cap: u32,
 }
 
-impl DistributionLimits {
-    fn of(table: &PlacementTable<'_>) -> DistributionLimits {
-        let mut limits = DistributionLimits { total: 0, row_count: 0, by_rack: vec![0; table.racks.len()] };
-        let recipient_counts: Vec<u32> =
-            table.racks.iter().map(|rack| saturating_u32(rack.recipients.len())).collect();
-        // Rows of one shape take the same number of replicas from each rack. So they are counted instead of processed
-        // one by one.
-        let mut row_count_by_shape = SortedMap::new();
-        for row in &table.rows {
-            let slots = table.slots_of(row);
-            let unavailable_nodes =
-                slots.iter().filter(|node| **node != NO_NODE && !table.is_recipient(**node));
-            let movable_count = row.slot_count()
-                - u32::try_from(unavailable_nodes.clone().count()).expect("at most the factor");
-            limits.total += u64::from(movable_count);
-            if movable_count > 0 {
-                limits.row_count += 1;
-            }
-            *row_count_by_shape.entry(RowShape { movable_count, rack_cap: row.rack_cap }).or_insert(0) += 1;
-            // Each replica that stays on an unavailable node reduces what its rack can take by one, unless the rack has
-            // room to spare. The limit wraps below zero here, because the next loop adds what the rack can take.
-            let mut unavailable_by_rack = SortedMap::new();
-            for node in unavailable_nodes {
-                let rack = table.rack_of(*node);
-                let usable_slots_max = movable_count.min(recipient_counts[rack]);
-                let unavailable_in_rack = unavailable_by_rack.entry(rack).or_insert(0_u32);
-                let capacity = table.rack_cap_for(row, rack).saturating_sub(*unavailable_in_rack);
-                // What the rack could take of this row without this replica, minus what it can take with it: 0 or 1.
-                let lost_capacity =
-                    usable_slots_max.min(capacity) - usable_slots_max.min(capacity.saturating_sub(1));
-                *unavailable_in_rack += 1;
-                limits.by_rack[rack] = limits.by_rack[rack].wrapping_sub(u64::from(lost_capacity));
-            }
-        }
-        for (shape, row_count) in row_count_by_shape {
-            for (rack, recipient_count) in recipient_counts.iter().enumerate() {
-                let cap = if table.is_pseudo_rack(rack) { NO_RACK_CAP } else { shape.rack_cap };
-                let replicas_per_row = shape.movable_count.min(cap).min(*recipient_count);
-                limits.by_rack[rack] =
-                    limits.by_rack[rack].wrapping_add(u64::from(replicas_per_row) * row_count);
-            }
-        }
-        let mut total_capacity = 0_u64;
-        for (rack, limit) in table.racks.iter().zip(&mut limits.by_rack) {
-            let capacities = rack
-                .recipients
-                .iter()
-                .map(|node| table.nodes[to_usize(*node)].capacity.min(limits.row_count));
-            *limit = capacities.fold(0, u64::saturating_add).min(*limit);
-            total_capacity = total_capacity.saturating_add(*limit);
-        }
-        limits.total = limits.total.min(total_capacity);
-        limits
+impl RowShape {
+    fn of(table: &PlacementTable<'_>, row: &Row) -> RowShape {
+        let unavailable_count =
+            u32::try_from(unavailable_nodes(table, row).count()).expect("at most the factor");
+        RowShape { movable_count: row.slot_count() - unavailable_count, rack_cap: row.rack_cap }
+    }
+
+    /// Returns how many movable replicas of such a row a rack can take, if no other replica of the row is in it.
+    fn room_in(self, table: &PlacementTable<'_>, rack: usize) -> u32 {
+        let rack_cap = if table.is_pseudo_rack(rack) { NO_RACK_CAP } else { self.rack_cap };
+        let recipient_count = saturating_u32(table.racks[rack].recipients.len());
+        self.movable_count.min(rack_cap).min(recipient_count)
     }
 }
 
+/// Iterates over the nodes of a row that keep their replica, but take no new ones.
+fn unavailable_nodes(table: &PlacementTable<'_>, row: &Row) -> impl Iterator<Item = u32> {
+    table.nodes_of(row).filter(|node| !table.is_recipient(*node))
+}
+
 /// A node's exact share: `whole + remainder / denominator`.
-#[derive(Clone, Copy)]
 struct Share {
+    recipient: Recipient,
     whole: u64,
     remainder: u128,
     denominator: u128,
 }
 
-/// Returns the share of each node in `total`, by weight, up to the maximum that it can take.
-fn exact_shares(recipients: &[Recipient], total: u64) -> Vec<(Recipient, Share)> {
+/// Returns the share of each node in `total_load`, by weight, up to the maximum that it can take.
+fn exact_shares(recipients: &[Recipient], total_load: u64) -> Vec<Share> {
     let mut is_full = vec![false; recipients.len()];
-    let mut undistributed = u128::from(total);
-    let mut total_weight = recipients.iter().map(|recipient| u128::from(recipient.weight)).sum();
+    // The load and the weight of the nodes that are not full.
+    let mut remaining_load = u128::from(total_load);
+    let mut remaining_weight = recipients.iter().map(|recipient| u128::from(recipient.weight)).sum();
     loop {
-        // `undistributed * weight / total_weight > load_max`, without the division.
+        // `remaining_load * weight / remaining_weight > load_max`, without the division.
         let exceeds_max = |recipient: &Recipient| {
-            undistributed * u128::from(recipient.weight) > u128::from(recipient.load_max) * total_weight
+            remaining_load * u128::from(recipient.weight) > u128::from(recipient.load_max) * remaining_weight
         };
         let newly_full: Vec<usize> = (0..recipients.len())
             .filter(|index| !is_full[*index] && exceeds_max(&recipients[*index]))
@@ -284,41 +280,32 @@ fn exact_shares(recipients: &[Recipient], total: u64) -> Vec<(Recipient, Share)>
         }
         for index in newly_full {
             is_full[index] = true;
-            undistributed = undistributed.saturating_sub(u128::from(recipients[index].load_max));
-            total_weight -= u128::from(recipients[index].weight);
+            remaining_load = remaining_load.saturating_sub(u128::from(recipients[index].load_max));
+            remaining_weight -= u128::from(recipients[index].weight);
         }
     }
-    let share_of = |(recipient, is_full): (&Recipient, &bool)| {
-        if *is_full || total_weight == 0 {
-            return (*recipient, Share { whole: recipient.load_max, remainder: 0, denominator: 1 });
+    let share_of = |index: usize| {
+        let recipient = recipients[index];
+        if is_full[index] {
+            return Share { recipient, whole: recipient.load_max, remainder: 0, denominator: 1 };
         }
-        let product = undistributed * u128::from(recipient.weight);
-        let whole = u64::try_from(product / total_weight).expect("at most the total");
-        (*recipient, Share { whole, remainder: product % total_weight, denominator: total_weight })
+        let numerator = remaining_load * u128::from(recipient.weight);
+        let whole = u64::try_from(numerator / remaining_weight).expect("at most the total");
+        Share { recipient, whole, remainder: numerator % remaining_weight, denominator: remaining_weight }
     };
-    recipients.iter().zip(&is_full).map(share_of).collect()
+    (0..recipients.len()).map(share_of).collect()
 }
 
-/// Returns whether the sum of shares exceeds `limit`. All shares with a fraction have the same denominator.
-fn sum_exceeds(shares: &[Share], limit: u64) -> bool {
+/// Returns whether the sum of shares exceeds `limit`.
+fn sum_exceeds(shares: &[&Share], limit: u64) -> bool {
+    // All shares have the same denominator, except those of full nodes, which have 1 and no remainder.
     let denominator = shares.iter().map(|share| share.denominator).max().unwrap_or(1);
     let whole: u128 = shares.iter().map(|share| u128::from(share.whole)).sum();
     let remainder: u128 = shares.iter().map(|share| share.remainder).sum();
     whole * denominator + remainder > u128::from(limit) * denominator
 }
 
-/// The rack of a node, and the maximum amount in that rack.
-struct RackLimit {
-    rack: usize,
-    limit: u64,
-}
-
-impl RackLimit {
-    /// Treats all nodes as one rack without a limit.
-    const UNLIMITED: RackLimit = RackLimit { rack: 0, limit: u64::MAX };
-}
-
-/// The order in which shares are rounded up: the least comes first.
+/// The order in which shares are rounded up. The fields are compared in order, and the least rank comes first.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct RoundingRank {
     /// Whether the node has more than its rounded-down share already.
@@ -329,40 +316,48 @@ struct RoundingRank {
     node: u32,
 }
 
-/// Rounds the shares: all of them down, and then some up by one until the total is reached, as far as the limits of the
-/// racks allow.
+/// Rounds all shares down, and then some up by one until they add up to `total_load`, as far as `rack_limits` allows.
+///
+/// A node without a share keeps its current load as its quota.
 fn round_shares(
-    quotas: &mut Quotas,
-    shares: &[(Recipient, Share)],
-    total: u64,
-    limit_of: impl Fn(&Recipient) -> RackLimit,
-) {
-    let mut load_by_rack = SortedMap::new();
-    let mut undistributed = total;
-    for (recipient, share) in shares {
-        let node = to_usize(recipient.node);
+    load_by_node: &[u64],
+    shares: &[Share],
+    total_load: u64,
+    rack_limits: Option<&[u64]>,
+) -> Quotas {
+    let mut quotas = Quotas {
+        load: load_by_node.to_vec(),
+        quota: load_by_node.to_vec(),
+        share_floor: load_by_node.to_vec(),
+        share_ceil: load_by_node.to_vec(),
+    };
+    let mut quota_by_rack = SortedMap::new();
+    let mut undistributed = total_load;
+    for share in shares {
+        let node = to_usize(share.recipient.node);
         quotas.share_floor[node] = share.whole;
         quotas.share_ceil[node] = if share.remainder > 0 { share.whole + 1 } else { share.whole };
         quotas.quota[node] = share.whole;
-        *load_by_rack.entry(limit_of(recipient).rack).or_insert(0) += share.whole;
+        *quota_by_rack.entry(share.recipient.rack).or_insert(0) += share.whole;
         undistributed -= share.whole;
     }
-    let mut fractional_shares: Vec<&(Recipient, Share)> =
-        shares.iter().filter(|(_, share)| share.remainder > 0).collect();
-    fractional_shares.sort_by_key(|(recipient, share)| RoundingRank {
-        is_above_floor: Reverse(recipient.load > share.whole),
-        external_load_per_weight: recipient.external_load_per_weight,
+    let mut fractional_shares: Vec<&Share> = shares.iter().filter(|share| share.remainder > 0).collect();
+    fractional_shares.sort_by_key(|share| RoundingRank {
+        is_above_floor: Reverse(share.recipient.load > share.whole),
+        external_load_per_weight: share.recipient.external_load_per_weight,
         fraction: Reverse(fixed_point_ratio(share.remainder, share.denominator)),
-        tie_breaker: Reverse(recipient.hash),
-        node: recipient.node,
+        tie_breaker: Reverse(share.recipient.hash),
+        node: share.recipient.node,
     });
-    for (recipient, _) in fractional_shares {
-        let RackLimit { rack, limit } = limit_of(recipient);
-        let load_in_rack = load_by_rack.get_mut(&rack).expect("each recipient was counted");
-        if undistributed > 0 && *load_in_rack < limit {
-            quotas.quota[to_usize(recipient.node)] += 1;
-            *load_in_rack += 1;
+    for share in fractional_shares {
+        let Recipient { node, rack, .. } = share.recipient;
+        let rack_quota = quota_by_rack.get_mut(&rack).expect("each recipient was counted");
+        let rack_has_room = rack_limits.is_none_or(|limits| *rack_quota < limits[rack]);
+        if undistributed > 0 && rack_has_room {
+            quotas.quota[to_usize(node)] += 1;
+            *rack_quota += 1;
             undistributed -= 1;
         }
     }
+    quotas
 }

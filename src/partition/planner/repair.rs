@@ -1,7 +1,10 @@
-//! The moves that a partition needs regardless of the balance: it gets its missing replicas, and is spread over the racks.
+//! Repairs, which ignore the balance: a partition gets its missing replicas, and is spread over the racks.
 //!
-//! A new replica goes to the rack with the fewest replicas of its partition. There, a node that has the records already
-//! comes first, and then the one with the least load for its weight.
+//! A new replica goes to the rack with the fewest replicas of its partition. Within that rack, a node that has the
+//! records already comes first, and then the node with the least load for its weight.
+//!
+//! In the [`PlacementTable`], a *row* is a partition, a *slot* is one of its replicas, and a node is a `u32` index.
+//! A *recipient* is a node that takes new replicas.
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,11 +14,11 @@ use super::table::{NO_NODE, NO_RACK_CAP, PlacementTable, Row, fixed_point_ratio}
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::primitives::to_usize;
 
-/// Decides whether a node may get a copy of a partition. After `true` the copy is planned, so the callback may reserve
-/// space for it.
+/// Decides whether a node may get a copy of a partition. If it returns `true`, the copy is planned, so the callback
+/// may reserve disk space for it.
 pub(crate) type Admit<'a> = &'a mut dyn FnMut(PartitionId, NodeId) -> bool;
 
-/// Fills the empty slots of a row, as far as nodes are admitted.
+/// Fills the empty slots of a row. A slot stays empty if `admit` rejects all candidates.
 pub(super) fn fill_vacancies(table: &mut PlacementTable<'_>, row_index: usize, admit: Admit<'_>) {
     for slot in table.rows[row_index].slot_range() {
         if table.slots[slot] == NO_NODE
@@ -33,9 +36,9 @@ pub(super) fn spread_over_racks(table: &mut PlacementTable<'_>, row_index: usize
 
     loop {
         let row = &table.rows[row_index];
-        let movable_nodes =
-            table.slots_of(row).iter().copied().filter(|node| *node != NO_NODE && table.is_recipient(*node));
-        let Some(source) = movable_nodes.max_by_key(|node| replicas_in_rack_of(table, row, *node)) else {
+        // Replicas on unavailable nodes stay where they are.
+        let source_candidates = table.nodes_of(row).filter(|node| table.is_recipient(*node));
+        let Some(source) = source_candidates.max_by_key(|node| replicas_in_rack_of(table, row, *node)) else {
             return;
         };
         let replicas_in_source_rack = replicas_in_rack_of(table, row, source);
@@ -56,14 +59,14 @@ fn choose_recipient(
     rack_replicas_max: u32,
     admit: Admit<'_>,
 ) -> Option<u32> {
-    let recipients = table.racks.iter().flat_map(|rack| &rack.recipients).copied();
-    let mut candidates: BinaryHeap<Reverse<Candidate>> = recipients
+    let mut candidates: BinaryHeap<Reverse<Candidate>> = table
+        .recipients()
         .filter(|node| !table.slots_of(row).contains(node))
         .filter(|node| replicas_in_rack_of(table, row, *node) <= rack_replicas_max)
         .map(|node| Reverse(Candidate::new(table, row, node)))
         .collect();
     while let Some(Reverse(Candidate { node, needs_copy, .. })) = candidates.pop() {
-        if !needs_copy || admit(table.partition(row), table.nodes[to_usize(node)].id) {
+        if !needs_copy || admit(table.partition(row), table.node(node).id) {
             return Some(node);
         }
     }
@@ -73,7 +76,9 @@ fn choose_recipient(
 /// A node that could take a replica of a row. The fields are compared in order, and the least candidate is the best.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct Candidate {
+    /// Number of the row's replicas that are in the node's rack already.
     replicas_in_rack: u32,
+    /// Whether the node lacks the records of the partition.
     needs_copy: bool,
     /// Number of replicas that the node would have, divided by its weight.
     load_per_weight: u128,
@@ -83,7 +88,7 @@ struct Candidate {
 
 impl Candidate {
     fn new(table: &PlacementTable<'_>, row: &Row, node: u32) -> Candidate {
-        let node_info = &table.nodes[to_usize(node)];
+        let node_info = table.node(node);
         let load_with_replica = table.load[to_usize(node)] + node_info.external_load + 1;
         Candidate {
             replicas_in_rack: replicas_in_rack_of(table, row, node),

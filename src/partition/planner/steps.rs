@@ -23,6 +23,8 @@
 //! If a partition has a replica that is in neither the source nor the target of its change, another command has
 //! reassigned it. The scheduler skips such a partition and reports it as [stale](Schedule::stale).
 
+use core::cmp::Reverse;
+
 use serde::{Deserialize, Serialize};
 
 use super::change::Change;
@@ -44,7 +46,7 @@ impl Default for Limits {
     }
 }
 
-/// Current state of a partition.
+/// Current state of a partition, as far as the scheduler needs it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Now<'a> {
     /// Current replicas, including those that are being added.
@@ -84,7 +86,7 @@ pub struct Start {
 pub struct Schedule {
     /// Reassignments to start now.
     pub start: Vec<Start>,
-    /// Number of changes in progress.
+    /// Number of changes whose reassignment is in progress.
     pub under_way: usize,
     /// Number of changes that are waiting to start.
     pub waiting: usize,
@@ -93,7 +95,7 @@ pub struct Schedule {
     /// Partitions that are skipped, because they were deleted or reassigned by another command, have no leader to copy
     /// from, or would keep a replica that is out of sync.
     pub stale: Vec<PartitionId>,
-    /// Whether some changes are held back in favor of partitions that are [at risk](next).
+    /// Whether some changes are held back in favor of partitions that are at risk, as defined for [`next`].
     pub is_paused: bool,
 }
 
@@ -108,12 +110,13 @@ impl Schedule {
 /// Progress of a change.
 #[derive(Debug)]
 pub(crate) enum ChangeProgress {
+    /// The partition has the target replicas of the change.
     Done,
     /// A reassignment of the partition is in progress.
     UnderWay,
     /// Another command has moved the partition to a node that the change does not mention.
     Stale,
-    /// The target of its next reassignment.
+    /// The next reassignment is due, with these target replicas.
     Next(Vec<NodeId>),
 }
 
@@ -140,11 +143,14 @@ pub fn next<'a>(
         };
         match change_progress(change, &state) {
             ChangeProgress::Done => done_count += 1,
-            ChangeProgress::UnderWay => {
-                unfinished_steps.push(Step { partition: change.partition, state, target: None })
-            }
+            ChangeProgress::UnderWay => unfinished_steps.push(Step {
+                partition: change.partition,
+                state,
+                status: StepStatus::UnderWay,
+            }),
             ChangeProgress::Next(target) if can_complete(&state, &target) => {
-                unfinished_steps.push(Step { partition: change.partition, state, target: Some(target) });
+                let status = StepStatus::Ready { target };
+                unfinished_steps.push(Step { partition: change.partition, state, status });
             }
             // A step that cannot complete would use up the limits and wait forever.
             ChangeProgress::Stale | ChangeProgress::Next(_) => stale.push(change.partition),
@@ -158,51 +164,57 @@ pub fn next<'a>(
 pub(crate) struct Step<'a> {
     pub(crate) partition: PartitionId,
     pub(crate) state: Now<'a>,
-    /// The replicas after it, or `None` if it is in progress.
-    pub(crate) target: Option<Vec<NodeId>>,
+    pub(crate) status: StepStatus,
+}
+
+pub(crate) enum StepStatus {
+    /// The reassignment is in progress, and only counts against the limits.
+    UnderWay,
+    /// The reassignment could start, with these target replicas.
+    Ready { target: Vec<NodeId> },
 }
 
 /// A reassignment that could start.
 struct ReadyStep<'a> {
-    /// Whether the partition is not at risk. Those at risk start first.
-    is_safe: bool,
     partition: PartitionId,
     state: Now<'a>,
     target: Vec<NodeId>,
 }
 
-/// Selects the steps that start now.
+/// Selects the steps that start now. Those of partitions at risk come first.
 ///
-/// For each step that the limits allow, `admit` gets the partition and the nodes that the step copies to, and can veto it.
+/// `admit` can veto each step that the limits allow. It gets the partition and the nodes that the step copies to.
+/// The fields `done` and `stale` of the result are left to the caller.
 pub(crate) fn select(
     steps: Vec<Step<'_>>,
     limits: Limits,
     admit: &mut dyn FnMut(PartitionId, &[NodeId]) -> bool,
 ) -> Schedule {
     let mut schedule = Schedule::default();
-    let mut copy_counts = CopyCounts { limits, total: 0, to: SortedMap::new(), from: SortedMap::new() };
+    let mut copy_counts =
+        CopyCounts { limits, total: 0, by_destination: SortedMap::new(), by_source: SortedMap::new() };
     let mut ready_steps = Vec::new();
     let mut is_any_at_risk = false;
-    for Step { partition, state, target } in steps {
+    for Step { partition, state, status } in steps {
         // Without a leader there is nothing to copy from, so holding back the others would not help.
         if state.leader.is_some() && state.is_at_risk() {
             is_any_at_risk = true;
         }
-        // A step with a target has yet to start. One without is in progress, and only counts against the limits.
-        if let Some(target) = target {
-            ready_steps.push(ReadyStep { is_safe: !state.is_at_risk(), partition, state, target });
-            continue;
-        }
-        schedule.under_way += 1;
-        for node in state.adding.iter().filter(|node| !state.in_sync.contains(node)) {
-            copy_counts.add(*node, state.leader);
+        match status {
+            StepStatus::Ready { target } => ready_steps.push(ReadyStep { partition, state, target }),
+            StepStatus::UnderWay => {
+                schedule.under_way += 1;
+                for node in state.adding.iter().filter(|node| !state.in_sync.contains(node)) {
+                    copy_counts.add(*node, state.leader);
+                }
+            }
         }
     }
-    ready_steps.sort_by_key(|step| (step.is_safe, step.partition));
-    for ReadyStep { is_safe, partition, state, target } in ready_steps {
+    ready_steps.sort_by_key(|step| (Reverse(step.state.is_at_risk()), step.partition));
+    for ReadyStep { partition, state, target } in ready_steps {
         let new_replicas: Vec<NodeId> =
             target.iter().copied().filter(|node| !state.replicas.contains(node)).collect();
-        let is_held_back = is_any_at_risk && is_safe && !new_replicas.is_empty();
+        let is_held_back = is_any_at_risk && !state.is_at_risk() && !new_replicas.is_empty();
         if is_held_back {
             schedule.is_paused = true;
         }
@@ -219,19 +231,23 @@ pub(crate) fn select(
     schedule
 }
 
-/// Returns whether a reassignment can complete in the current state: there is a leader to copy from, and all remaining
-/// replicas are in sync.
+/// Returns whether a reassignment can complete in the current state: there is a leader to copy from, and the replicas
+/// that stay are in sync. A mere reordering of the replicas does not wait for any of them.
 fn can_complete(state: &Now<'_>, target: &[NodeId]) -> bool {
     if state.leader.is_none() {
         return false;
     }
-    let is_reordering =
-        target.len() == state.replicas.len() && target.iter().all(|node| state.replicas.contains(node));
+    let is_reordering = has_same_nodes(target, state.replicas);
     let mut kept_replicas = target.iter().filter(|node| state.replicas.contains(node));
     is_reordering || kept_replicas.all(|node| state.in_sync.contains(node))
 }
 
-/// Returns how far a change has come.
+/// Returns whether `distinct_nodes` lists the same nodes as `other_nodes`, in any order.
+fn has_same_nodes(distinct_nodes: &[NodeId], other_nodes: &[NodeId]) -> bool {
+    distinct_nodes.len() == other_nodes.len() && distinct_nodes.iter().all(|node| other_nodes.contains(node))
+}
+
+/// Returns the progress of a change, judging by the current state of its partition.
 pub(crate) fn change_progress(change: &Change, state: &Now<'_>) -> ChangeProgress {
     let is_in_change = |node: &NodeId| change.from.contains(node) || change.to.contains(node);
     if !state.replicas.iter().all(is_in_change) {
@@ -243,6 +259,11 @@ pub(crate) fn change_progress(change: &Change, state: &Now<'_>) -> ChangeProgres
     if state.replicas == change.to {
         return ChangeProgress::Done;
     }
+    ChangeProgress::Next(next_target(change, state))
+}
+
+/// Returns the replicas after the next step of a change. An *outgoing* replica is one that `change.to` does not list.
+fn next_target(change: &Change, state: &Now<'_>) -> Vec<NodeId> {
     let mut target = state.replicas.to_vec();
     let is_outgoing_and_out_of_sync =
         |node: &NodeId| !change.to.contains(node) && !state.in_sync.contains(node);
@@ -256,10 +277,11 @@ pub(crate) fn change_progress(change: &Change, state: &Now<'_>) -> ChangeProgres
             .position(is_outgoing_and_out_of_sync)
             .or_else(|| target.iter().position(|node| !change.to.contains(node)));
         match (incoming_node, outgoing_position) {
-            // Replace one by one as long as possible. The number of replicas changes last.
-            (Some(new_node), Some(position)) => target[position] = *new_node,
-            (Some(new_node), None) => target.push(*new_node),
-            (None, Some(_)) | (None, None) => target.clone_from(&change.to),
+            (Some(node), Some(position)) => target[position] = *node,
+            // Nothing is left to replace, so the partition grows.
+            (Some(node), None) => target.push(*node),
+            // Nothing is left to add, so all outgoing replicas are removed at once.
+            (None, _) => target.clone_from(&change.to),
         }
     }
     // A partition with too few replicas gets all missing ones at once. Otherwise the target might be shorter than the
@@ -270,32 +292,38 @@ pub(crate) fn change_progress(change: &Change, state: &Now<'_>) -> ChangeProgres
         }
     }
     // The step that adds the last replica also sets the final order.
-    if target.len() == change.to.len() && target.iter().all(|node| change.to.contains(node)) {
+    if has_same_nodes(&target, &change.to) {
         target.clone_from(&change.to);
     }
-    ChangeProgress::Next(target)
+    target
 }
 
-/// Replicas that are being copied: in total, to each node, and from each node.
+/// Numbers of replicas that are being copied: in total, to each node, and from each node.
+///
+/// The source of a copy is the leader of the partition, or `None` while it has no leader.
 struct CopyCounts {
     limits: Limits,
     total: u32,
-    to: SortedMap<NodeId, u32>,
-    from: SortedMap<NodeId, u32>,
+    by_destination: SortedMap<NodeId, u32>,
+    by_source: SortedMap<NodeId, u32>,
 }
 
 impl CopyCounts {
-    fn has_capacity(&self, to: NodeId, from: Option<NodeId>) -> bool {
-        let is_below_limit = |count: Option<&u32>| count.copied().unwrap_or(0) < self.limits.per_node;
-        let source_has_capacity = from.is_none_or(|from| is_below_limit(self.from.get(&from)));
-        self.total < self.limits.total && is_below_limit(self.to.get(&to)) && source_has_capacity
+    /// Returns whether the limits allow one more copy.
+    fn has_capacity(&self, destination: NodeId, source: Option<NodeId>) -> bool {
+        let is_below_node_limit = |counts: &SortedMap<NodeId, u32>, node: NodeId| {
+            counts.get(&node).copied().unwrap_or(0) < self.limits.per_node
+        };
+        self.total < self.limits.total
+            && is_below_node_limit(&self.by_destination, destination)
+            && source.is_none_or(|source| is_below_node_limit(&self.by_source, source))
     }
 
-    fn add(&mut self, to: NodeId, from: Option<NodeId>) {
+    fn add(&mut self, destination: NodeId, source: Option<NodeId>) {
         self.total += 1;
-        *self.to.entry(to).or_insert(0) += 1;
-        if let Some(from) = from {
-            *self.from.entry(from).or_insert(0) += 1;
+        *self.by_destination.entry(destination).or_insert(0) += 1;
+        if let Some(source) = source {
+            *self.by_source.entry(source).or_insert(0) += 1;
         }
     }
 }

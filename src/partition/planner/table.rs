@@ -1,11 +1,15 @@
-//! The data that the planner works on: nodes, racks and partitions as numbers from 0, by ascending ID.
+//! The table that the planner works on.
 //!
-//! The *board* is a table in which each partition has a *row* of *slots*, one for each replica that it can have. A slot contains a node, or is empty. Slots
-//! of nodes that only [keep](PlanNodeState::Keeps) their replicas are not moved by the later steps of the planner; all
-//! others may change.
+//! Each partition has a *row* of *slots*, one for each replica that it can have. A slot contains a node, or is empty.
+//! Nodes are referred to by their `u32` index in [`PlacementTable::nodes`], and racks by their index in
+//! [`PlacementTable::racks`].
+//!
+//! A *recipient* is a node that [takes](PlanNodeState::Takes) new replicas. An *unavailable* node only
+//! [keeps](PlanNodeState::Keeps) the ones that it has, and the later steps of the planner do not change its slots.
 
 use core::cmp::Ordering;
 use core::ops::Range;
+use std::collections::BTreeSet;
 
 use super::super::hash;
 use super::change::Change;
@@ -19,7 +23,7 @@ use crate::base::sorted_map::SortedMap;
 /// Marks an empty slot.
 pub(super) const NO_NODE: u32 = u32::MAX;
 
-/// A limit on the replicas of a partition in one rack that is never reached.
+/// The [rack cap](Row::rack_cap) that means no limit.
 pub(super) const NO_RACK_CAP: u32 = u32::MAX;
 
 /// Returns `dividend / divisor` as a fixed-point number with 32 fractional bits, so that ratios compare without floats.
@@ -36,7 +40,7 @@ pub(super) struct NodeInfo {
     /// Index in [`PlacementTable::racks`].
     pub(super) rack: usize,
     pub(super) state: PlanNodeState,
-    /// Maximum number of replicas on the node.
+    /// Maximum number of replicas on the node, or `u64::MAX` if there is no limit.
     pub(super) capacity: u64,
     /// Number of replicas on the node that are not part of the plan.
     pub(super) external_load: u64,
@@ -46,48 +50,48 @@ pub(super) struct NodeInfo {
 pub(super) struct Rack {
     /// Hash of its name, which breaks ties.
     pub(super) hash: u64,
-    /// Nodes that take replicas.
+    /// Its nodes that take new replicas.
     pub(super) recipients: Vec<u32>,
-    /// Number of nodes, including those that only keep their replicas.
+    /// Number of its recipients and unavailable nodes.
     pub(super) node_count: u32,
 }
 
-/// A partition. Its slots are a range of [`PlacementTable::slots`].
+/// One partition in the table.
 pub(super) struct Row {
-    /// Index in the `placements` argument.
-    pub(super) placement_index: usize,
+    /// Index in `PlacementTable::placements`.
+    placement_index: usize,
     /// Hash of the partition, which breaks ties.
     pub(super) partition_hash: u64,
     /// Index of its topic among the topics of the plan.
     pub(super) topic_index: u32,
-    pub(super) slots_start: u32,
-    pub(super) slots_end: u32,
+    /// Its slots: a range of [`PlacementTable::slots`].
+    slots: Range<u32>,
     /// Its replicas before the plan: a range of `PlacementTable::initial_replicas`.
-    initial_start: u32,
-    initial_end: u32,
+    initial_replicas: Range<u32>,
     /// Maximum number of its replicas in one rack.
     pub(super) rack_cap: u32,
-    /// Number of replicas that it lacks because there are too few nodes.
+    /// Number of replicas for which it has no slot, because there are too few nodes.
     pub(super) shortfall: u32,
 }
 
 impl Row {
     /// Returns the indexes of its slots in [`PlacementTable::slots`].
     pub(super) fn slot_range(&self) -> Range<usize> {
-        to_usize(self.slots_start)..to_usize(self.slots_end)
+        to_usize(self.slots.start)..to_usize(self.slots.end)
     }
 
     pub(super) fn slot_count(&self) -> u32 {
-        self.slots_end - self.slots_start
+        self.slots.end - self.slots.start
     }
 
     /// Returns the indexes of its replicas before the plan in `PlacementTable::initial_replicas`.
     fn initial_range(&self) -> Range<usize> {
-        to_usize(self.initial_start)..to_usize(self.initial_end)
+        to_usize(self.initial_replicas.start)..to_usize(self.initial_replicas.end)
     }
 }
 
-/// A replica that was removed from its row although another one could have been removed instead.
+/// A surplus replica that was dropped from a recipient. Another replica of the row could have been dropped instead, so
+/// a later step may put this one back at no cost.
 pub(super) struct TentativeDrop {
     row_index: usize,
     node: u32,
@@ -95,25 +99,28 @@ pub(super) struct TentativeDrop {
 
 /// The placement that is being planned.
 pub(super) struct PlacementTable<'a> {
+    /// All nodes, in ascending order of ID.
     pub(super) nodes: Vec<NodeInfo>,
+    /// All racks, in ascending order of name, and then the pseudo-rack.
     pub(super) racks: Vec<Rack>,
     /// One row for each partition, in ascending order of ID.
     pub(super) rows: Vec<Row>,
     /// The slots of all rows. Each holds an index in `nodes`, or [`NO_NODE`].
     pub(super) slots: Vec<u32>,
-    /// Number of slots of each node.
+    /// Number of slots that contain each node.
     pub(super) load: Vec<u64>,
     /// Number of slots that were empty at the start. Filling each costs one move.
     pub(super) initial_vacancy_count: u64,
-    /// Replicas that were dropped although another one could have been dropped instead, in ascending order of row.
+    /// In ascending order of row.
     pub(super) tentative_drops: Vec<TentativeDrop>,
     /// The replicas of all rows before the plan, with `NO_NODE` for nodes that are not known.
     initial_replicas: Vec<u32>,
-    /// Number of replicas on each node before the plan, less those dropped so far. The fullest node drops a surplus replica.
+    /// Number of replicas on each node before the plan, less those that `drop_surplus` has dropped so far.
     remaining_load: Vec<u64>,
-    /// Rack of each node. This list and `is_recipient` are separate because they are read most often.
-    rack_of: Vec<usize>,
-    is_recipient: Vec<bool>,
+    /// Rack of each node. This list and the next are compact copies of data in `nodes`, for the inner loops.
+    rack_by_node: Vec<usize>,
+    is_recipient_by_node: Vec<bool>,
+    /// The input of the planner.
     placements: &'a [Placement],
 }
 
@@ -127,12 +134,14 @@ impl<'a> PlacementTable<'a> {
         if !placements.is_sorted_by_key(|placement| placement.partition) {
             placement_order.sort_by_key(|placement_index| placements[*placement_index].partition);
         }
-        let zeros = || vec![0; nodes.len()];
         let mut table = PlacementTable {
-            load: zeros(),
-            remaining_load: zeros(),
-            rack_of: nodes.iter().map(|node_info| node_info.rack).collect(),
-            is_recipient: nodes.iter().map(|node_info| node_info.state == PlanNodeState::Takes).collect(),
+            load: vec![0; nodes.len()],
+            remaining_load: vec![0; nodes.len()],
+            rack_by_node: nodes.iter().map(|node_info| node_info.rack).collect(),
+            is_recipient_by_node: nodes
+                .iter()
+                .map(|node_info| node_info.state == PlanNodeState::Takes)
+                .collect(),
             rows: Vec::with_capacity(placements.len()),
             slots: Vec::new(),
             initial_replicas: Vec::new(),
@@ -147,7 +156,9 @@ impl<'a> PlacementTable<'a> {
         Ok(table)
     }
 
-    /// Creates a row for each partition, with its replicas before the plan. `create_slots` sets its slots and shortfall.
+    /// Creates a row for each partition, with its replicas before the plan.
+    ///
+    /// Its `slots` and `shortfall` are placeholders until `create_slots` sets them.
     fn read_initial_replicas(&mut self, placement_order: &[usize]) -> Result<(), PlanError> {
         let node_lookup = NodeLookup::new(&self.nodes);
         let mut rack_cap_by_factor = SortedMap::new();
@@ -161,9 +172,7 @@ impl<'a> PlacementTable<'a> {
             if *factor == 0 {
                 return Err(PlanError::Factorless(*partition));
             }
-            if previous_partition
-                .is_some_and(|previous_partition| previous_partition.topic != partition.topic)
-            {
+            if previous_partition.is_some_and(|previous| previous.topic != partition.topic) {
                 topic_index += 1;
             }
             previous_partition = Some(*partition);
@@ -182,10 +191,8 @@ impl<'a> PlacementTable<'a> {
                 placement_index,
                 partition_hash: *key,
                 topic_index,
-                slots_start: 0,
-                slots_end: 0,
-                initial_start,
-                initial_end,
+                slots: 0..0,
+                initial_replicas: initial_start..initial_end,
                 rack_cap,
                 shortfall: 0,
             });
@@ -198,10 +205,10 @@ impl<'a> PlacementTable<'a> {
         let recipient_count: usize = self.racks.iter().map(|rack| rack.recipients.len()).sum();
         for row_index in 0..self.rows.len() {
             let first_slot = self.slots.len();
-            self.rows[row_index].slots_start = to_index(first_slot)?;
+            self.rows[row_index].slots.start = to_index(first_slot)?;
             for position in self.rows[row_index].initial_range() {
                 let node = self.initial_replicas[position];
-                let may_stay = node != NO_NODE && self.nodes[to_usize(node)].state != PlanNodeState::Leaves;
+                let may_stay = node != NO_NODE && self.node(node).state != PlanNodeState::Leaves;
                 if may_stay && !self.slots[first_slot..].contains(&node) {
                     self.slots.push(node);
                 }
@@ -211,12 +218,12 @@ impl<'a> PlacementTable<'a> {
             let unavailable_count =
                 self.slots[first_slot..].iter().filter(|node| !self.is_recipient(**node)).count();
             let factor = self.factor(&self.rows[row_index]);
-            // A replica needs a node that takes replicas, or an unavailable one that has it already.
-            let slot_count = factor.min(recipient_count + unavailable_count).max(kept_count);
+            // Each slot needs its own node: a recipient, or an unavailable node that has the replica already.
+            let slot_count = factor.min(recipient_count + unavailable_count);
             self.slots.resize(first_slot + slot_count, NO_NODE);
             let row = &mut self.rows[row_index];
             row.shortfall = u32::try_from(factor - slot_count).expect("at most the factor");
-            row.slots_end = to_index(self.slots.len())?;
+            row.slots.end = to_index(self.slots.len())?;
             self.initial_vacancy_count += to_u64(slot_count - kept_count);
             for slot in first_slot..first_slot + kept_count {
                 self.load[to_usize(self.slots[slot])] += 1;
@@ -225,24 +232,26 @@ impl<'a> PlacementTable<'a> {
         Ok(())
     }
 
+    /// Returns the replication factor of a row.
     fn factor(&self, row: &Row) -> usize {
         usize::from(self.placements[row.placement_index].factor)
     }
 
-    /// Drops the replicas of a row that cannot stay: additional ones in a rack, and those beyond the replication
-    /// factor. The slots of the row must be the last ones.
+    /// Drops the replicas of a row that exceed its rack cap or its replication factor. The slots of the row must be at
+    /// the end of `self.slots`.
     ///
     /// It drops replicas from racks with too many first, then from unavailable nodes, then from the fullest node.
     fn drop_surplus(&mut self, row_index: usize) {
         loop {
             let row = &self.rows[row_index];
-            let slots = &self.slots[to_usize(row.slots_start)..];
-            let has_surplus = slots.len() > self.factor(row);
+            let first_slot = to_usize(row.slots.start);
+            let slots = &self.slots[first_slot..];
+            let exceeds_factor = slots.len() > self.factor(row);
             let exceeds_rack_cap = |node: u32| {
                 let rack = self.rack_of(node);
                 self.is_recipient(node) && self.count_in_rack(slots, rack) > self.rack_cap_for(row, rack)
             };
-            let candidates = slots.iter().copied().filter(|node| has_surplus || exceeds_rack_cap(*node));
+            let candidates = slots.iter().copied().filter(|node| exceeds_factor || exceeds_rack_cap(*node));
             let dropped_node = candidates.max_by(|a, b| {
                 let by_rack_excess = exceeds_rack_cap(*a).cmp(&exceeds_rack_cap(*b));
                 let is_unavailable = |node: u32| !self.is_recipient(node);
@@ -251,8 +260,7 @@ impl<'a> PlacementTable<'a> {
             });
             let Some(dropped_node) = dropped_node else { return };
             let position = slots.iter().position(|node| *node == dropped_node).expect("it was found there");
-            let slot = to_usize(row.slots_start) + position;
-            self.slots.remove(slot);
+            self.slots.remove(first_slot + position);
             self.remaining_load[to_usize(dropped_node)] -= 1;
             if self.is_recipient(dropped_node) {
                 self.tentative_drops.push(TentativeDrop { row_index, node: dropped_node });
@@ -260,26 +268,35 @@ impl<'a> PlacementTable<'a> {
         }
     }
 
-    /// Compares two nodes by their `remaining_load` relative to their weight. Of equal nodes, the one with the lower
-    /// score for the row is greater.
+    /// Compares two nodes by their `remaining_load` relative to their weight. In a tie, the node with the lower
+    /// rendezvous hash for the row counts as fuller.
     fn compare_load(&self, row: &Row, a: u32, b: u32) -> Ordering {
         // Multiplying by the weight of the other node compares `load / weight` without a division.
         let scaled_load = |node: u32, other: u32| {
-            u128::from(self.remaining_load[to_usize(node)]) * u128::from(self.nodes[to_usize(other)].weight)
+            u128::from(self.remaining_load[to_usize(node)]) * u128::from(self.node(other).weight)
         };
-        let score = |node: u32| hash::score(row.partition_hash, self.nodes[to_usize(node)].hash);
+        let score = |node: u32| hash::score(row.partition_hash, self.node(node).hash);
         scaled_load(a, b)
             .cmp(&scaled_load(b, a))
             .then_with(|| score(b).cmp(&score(a)))
             .then_with(|| a.cmp(&b))
     }
 
+    pub(super) fn node(&self, node: u32) -> &NodeInfo {
+        &self.nodes[to_usize(node)]
+    }
+
+    /// Iterates over the nodes that take new replicas, rack by rack.
+    pub(super) fn recipients(&self) -> impl Iterator<Item = u32> {
+        self.racks.iter().flat_map(|rack| &rack.recipients).copied()
+    }
+
     pub(super) fn is_recipient(&self, node: u32) -> bool {
-        self.is_recipient[to_usize(node)]
+        self.is_recipient_by_node[to_usize(node)]
     }
 
     pub(super) fn rack_of(&self, node: u32) -> usize {
-        self.rack_of[to_usize(node)]
+        self.rack_by_node[to_usize(node)]
     }
 
     /// Returns whether `rack` is the pseudo-rack that contains the nodes without a rack.
@@ -295,29 +312,35 @@ impl<'a> PlacementTable<'a> {
         &self.slots[row.slot_range()]
     }
 
+    /// Iterates over the nodes in the slots of a row, skipping empty slots.
+    pub(super) fn nodes_of(&self, row: &Row) -> impl Iterator<Item = u32> {
+        self.slots_of(row).iter().copied().filter(|node| *node != NO_NODE)
+    }
+
     /// Returns the maximum number of replicas of a row in a rack.
     pub(super) fn rack_cap_for(&self, row: &Row, rack: usize) -> u32 {
         if self.is_pseudo_rack(rack) { NO_RACK_CAP } else { row.rack_cap }
     }
 
-    /// Returns how many of these slots are in a rack.
+    /// Returns how many of these slots contain a node of a rack.
     pub(super) fn count_in_rack(&self, slots: &[u32], rack: usize) -> u32 {
         let is_in_rack = |node: &&u32| **node != NO_NODE && self.rack_of(**node) == rack;
         u32::try_from(slots.iter().filter(is_in_rack).count()).expect("at most the factor")
     }
 
-    /// Returns whether a replica of a row may move to `rack` from node `source_node`, which is `NO_NODE` for a new replica.
-    pub(super) fn rack_has_room(&self, row: &Row, rack: usize, source_node: u32) -> bool {
+    /// Returns whether a replica of a row may move to `rack` from `source_node`, which is `None` for a new replica.
+    pub(super) fn rack_has_room(&self, row: &Row, rack: usize, source_node: Option<u32>) -> bool {
         effort::spend(1);
         if self.is_pseudo_rack(rack) {
             return true;
         }
-        let leaves_this_rack = source_node != NO_NODE && self.rack_of(source_node) == rack;
-        let cap = if leaves_this_rack { row.rack_cap + 1 } else { row.rack_cap };
+        // A replica that moves within the rack frees its own place.
+        let moves_within_rack = source_node.is_some_and(|node| self.rack_of(node) == rack);
+        let cap = if moves_within_rack { row.rack_cap + 1 } else { row.rack_cap };
         self.count_in_rack(self.slots_of(row), rack) < cap
     }
 
-    /// Puts another node into a slot.
+    /// Puts a node into a slot, or empties it if `node` is [`NO_NODE`], and updates the loads.
     pub(super) fn set_slot(&mut self, slot: usize, node: u32) {
         let previous_node = core::mem::replace(&mut self.slots[slot], node);
         if previous_node != NO_NODE {
@@ -328,34 +351,38 @@ impl<'a> PlacementTable<'a> {
         }
     }
 
-    /// Replaces `from` by `to` in a row.
+    /// Replaces node `from` by node `to` in a row. Either can be [`NO_NODE`], to fill or to empty a slot.
     pub(super) fn replace_node(&mut self, row_index: usize, from: u32, to: u32) {
-        let first_slot = to_usize(self.rows[row_index].slots_start);
+        let first_slot = to_usize(self.rows[row_index].slots.start);
         let position = self.slots_of(&self.rows[row_index]).iter().position(|node| *node == from);
         self.set_slot(first_slot + position.expect("the node is in the row"), to);
     }
 
-    /// Returns how many dropped replicas are back on their node, because there was no better place.
+    /// Returns how many tentatively dropped replicas are back on their node, because there was no better place.
     pub(super) fn undone_drop_count(&self) -> usize {
         let is_back =
             |replica: &&TentativeDrop| self.slots_of(&self.rows[replica.row_index]).contains(&replica.node);
         self.tentative_drops.iter().filter(is_back).count()
     }
 
-    /// Returns whether a replica of a row was dropped although another one could have been dropped instead.
+    /// Returns whether a row has a [`TentativeDrop`].
     pub(super) fn has_tentative_drop(&self, row_index: usize) -> bool {
         self.tentative_drops.binary_search_by_key(&row_index, |replica| replica.row_index).is_ok()
     }
 
-    /// Restores the initial order in rows with a dropped replica that is back on its node: such a row has not changed.
+    /// Restores the initial order in each row whose tentative drop was undone, so that its preferred leader does not
+    /// change needlessly. This clears `tentative_drops`.
     pub(super) fn restore_order(&mut self) {
         for TentativeDrop { row_index, node } in core::mem::take(&mut self.tentative_drops) {
             let row = &self.rows[row_index];
             let initial_replicas = &self.initial_replicas[row.initial_range()];
             // New replicas and empty slots go last.
             let initial_position = |node: &u32| {
-                let position = initial_replicas.iter().position(|other| other == node && *node != NO_NODE);
-                position.unwrap_or(usize::MAX)
+                let last_position = initial_replicas.len();
+                if *node == NO_NODE {
+                    return last_position;
+                }
+                initial_replicas.iter().position(|other| other == node).unwrap_or(last_position)
             };
             let slots = &mut self.slots[row.slot_range()];
             if slots.contains(&node) {
@@ -364,7 +391,7 @@ impl<'a> PlacementTable<'a> {
         }
     }
 
-    /// Returns whether a node has a replica of a row now, before the plan.
+    /// Returns whether a node had a replica of a row before the plan.
     pub(super) fn had_replica(&self, row: &Row, node: u32) -> bool {
         self.initial_replicas_of(row).contains(&node)
     }
@@ -375,8 +402,7 @@ impl<'a> PlacementTable<'a> {
             if self.slots_of(row) == self.initial_replicas_of(row) {
                 return 0;
             }
-            let is_new_replica = |node: &&u32| **node != NO_NODE && !self.had_replica(row, **node);
-            self.slots_of(row).iter().filter(is_new_replica).count()
+            self.nodes_of(row).filter(|node| !self.had_replica(row, *node)).count()
         };
         self.rows.iter().map(|row| to_u64(copy_count(row))).sum()
     }
@@ -387,28 +413,34 @@ impl<'a> PlacementTable<'a> {
 
     /// Returns the partitions whose replicas or preferred leader the plan changes.
     pub(super) fn changes(&self) -> Vec<Change> {
-        let change_of = |row: &Row| {
-            let planned_nodes = || self.slots_of(row).iter().copied().filter(|node| *node != NO_NODE);
+        let mut changes = Vec::new();
+        for row in &self.rows {
             let initial_replicas = self.initial_replicas_of(row);
-            // The order of the replicas after the first one has no meaning.
-            let is_same = initial_replicas.first().copied() == planned_nodes().next()
-                && initial_replicas.len() == planned_nodes().count()
-                && planned_nodes().all(|node| initial_replicas.contains(&node));
-            (!is_same).then(|| Change {
-                partition: self.placements[row.placement_index].partition,
-                from: self.placements[row.placement_index].replicas.clone(),
-                to: planned_nodes().map(|node| self.nodes[to_usize(node)].id).collect(),
-            })
-        };
-        self.rows.iter().filter_map(change_of).collect()
+            // The order of the replicas after the preferred leader has no meaning.
+            let has_same_leader = initial_replicas.first().copied() == self.nodes_of(row).next();
+            let has_same_nodes = initial_replicas.len() == self.nodes_of(row).count()
+                && self.nodes_of(row).all(|node| initial_replicas.contains(&node));
+            if has_same_leader && has_same_nodes {
+                continue;
+            }
+            let placement = &self.placements[row.placement_index];
+            changes.push(Change {
+                partition: placement.partition,
+                from: placement.replicas.clone(),
+                to: self.nodes_of(row).map(|node| self.node(node).id).collect(),
+            });
+        }
+        changes
     }
 }
 
+/// Converts the length of a list to the `u32` index of its next item.
 fn to_index(length: usize) -> Result<u32, PlanError> {
     u32::try_from(length).map_err(|_| PlanError::TooMany)
 }
 
-/// Returns how many replicas of a partition may be in one rack: one, if there are as many racks as replicas.
+/// Returns the smallest number of replicas per rack with which all `factor` replicas of a partition find a node. It is
+/// 1 if there are as many racks as replicas, and `factor` if there are too few nodes.
 fn smallest_rack_cap(racks: &[Rack], factor: u16) -> u32 {
     let (pseudo_rack, real_racks) = racks.split_last().expect("the pseudo-rack is always there");
     let is_sufficient = |cap: &u32| {
@@ -419,17 +451,18 @@ fn smallest_rack_cap(racks: &[Rack], factor: u16) -> u32 {
     (1..cap_max).find(is_sufficient).unwrap_or(cap_max)
 }
 
+/// Validates the nodes, sorts them by ID, and groups them into racks.
 fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), PlanError> {
     let mut sorted_nodes: Vec<&PlanNode> = plan_nodes.iter().collect();
     sorted_nodes.sort_by_key(|node| node.id);
-    let rack_names: SortedMap<&str, ()> =
-        plan_nodes.iter().filter_map(|node| node.rack.as_deref()).map(|name| (name, ())).collect();
+    let rack_names: BTreeSet<&str> = plan_nodes.iter().filter_map(|node| node.rack.as_deref()).collect();
     let empty_rack = |name: &str| Rack { hash: hash::node(name), recipients: Vec::new(), node_count: 0 };
-    let mut racks: Vec<Rack> = rack_names.keys().map(|name| empty_rack(name)).collect();
+    let mut racks: Vec<Rack> = rack_names.iter().map(|name| empty_rack(name)).collect();
     let pseudo_rack = racks.len();
-    racks.push(empty_rack(""));
+    let pseudo_rack_name = "";
+    racks.push(empty_rack(pseudo_rack_name));
     let rack_by_name: SortedMap<&str, usize> =
-        rack_names.keys().enumerate().map(|(rack, name)| (*name, rack)).collect();
+        rack_names.iter().enumerate().map(|(rack, name)| (*name, rack)).collect();
     let mut nodes: Vec<NodeInfo> = Vec::with_capacity(plan_nodes.len());
     for node in sorted_nodes {
         if nodes.last().is_some_and(|node_info| node_info.id == node.id) {
@@ -443,7 +476,7 @@ fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), Pl
             racks[rack].node_count += 1;
         }
         if node.standing == PlanNodeState::Takes {
-            racks[rack].recipients.push(u32::try_from(nodes.len()).map_err(|_| PlanError::TooMany)?);
+            racks[rack].recipients.push(to_index(nodes.len())?);
         }
         nodes.push(NodeInfo {
             id: node.id,
@@ -451,7 +484,6 @@ fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), Pl
             weight: node.weight,
             rack,
             state: node.standing,
-            // No capacity means no limit.
             capacity: node.capacity.map_or(u64::MAX, u64::from),
             external_load: node.burden,
         });
@@ -459,15 +491,17 @@ fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), Pl
     Ok((nodes, racks))
 }
 
-/// Finds the number of a node by its ID.
+/// Finds the index of a node by its ID.
 struct NodeLookup {
+    /// IDs of all nodes, in ascending order.
     ids: Vec<NodeId>,
-    /// Numbers by ID, with `NO_NODE` in the gaps: one access instead of a search. It is empty if the IDs are too sparse.
+    /// Index of each node at the position of its ID, with `NO_NODE` in the gaps. If the IDs are too sparse, this list
+    /// is empty, and `ids` is searched instead.
     index_by_id: Vec<u32>,
 }
 
 impl NodeLookup {
-    /// Maximum ratio of the greatest ID to the number of nodes for which the direct table is used.
+    /// Maximum ratio of the greatest ID to the number of nodes for which `index_by_id` is built.
     const SPARSENESS_MAX: u64 = 8;
 
     fn new(nodes: &[NodeInfo]) -> NodeLookup {
@@ -489,6 +523,7 @@ impl NodeLookup {
             return u32::try_from(position).ok();
         }
         let position = usize::try_from(node.value()).ok()?;
-        self.index_by_id.get(position).copied().filter(|node_index| *node_index != NO_NODE)
+        let node_index = *self.index_by_id.get(position)?;
+        if node_index == NO_NODE { None } else { Some(node_index) }
     }
 }
