@@ -143,7 +143,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     /// Ends the node, unless it has ended. The workers close its store and drop its state machine, because both may block.
     fn finish_node(&mut self) {
         let Some((close_task, drop_job)) = self.node.finish() else { return };
-        self.workers.start_task(close_task, OperationKind::Last);
+        self.workers.start_task(close_task, OperationKind::Close);
         if let Some(drop_job) = drop_job {
             self.workers.start_job(drop_job);
         }
@@ -274,7 +274,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 }
                 Some(NodeOutput::Store(task)) => {
                     let kind = self.idle_detector.take_kind_of(&task);
-                    if matches!(kind, OperationKind::Write | OperationKind::LoneWrite) {
+                    if matches!(kind, OperationKind::Write | OperationKind::WriteWhileIdle) {
                         self.callers.on_write_started(self.cached_now);
                     }
                     self.workers.start_task(task, kind);

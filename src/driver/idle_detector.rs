@@ -1,7 +1,7 @@
 //! Predicts whether a node will be idle while its disk performs a write.
 //!
 //! That is likely if the node serves one proposal after the other, and nothing else. Its own thread can then perform the
-//! write, as an [`OperationKind::LoneWrite`], instead of handing it to the storage thread. A busy node must not do so: reads
+//! write, as an [`OperationKind::WriteWhileIdle`], instead of handing it to the storage thread. A busy node must not do so: reads
 //! would wait behind the sync, and concurrent writes would no longer be pipelined.
 
 use core::time::Duration;
@@ -67,7 +67,7 @@ impl IdleDetector {
         if let Output::Write(batch) = output {
             let is_idle = self.count_batch_and_predict_idle(now, batch);
             self.pending_write_kind =
-                Some(if is_idle { OperationKind::LoneWrite } else { OperationKind::Write });
+                Some(if is_idle { OperationKind::WriteWhileIdle } else { OperationKind::Write });
         }
     }
 

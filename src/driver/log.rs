@@ -26,8 +26,8 @@ pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Met
         Event::AddressConflict(conflict) => tracing::warn!("{conflict}"),
         Event::RecordsUnreadable { reason } => tracing::error!("{reason}"),
         Event::RecordsRepaired { partition, offsets, from } => log_repair(*partition, offsets, *from),
-        Event::SnapshotRepaired { at } => {
-            tracing::warn!("the damaged snapshot at index {at} was saved again")
+        Event::SnapshotRepaired { at: index } => {
+            tracing::warn!("the damaged snapshot at index {index} was saved again")
         }
         Event::SnapshotUnrepaired { reason } => tracing::error!("the damaged snapshot stays: {reason}"),
         Event::ManySeemGone => {
@@ -48,16 +48,16 @@ pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Met
         Event::QueryPanicked { reason } => {
             tracing::error!(?reason, "a query was rejected, because the state machine panicked on it")
         }
-        Event::StateUnreadable { at, reason } => tracing::error!(
-            "the state machine cannot decode its own state at index {at}, so the log is not compacted; fix `save` and \
+        Event::StateUnreadable { at: index, reason } => tracing::error!(
+            "the state machine cannot decode its own state at index {index}, so the log is not compacted; fix `save` and \
              `load`: {reason}"
         ),
-        Event::StateNearLimit { bytes, limit } => tracing::warn!(
-            "the state has {bytes} bytes, and above {limit} no node can catch up from a snapshot; raise \
+        Event::StateNearLimit { bytes, limit: bytes_max } => tracing::warn!(
+            "the state has {bytes} bytes, and above {bytes_max} no node can catch up from a snapshot; raise \
              `limits.snapshot_state_bytes_max` on all nodes, or delete data"
         ),
-        Event::SnapshotTooLarge { bytes, limit } => {
-            tracing::error!("{}", NotReady::SnapshotTooLarge { bytes: *bytes, limit: *limit });
+        Event::SnapshotTooLarge { bytes, limit: bytes_max } => {
+            tracing::error!("{}", NotReady::SnapshotTooLarge { bytes: *bytes, limit: *bytes_max });
         }
         Event::StateMachineBusy { applied, duration } => tracing::warn!(
             "the state machine has been in one call for {} s, after index {applied}; commands and queries wait for it",
@@ -76,11 +76,11 @@ pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Met
         Event::ReaderDropped { reader } => tracing::warn!(
             "{reader} was ended, because too much was written meanwhile; check its speed and the free disk space"
         ),
-        Event::DatabaseAdopted { rows, snapshot } => tracing::warn!(
-            "this node was catching up to index {snapshot}, and continues with its database at index {rows}; later changes \
+        Event::DatabaseAdopted { rows: database_index, snapshot: snapshot_index } => tracing::warn!(
+            "this node was catching up to index {snapshot_index}, and continues with its database at index {database_index}; later changes \
              of the database are lost"
         ),
-        Event::Resigning { to, unfitness } => log_resignation(*to, *unfitness),
+        Event::Resigning { to, unfitness: ineligibility } => log_resignation(*to, *ineligibility),
         Event::MessageDenied { from } => audit.log_dropped_message(*from),
         Event::Problem(problem) => tracing::warn!("{problem}"),
         Event::ProblemEnded(problem) => tracing::info!("resolved: {problem}"),
@@ -89,7 +89,7 @@ pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Met
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");
         }
-        Event::Metadata { deltas, .. } => log_changes(deltas, metadata),
+        Event::Metadata { deltas, .. } => log_deltas(deltas, metadata),
         Event::Formed { voters } => tracing::info!(voters = ?node_ids(voters), "the cluster has formed"),
         Event::TakenIn => tracing::info!("this node has joined the cluster"),
         Event::Standing(soft_state) => log_leader(soft_state),
@@ -116,10 +116,10 @@ fn node_ids<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<u64> {
     nodes.into_iter().map(|node| node.value()).collect()
 }
 
-fn log_resignation(to: NodeId, unfitness: Option<Unfitness>) {
-    match unfitness {
-        Some(unfitness) => {
-            tracing::warn!("this leader transfers its leadership to node {to}, because {unfitness}")
+fn log_resignation(to: NodeId, ineligibility: Option<Unfitness>) {
+    match ineligibility {
+        Some(ineligibility) => {
+            tracing::warn!("this leader transfers its leadership to node {to}, because {ineligibility}")
         }
         None => {
             tracing::info!("this leader transfers its leadership to node {to}, which has a higher priority")
@@ -127,9 +127,9 @@ fn log_resignation(to: NodeId, unfitness: Option<Unfitness>) {
     }
 }
 
-fn log_changes(deltas: &[Delta], metadata: &Metadata) {
-    for change in deltas {
-        log_delta(*change, metadata);
+fn log_deltas(deltas: &[Delta], metadata: &Metadata) {
+    for delta in deltas {
+        log_delta(*delta, metadata);
     }
 }
 
@@ -149,9 +149,9 @@ fn log_delta(delta: Delta, metadata: &Metadata) {
     let partition = id.number;
     if matches!(delta, Delta::MayHaveLost(_)) {
         tracing::warn!(topic, partition, "the new leader may lack acknowledged records");
-    } else if let Some(record) = metadata.partition(id) {
-        let leader = record.leader.map(NodeId::value);
-        let epoch = record.leader_epoch.value();
-        tracing::debug!(topic, partition, leader, epoch, in_sync = ?record.in_sync, "a partition has changed");
+    } else if let Some(state) = metadata.partition(id) {
+        let leader = state.leader.map(NodeId::value);
+        let epoch = state.leader_epoch.value();
+        tracing::debug!(topic, partition, leader, epoch, in_sync = ?state.in_sync, "a partition has changed");
     }
 }

@@ -102,7 +102,7 @@ pub struct Meter {
     /// Time of the first update. It has no meaning before that.
     started_at: Instant,
     /// Whether the node had halted or left at the last update.
-    had_ended: bool,
+    had_stopped: bool,
     /// Whether the node ran SWIM at the last update, and so has gauges of members.
     has_gossip: bool,
     /// Whether a leader has asked this node to take over, and that election is not decided yet.
@@ -116,7 +116,7 @@ impl Default for Meter {
         Meter {
             next_update_at: None,
             started_at: Instant::ORIGIN,
-            had_ended: false,
+            had_stopped: false,
             has_gossip: false,
             is_transfer_target: false,
             previous_totals: [0; TOTALS_MAX],
@@ -154,9 +154,9 @@ impl<S: StateMachine> Observer<S> for Meter {
     }
 
     fn settled(&mut self, now: Instant, node: &Node<S>) {
-        let has_ended = node.halted().is_some() || node.has_left();
+        let has_stopped = node.halted().is_some() || node.has_left();
         let is_update_due = self.next_update_at.is_none_or(|next_update_at| next_update_at <= now);
-        if is_update_due || has_ended != self.had_ended {
+        if is_update_due || has_stopped != self.had_stopped {
             let is_first_update = self.next_update_at.is_none();
             if is_first_update {
                 self.started_at = now;
@@ -164,9 +164,9 @@ impl<S: StateMachine> Observer<S> for Meter {
             }
             gauge!("rivven_uptime_seconds").set(now.saturating_since(self.started_at).as_secs_f64());
             self.next_update_at = Some(now + UPDATE_INTERVAL);
-            self.had_ended = has_ended;
+            self.had_stopped = has_stopped;
             self.has_gossip = node.gossip().is_some();
-            export(node, &mut CounterExporter { previous_totals: self.previous_totals.iter_mut() });
+            export_node(node, &mut CounterExporter { previous_totals: self.previous_totals.iter_mut() });
         }
     }
 
@@ -221,11 +221,11 @@ fn export_zero_counters() {
     counter!("rivven_resignations_total").increment(0);
 }
 
-fn export<S: StateMachine>(node: &Node<S>, counters: &mut CounterExporter<'_>) {
+fn export_node<S: StateMachine>(node: &Node<S>, counters: &mut CounterExporter<'_>) {
     let status = node.status();
-    export_raft(&status);
-    export_counters(&status, counters);
-    export_machine(&node.machine_status(), node.sessions());
+    export_status(&status);
+    export_node_stats(&status, counters);
+    export_state_machine(&node.machine_status(), node.sessions());
     export_log(node.log_bytes(), node.accepts_only_deletions());
     export_health(&node.health(), counters);
     export_metadata(node.metadata());
@@ -238,9 +238,9 @@ fn export<S: StateMachine>(node: &Node<S>, counters: &mut CounterExporter<'_>) {
     }
 }
 
-fn export_machine(machine: &MachineStatus, session_count: usize) {
-    gauge!("rivven_diverged").set(flag_as_f64(machine.difference.is_some()));
-    gauge!("rivven_address_conflicts").set(count_as_f64(machine.address_conflicts.len()));
+fn export_state_machine(status: &MachineStatus, session_count: usize) {
+    gauge!("rivven_diverged").set(flag_as_f64(status.difference.is_some()));
+    gauge!("rivven_address_conflicts").set(count_as_f64(status.address_conflicts.len()));
     gauge!("rivven_sessions").set(count_as_f64(session_count));
 }
 
@@ -255,11 +255,11 @@ fn export_health(health: &Health, counters: &mut CounterExporter<'_>) {
         let count = health.problems.iter().filter(|problem| problem.kind() == *kind).count();
         gauge!("rivven_problems", "kind" => *kind).set(count_as_f64(count));
     }
-    let is_independent = |problem: &Problem| {
+    let is_independent_cluster = |problem: &Problem| {
         let Problem::OtherCluster { lineage: Some(other_lineage), .. } = problem else { return false };
         health.lineage.as_ref().is_some_and(|local_lineage| other_lineage.is_independent_of(local_lineage))
     };
-    gauge!("rivven_independent_cluster").set(flag_as_f64(health.problems.iter().any(is_independent)));
+    gauge!("rivven_independent_cluster").set(flag_as_f64(health.problems.iter().any(is_independent_cluster)));
     gauge!("rivven_write_seconds").set(health.write_time.as_secs_f64());
     gauge!("rivven_state_unreadable").set(flag_as_f64(health.unreadable_state.is_some()));
     gauge!("rivven_apply_lag_seconds").set(health.apply_lag.as_secs_f64());
@@ -273,11 +273,11 @@ fn export_health(health: &Health, counters: &mut CounterExporter<'_>) {
     gauge!("rivven_scrub_remaining_bytes").set(u64_as_f64(health.integrity.remaining_bytes));
     gauge!("rivven_damaged_batches").set(u64_as_f64(health.integrity.damaged_batches));
     counters.export(&counter!("rivven_repaired_batches_total"), health.integrity.repaired_batches);
-    let usage = health.database.unwrap_or_default();
-    gauge!("rivven_database_free_bytes").set(u64_as_f64(usage.free_bytes.unwrap_or_default()));
-    gauge!("rivven_database_journal_bytes").set(u64_as_f64(usage.journal_bytes));
-    gauge!("rivven_database_retained_bytes").set(u64_as_f64(usage.retained_bytes));
-    counters.export(&counter!("rivven_database_readers_dropped_total"), usage.dropped_readers);
+    let database_usage = health.database.unwrap_or_default();
+    gauge!("rivven_database_free_bytes").set(u64_as_f64(database_usage.free_bytes.unwrap_or_default()));
+    gauge!("rivven_database_journal_bytes").set(u64_as_f64(database_usage.journal_bytes));
+    gauge!("rivven_database_retained_bytes").set(u64_as_f64(database_usage.retained_bytes));
+    counters.export(&counter!("rivven_database_readers_dropped_total"), database_usage.dropped_readers);
 }
 
 fn export_metadata(metadata: &Metadata) {
@@ -286,7 +286,7 @@ fn export_metadata(metadata: &Metadata) {
     gauge!("rivven_partitions_leaderless").set(count_as_f64(metadata.leaderless_count()));
 }
 
-fn export_raft(status: &Status) {
+fn export_status(status: &Status) {
     let (up_links, down_links): (Vec<_>, Vec<_>) =
         status.peers.iter().partition(|peer| matches!(peer.state, LinkState::Up { .. }));
     gauge!("rivven_links", "state" => "up").set(count_as_f64(up_links.len()));
@@ -306,7 +306,7 @@ fn export_raft(status: &Status) {
     gauge!("rivven_learners").set(count_as_f64(raft.learners.len()));
 }
 
-fn export_counters(status: &Status, counters: &mut CounterExporter<'_>) {
+fn export_node_stats(status: &Status, counters: &mut CounterExporter<'_>) {
     let stats = &status.stats;
     counters.export(&counter!("rivven_elections_won_total"), stats.elections_won);
     counters.export(&counter!("rivven_commands_appended_total"), stats.appended);
@@ -370,7 +370,7 @@ fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
     let led_replicas = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
     let mut leading_count = 0;
     let mut under_replicated_count = 0;
-    let mut below_min_count = 0;
+    let mut below_min_in_sync_count = 0;
     let racks = Racks::of(metadata);
     for (id, view) in led_replicas.map(|(id, replica)| (id, replica.view())) {
         let replication_factor = metadata.topic(id.topic).map_or(0, |topic| topic.spec.replicas);
@@ -380,13 +380,13 @@ fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
             under_replicated_count += 1;
         }
         if in_sync_count < view.min_in_sync {
-            below_min_count += 1;
+            below_min_in_sync_count += 1;
         }
     }
     gauge!("rivven_replicas").set(count_as_f64(replicas.iter().count()));
     gauge!("rivven_replicas_leading").set(count_as_f64(leading_count));
     gauge!("rivven_partitions_under_replicated").set(count_as_f64(under_replicated_count));
-    gauge!("rivven_partitions_below_min_in_sync").set(count_as_f64(below_min_count));
+    gauge!("rivven_partitions_below_min_in_sync").set(count_as_f64(below_min_in_sync_count));
 }
 
 /// Converts a condition for a gauge.

@@ -18,14 +18,14 @@ pub(crate) trait ObservedNode {
     fn drain_timings(&mut self, report: &mut dyn FnMut(RequestTiming));
     fn handle(&mut self, now: Instant, input: NodeInput, idle_detector: &mut IdleDetector);
     fn handle_timeout(&mut self, now: Instant);
-    fn poll(&mut self, observed_at: Instant, idle_detector: &mut IdleDetector) -> Option<NodeOutput>;
+    fn poll(&mut self, now: Instant, idle_detector: &mut IdleDetector) -> Option<NodeOutput>;
     #[cfg(feature = "quic-base")]
     fn detach_maintenance(&mut self) -> crate::node::StoreMaintenance;
     /// Ends the node, unless it has ended. Only `observe_stop` may follow.
     fn finish(&mut self) -> Option<(StoreTask, Option<NodeJob>)>;
     fn log(&self, event: &Event, audit: &AuditLog);
     fn observe_settled(&mut self, now: Instant);
-    fn observe_panic(&mut self, now: Instant, text: &str);
+    fn observe_panic(&mut self, now: Instant, message: &str);
     fn observe_stop(&mut self);
 }
 
@@ -92,11 +92,11 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         node.handle_timeout(now);
     }
 
-    fn poll(&mut self, observed_at: Instant, idle_detector: &mut IdleDetector) -> Option<NodeOutput> {
+    fn poll(&mut self, now: Instant, idle_detector: &mut IdleDetector) -> Option<NodeOutput> {
         let (node, observer) = self.node_and_observer();
         node.poll_observed(|output| {
-            observer.output(observed_at, output);
-            idle_detector.on_output(observed_at, output);
+            observer.output(now, output);
+            idle_detector.on_output(now, output);
         })
     }
 
@@ -118,9 +118,9 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         observer.settled(now, node);
     }
 
-    fn observe_panic(&mut self, now: Instant, text: &str) {
+    fn observe_panic(&mut self, now: Instant, message: &str) {
         let (node, observer) = self.node_and_observer();
-        observer.panicked(now, text, node);
+        observer.panicked(now, message, node);
     }
 
     fn observe_stop(&mut self) {

@@ -17,7 +17,7 @@ pub trait Observer<S> {
     /// Called after the driver has drained the node's outputs.
     fn settled(&mut self, _now: Instant, _node: &Node<S>) {}
     /// Called after the node has panicked, with the panic message. The node receives no further inputs.
-    fn panicked(&mut self, _now: Instant, _text: &str, _node: &Node<S>) {}
+    fn panicked(&mut self, _now: Instant, _message: &str, _node: &Node<S>) {}
     /// Called last, however the driver has ended.
     fn stopped(&mut self) {}
 }
@@ -42,9 +42,9 @@ impl<S, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.0.settled(now, node);
         self.1.settled(now, node);
     }
-    fn panicked(&mut self, now: Instant, text: &str, node: &Node<S>) {
-        self.0.panicked(now, text, node);
-        self.1.panicked(now, text, node);
+    fn panicked(&mut self, now: Instant, message: &str, node: &Node<S>) {
+        self.0.panicked(now, message, node);
+        self.1.panicked(now, message, node);
     }
     fn stopped(&mut self) {
         self.0.stopped();
@@ -74,9 +74,9 @@ impl<S, A: Observer<S>> Observer<S> for Option<A> {
             observer.settled(now, node);
         }
     }
-    fn panicked(&mut self, now: Instant, text: &str, node: &Node<S>) {
+    fn panicked(&mut self, now: Instant, message: &str, node: &Node<S>) {
         if let Some(observer) = self {
-            observer.panicked(now, text, node);
+            observer.panicked(now, message, node);
         }
     }
     fn stopped(&mut self) {

@@ -30,7 +30,7 @@ struct Queue {
 #[derive(Default)]
 struct Shared {
     queue: Mutex<Queue>,
-    changed: Condvar,
+    wakeup: Condvar,
 }
 
 /// A pool of threads. They end when it is dropped.
@@ -54,14 +54,14 @@ impl Pool {
     /// Runs a job on an idle thread, or on a new one. If that cannot be started, the job waits for a thread.
     ///
     /// The job finds the current runtime and span there. It must not panic.
-    pub(super) fn run(&self, job: impl FnOnce() + Send + 'static) {
+    pub(super) fn spawn(&self, job: impl FnOnce() + Send + 'static) {
         let job = Box::new(with_current_context(job));
         let mut queue = lock(&self.shared.queue);
         queue.jobs.push_back(job);
         let has_idle_thread = queue.idle_thread_count >= queue.jobs.len();
         drop(queue);
         if has_idle_thread {
-            self.shared.changed.notify_one();
+            self.shared.wakeup.notify_one();
         } else if let Err(error) = self.add_thread(IDLE_TIMEOUT) {
             tracing::warn!(%error, "cannot start a thread, so a background job waits; raise the limit (`ulimit -u`)");
         }
@@ -94,7 +94,7 @@ fn next_job(shared: &Shared, idle_timeout: Duration) -> Option<Job> {
     let mut queue = lock(&shared.queue);
     queue.idle_thread_count += 1;
     let wait_result = shared
-        .changed
+        .wakeup
         .wait_timeout_while(queue, idle_timeout, |queue| queue.jobs.is_empty() && !queue.is_closed);
     let (mut queue, _) = unpoisoned(wait_result);
     queue.idle_thread_count -= 1;
@@ -104,6 +104,6 @@ fn next_job(shared: &Shared, idle_timeout: Duration) -> Option<Job> {
 impl Drop for Pool {
     fn drop(&mut self) {
         lock(&self.shared.queue).is_closed = true;
-        self.shared.changed.notify_all();
+        self.shared.wakeup.notify_all();
     }
 }

@@ -20,9 +20,9 @@ use crate::flight::{Key, Payloads, Reason, Ring, Tape};
 use crate::node::{Caller, Event, Halt, Input, Node, Output, Request, StateMachineFailure};
 
 /// Maximum number of recordings in a directory. The oldest ones are removed.
-const FILES_MAX: usize = 8;
+const RECORDINGS_MAX: usize = 8;
 /// Minimum time between two recordings that are written because of an alarm.
-const ALARM_INTERVAL: Duration = Duration::from_secs(600);
+const ALARM_RECORDING_INTERVAL: Duration = Duration::from_secs(600);
 /// File name extension of recordings.
 const EXTENSION: &str = ".flight";
 
@@ -83,7 +83,7 @@ type RecordingSender = oneshot::Sender<Result<Written, RecorderError>>;
 #[derive(Clone)]
 pub struct Trigger {
     requests: Arc<RecordingRequests>,
-    node: Handle,
+    handle: Handle,
 }
 
 #[derive(Default)]
@@ -118,7 +118,7 @@ impl Trigger {
             self.requests.lock_waiters().clear();
         }
         // Any request wakes the driver: an idle one would not check for requested recordings.
-        let _ = self.node.request(Caller::Operator, Request::Status).await;
+        let _ = self.handle.request(Caller::Operator, Request::Status).await;
         receiver.await.unwrap_or(Err(RecorderError::Nothing))
     }
 }
@@ -137,20 +137,20 @@ pub struct Recorder {
 impl Recorder {
     /// Creates a recorder, and the trigger that requests recordings from it.
     ///
-    /// Payloads are hashed with `key`, which must be unpredictable. A recording with hashed payloads never contains the
+    /// Payloads are hashed with `hash_key`, which must be unpredictable. A recording with hashed payloads never contains the
     /// key.
     #[must_use]
-    pub fn new(settings: Settings, node: Handle, key: Key) -> (Recorder, Trigger) {
+    pub fn new(settings: Settings, handle: Handle, hash_key: Key) -> (Recorder, Trigger) {
         let requests = Arc::<RecordingRequests>::default();
-        let trigger = Trigger { requests: Arc::clone(&requests), node };
-        let ring = Ring::new(settings.bytes, settings.payloads, key);
+        let trigger = Trigger { requests: Arc::clone(&requests), handle };
+        let ring = Ring::new(settings.bytes, settings.payloads, hash_key);
         (Recorder { ring, settings, requests, pending_alarm: None, last_recorded_alarm_at: None }, trigger)
     }
 
     fn on_alarm(&mut self, now: Instant, description: String) {
         if self
             .last_recorded_alarm_at
-            .is_none_or(|recorded_at| now.saturating_since(recorded_at) >= ALARM_INTERVAL)
+            .is_none_or(|recorded_at| now.saturating_since(recorded_at) >= ALARM_RECORDING_INTERVAL)
         {
             self.pending_alarm = Some(description);
             self.last_recorded_alarm_at = Some(now);
@@ -181,7 +181,7 @@ impl Recorder {
         let tape = self.ring.take(reason);
         let write_and_reply = move || {
             let result = match tape {
-                Some(tape) => write(&settings, tape),
+                Some(tape) => save_and_log(&settings, tape),
                 None => Err(RecorderError::Nothing),
             };
             requests.is_writing.store(false, Ordering::Release);
@@ -206,7 +206,7 @@ impl Recorder {
     /// Writes the recorded steps to a file at once, because the node has stopped and may be in any state.
     fn write_final_recording(&mut self, reason: Reason) {
         if let Some(tape) = self.ring.take(reason) {
-            let _ = write(&self.settings, tape);
+            let _ = save_and_log(&self.settings, tape);
         }
     }
 }
@@ -247,12 +247,13 @@ impl<S: StateMachine> Observer<S> for Recorder {
         }
     }
 
-    fn panicked(&mut self, _now: Instant, text: &str, node: &Node<S>) {
+    fn panicked(&mut self, _now: Instant, message: &str, node: &Node<S>) {
         // This records the results that the state machine returned before the panic.
         self.ring.said(node);
-        let is_text_included = !node.is_in_state_machine() || self.settings.payloads == Payloads::Whole;
-        let text = if is_text_included { text } else { "in its state machine, whose message is omitted" };
-        self.write_final_recording(Reason::Panicked(text.to_owned()));
+        let may_include_message = !node.is_in_state_machine() || self.settings.payloads == Payloads::Whole;
+        let message =
+            if may_include_message { message } else { "in its state machine, whose message is omitted" };
+        self.write_final_recording(Reason::Panicked(message.to_owned()));
     }
 }
 
@@ -268,7 +269,7 @@ fn describe_halt(mut halt: Halt, payloads: Payloads) -> String {
 }
 
 /// Writes the recorded steps to a file, and logs the result.
-fn write(settings: &Settings, tape: Tape) -> Result<Written, RecorderError> {
+fn save_and_log(settings: &Settings, tape: Tape) -> Result<Written, RecorderError> {
     let reason = tape.reason().to_string();
     match save(&settings.folder, tape) {
         Ok(written) => {
@@ -299,7 +300,7 @@ fn save(directory: &Path, tape: Tape) -> io::Result<Written> {
     let name = format!("node{}-{:013}{EXTENSION}", tape.node(), since_epoch.as_millis());
     let path = directory.join(&name);
     let partial_path = directory.join(format!("{name}.partial"));
-    let write = || {
+    let write_file = || {
         let open_result =
             fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial_path);
         let mut file = open_result?;
@@ -311,7 +312,7 @@ fn save(directory: &Path, tape: Tape) -> io::Result<Written> {
         fs::rename(&partial_path, &path)?;
         Ok((chunks.steps(), file.metadata()?.len()))
     };
-    let (steps, bytes) = write().inspect_err(|_: &io::Error| {
+    let (steps, bytes) = write_file().inspect_err(|_: &io::Error| {
         // A partial recording is useless, and takes space that may be scarce.
         let _ = fs::remove_file(&partial_path);
     })?;
@@ -324,7 +325,7 @@ fn save(directory: &Path, tape: Tape) -> io::Result<Written> {
         let timestamp = recording.to_string_lossy().rsplit('-').next().map(str::to_owned);
         (is_new, timestamp)
     });
-    let surplus_count = recordings.len().saturating_sub(FILES_MAX);
+    let surplus_count = recordings.len().saturating_sub(RECORDINGS_MAX);
     recordings.into_iter().take(surplus_count).try_for_each(fs::remove_file)?;
     Ok(Written { path, steps, bytes })
 }
@@ -452,7 +453,7 @@ mod tests {
         let (recorder, trigger, _) = record(&Cluster::form(vec![Panics::InApply]), Payloads::Hashed);
         drop(recorder);
         assert_eq!(
-            tokio::time::timeout(ALARM_INTERVAL, trigger.write()).await,
+            tokio::time::timeout(ALARM_RECORDING_INTERVAL, trigger.write()).await,
             Ok(Err(RecorderError::Nothing))
         );
     }
@@ -464,7 +465,7 @@ mod tests {
             let path = |number: u64| {
                 folder.path().join(format!("node{}-{:013}{EXTENSION}", 9 + number, first + number))
             };
-            let earlier: Vec<_> = (0..).take(FILES_MAX).map(path).collect();
+            let earlier: Vec<_> = (0..).take(RECORDINGS_MAX).map(path).collect();
             for path in &earlier {
                 fs::write(path, "").unwrap();
             }

@@ -91,27 +91,27 @@ pub fn run_dedicated<T: Send + 'static>(future: impl Future<Output = T> + Send +
             "run_dedicated was called inside a tokio runtime; call it from `main` or from a new thread",
         ));
     }
-    let (sender, output) = mpsc::channel();
-    run(Box::pin(async move { drop(sender.send(future.await)) }))?;
-    output.try_recv().map_err(io::Error::other)
+    let (sender, output_receiver) = mpsc::channel();
+    run_to_completion(Box::pin(async move { drop(sender.send(future.await)) }))?;
+    output_receiver.try_recv().map_err(io::Error::other)
 }
 
 /// Lets the current thread do `work` after the tasks that are ready. Returns whether it will: only the primary thread may
 /// block, and only for one piece of work at a time.
-pub(super) fn defer(work: BlockingWork) -> bool {
+pub(super) fn try_defer(work: BlockingWork) -> bool {
     let Some(primary_waker) = PRIMARY_WAKER.take() else { return false };
     DEFERRED_WORK.set(Some(work));
     primary_waker.wake();
     true
 }
 
-fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
+fn run_to_completion(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     let runtime =
         Arc::new(Builder::new_current_thread().event_interval(EVENT_INTERVAL).enable_all().build()?);
     let coordinator = Arc::new(ThreadCoordinator::default());
     let task = runtime.spawn(future);
     let shared = Arc::clone(&coordinator);
-    let (sender, task_result) = mpsc::channel();
+    let (sender, result_receiver) = mpsc::channel();
     runtime.spawn(async move {
         let _ = sender.send(task.await);
         shared.finish();
@@ -129,7 +129,7 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     if let Some(runtime) = Arc::into_inner(runtime) {
         runtime.shutdown_background();
     }
-    match task_result.try_recv() {
+    match result_receiver.try_recv() {
         Ok(Err(error)) if error.is_panic() => panic::resume_unwind(error.into_panic()),
         Ok(_) | Err(_) => Ok(()),
     }
@@ -140,7 +140,7 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
 struct ThreadCoordinator {
     state: Mutex<State>,
     /// Wakes the standby thread.
-    changed: Condvar,
+    standby_wakeup: Condvar,
 }
 
 #[derive(Default)]
@@ -148,7 +148,7 @@ struct State {
     /// Whether the primary thread is outside of the runtime.
     is_primary_blocked: bool,
     /// Time at which the primary thread last left the runtime. `None` while the standby thread sleeps without a timeout.
-    blocked_since: Option<Instant>,
+    last_blocked_at: Option<Instant>,
     /// Whether the future has completed.
     is_finished: bool,
     /// Makes the standby thread leave the runtime.
@@ -176,11 +176,11 @@ impl ThreadCoordinator {
                     return Poll::Pending;
                 };
                 state.is_primary_blocked = true;
-                let is_standby_asleep = state.blocked_since.is_none();
-                state.blocked_since = Some(Instant::now());
+                let is_standby_asleep = state.last_blocked_at.is_none();
+                state.last_blocked_at = Some(Instant::now());
                 if is_standby_asleep {
                     drop(state);
-                    self.changed.notify_one();
+                    self.standby_wakeup.notify_one();
                 }
                 Poll::Ready(Some(work))
             }));
@@ -212,15 +212,17 @@ impl ThreadCoordinator {
         let mut state = lock(&self.state);
         while !state.is_finished {
             let remaining_delay = state
-                .blocked_since
-                .and_then(|blocked_since| TAKEOVER_DELAY.checked_sub(blocked_since.elapsed()));
+                .last_blocked_at
+                .and_then(|last_blocked_at| TAKEOVER_DELAY.checked_sub(last_blocked_at.elapsed()));
             state = match remaining_delay {
-                Some(remaining_delay) => unpoisoned(self.changed.wait_timeout(state, remaining_delay)).0,
+                Some(remaining_delay) => {
+                    unpoisoned(self.standby_wakeup.wait_timeout(state, remaining_delay)).0
+                }
                 None if state.is_primary_blocked => return true,
                 // The primary thread has not blocked recently, so this one sleeps until it does.
                 None => {
-                    state.blocked_since = None;
-                    unpoisoned(self.changed.wait(state))
+                    state.last_blocked_at = None;
+                    unpoisoned(self.standby_wakeup.wait(state))
                 }
             };
         }
@@ -233,7 +235,7 @@ impl ThreadCoordinator {
         for waker in state.standby_waker.take().into_iter().chain(state.primary_waker.take()) {
             waker.wake();
         }
-        self.changed.notify_one();
+        self.standby_wakeup.notify_one();
     }
 }
 
@@ -251,7 +253,7 @@ mod tests {
         let (release, released) = mpsc::channel();
         let (begins, has_begun) = oneshot::channel();
         let (reports, reported) = oneshot::channel();
-        assert!(defer(Box::new(move || {
+        assert!(try_defer(Box::new(move || {
             begins.send(()).unwrap();
             released.recv().unwrap_err();
             Box::new(move || _ = reports.send(()))
@@ -267,7 +269,7 @@ mod tests {
             for _ in 0..3 {
                 let (release, reported) = hang().await;
                 assert_eq!(thread::current().id(), standby);
-                assert!(!defer(Box::new(|| unreachable!("the last thread must not block"))));
+                assert!(!try_defer(Box::new(|| unreachable!("the last thread must not block"))));
                 drop(release);
                 reported.await.unwrap();
             }
@@ -289,7 +291,7 @@ mod tests {
 
     #[tokio::test]
     async fn other_runtimes_are_never_blocked() {
-        assert!(!defer(Box::new(|| unreachable!("no thread stands by"))));
+        assert!(!try_defer(Box::new(|| unreachable!("no thread stands by"))));
         assert!(run_dedicated(async {}).unwrap_err().to_string().contains("inside a tokio runtime"));
     }
 }

@@ -12,8 +12,8 @@ use crate::storage::Storage;
 /// One thread for the store, one for the state machine, and a pool for the other jobs.
 pub(crate) struct ThreadWorkers {
     threads: Threads<StoreTask>,
-    outbox: mpsc::UnboundedSender<NodeInput>,
-    results: mpsc::UnboundedReceiver<NodeInput>,
+    result_sender: mpsc::UnboundedSender<NodeInput>,
+    result_receiver: mpsc::UnboundedReceiver<NodeInput>,
 }
 
 impl Operation for StoreTask {
@@ -29,16 +29,20 @@ impl ThreadWorkers {
         storage: Box<dyn Storage>,
         node: &mut dyn ObservedNode,
     ) -> std::io::Result<ThreadWorkers> {
-        let (outbox, results) = mpsc::unbounded_channel();
+        let (result_sender, result_receiver) = mpsc::unbounded_channel();
         let maintenance = node.detach_maintenance();
-        let failure_outbox = outbox.clone();
-        let step = Box::new(move |storage: &mut dyn Storage| {
+        let failure_sender = result_sender.clone();
+        let maintenance_step = Box::new(move |storage: &mut dyn Storage| {
             maintenance.step(storage).unwrap_or_else(|failure| {
-                let _ = failure_outbox.send(*failure);
+                let _ = failure_sender.send(*failure);
                 false
             })
         });
-        Ok(ThreadWorkers { threads: Threads::start(storage, outbox.clone(), step)?, outbox, results })
+        Ok(ThreadWorkers {
+            threads: Threads::start(storage, result_sender.clone(), maintenance_step)?,
+            result_sender,
+            result_receiver,
+        })
     }
 }
 
@@ -48,14 +52,14 @@ impl Workers for ThreadWorkers {
     }
 
     fn start_job(&mut self, job: NodeJob) {
-        let outbox = self.outbox.clone();
-        self.threads.run(job.uses_state_machine(), move |should_continue| {
-            drop(outbox.send(job.run_while(should_continue)))
+        let result_sender = self.result_sender.clone();
+        self.threads.start_job(job.uses_state_machine(), move |should_continue| {
+            drop(result_sender.send(job.run_while(should_continue)))
         });
     }
 
     async fn next_result(&mut self) -> NodeInput {
-        self.results.recv().await.expect("the workers have a sender")
+        self.result_receiver.recv().await.expect("the workers have a sender")
     }
 
     async fn close(&mut self) {

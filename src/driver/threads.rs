@@ -11,13 +11,13 @@ use crate::storage::Storage;
 /// The storage thread, whose operations are of type `T`, and the threads for jobs.
 pub(super) struct Threads<T: Operation> {
     /// `None` once closed, like the pool.
-    store: Option<RunningStore<T>>,
+    storage_thread: Option<RunningStorageThread<T>>,
     /// Thread of the state machine, from its first job on.
     executor: Option<ExecutorThread>,
     pool: Option<Pool>,
 }
 
-struct RunningStore<T: Operation> {
+struct RunningStorageThread<T: Operation> {
     thread: StorageThread<T>,
     /// Closes when the thread has dropped the store.
     exit_receiver: oneshot::Receiver<()>,
@@ -26,22 +26,26 @@ struct RunningStore<T: Operation> {
 impl<T: Operation> Threads<T> {
     pub(super) fn start(
         storage: Box<dyn Storage>,
-        outbox: mpsc::UnboundedSender<T::Output>,
+        result_sender: mpsc::UnboundedSender<T::Output>,
         maintenance: Maintenance,
     ) -> std::io::Result<Threads<T>> {
         let pool = Some(Pool::start()?);
-        let (thread, exit_receiver) = StorageThread::start(storage, outbox, maintenance)?;
-        Ok(Threads { store: Some(RunningStore { thread, exit_receiver }), executor: None, pool })
+        let (thread, exit_receiver) = StorageThread::start(storage, result_sender, maintenance)?;
+        Ok(Threads {
+            storage_thread: Some(RunningStorageThread { thread, exit_receiver }),
+            executor: None,
+            pool,
+        })
     }
 
     pub(super) fn submit(&self, kind: OperationKind, operation: T) {
-        if let Some(store) = &self.store {
-            store.thread.send(kind, operation);
+        if let Some(storage_thread) = &self.storage_thread {
+            storage_thread.thread.submit(kind, operation);
         }
     }
 
     /// Starts a job. It may end early if its argument returns `false`.
-    pub(super) fn run(
+    pub(super) fn start_job(
         &mut self,
         uses_state_machine: bool,
         job: impl FnOnce(&mut dyn FnMut() -> bool) + Send + 'static,
@@ -56,18 +60,18 @@ impl<T: Operation> Threads<T> {
             }
         }
         // A job in the pool delays no other one, so it may always continue.
-        pool.run(move || job(&mut || true));
+        pool.spawn(move || job(&mut || true));
     }
 
     /// Waits for the operations of the store, and then for the jobs, which may have the state machine or a view of its database.
     pub(super) async fn close(&mut self) {
-        if let Some(RunningStore { thread, exit_receiver }) = self.store.take() {
+        if let Some(RunningStorageThread { thread, exit_receiver }) = self.storage_thread.take() {
             drop(thread);
             let _ = exit_receiver.await;
         }
         let executor = self.executor.take();
         let pool = self.pool.take();
-        let stopped = async {
+        let stop_job_threads = async {
             if let Some(executor) = executor {
                 executor.stop().await;
             }
@@ -75,7 +79,7 @@ impl<T: Operation> Threads<T> {
                 pool.stop().await;
             }
         };
-        if timeout(STOP_TIMEOUT, stopped).await.is_err() {
+        if timeout(STOP_TIMEOUT, stop_job_threads).await.is_err() {
             tracing::warn!("the node stops while its state machine is still in a call");
         }
     }

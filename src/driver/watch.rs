@@ -79,7 +79,7 @@ pub fn watched() -> (Watcher, Watched) {
 }
 
 impl Leadership {
-    fn of<S: StateMachine>(node: &Node<S>) -> Leadership {
+    fn from_node<S: StateMachine>(node: &Node<S>) -> Leadership {
         let Some(SoftState { role, term, leader }) = node.standing() else { return Leadership::default() };
         let is_established_leader =
             role == Role::Leader && node.halted().is_none() && node.has_committed_in_its_term();
@@ -89,7 +89,7 @@ impl Leadership {
 
 impl<S: StateMachine> Observer<S> for Watcher {
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
-        let leadership = Leadership::of(node);
+        let leadership = Leadership::from_node(node);
         self.leadership.send_if_modified(|current| {
             let has_changed = *current != leadership;
             *current = leadership;
@@ -105,8 +105,8 @@ impl<S: StateMachine> Observer<S> for Watcher {
     }
 
     fn output(&mut self, _now: Instant, output: &Output) {
-        if let Output::Event(Event::Metadata { at, .. }) = output {
-            self.metadata.send_replace(*at);
+        if let Output::Event(Event::Metadata { at: index, .. }) = output {
+            self.metadata.send_replace(*index);
         }
     }
 }

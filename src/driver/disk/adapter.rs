@@ -36,7 +36,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
         let (operation, receipt) = task.unpack_for_disk();
         self.ready_inputs.push_back(receipt);
         match operation {
-            StoreOperation::Write(batch) if kind == OperationKind::LoneWrite => {
+            StoreOperation::Write(batch) if kind == OperationKind::WriteWhileIdle => {
                 self.disk.submit_while_idle(batch)
             }
             StoreOperation::Write(batch) => self.disk.submit(batch),

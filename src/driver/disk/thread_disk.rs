@@ -152,14 +152,14 @@ impl ThreadDisk {
     fn run_in_pool(&mut self, job: impl FnOnce(&Shared) -> Completion + Send + 'static) {
         let shared = Arc::clone(&self.shared);
         let uses_state_machine = false;
-        self.threads.run(uses_state_machine, move |_should_continue| {
+        self.threads.start_job(uses_state_machine, move |_should_continue| {
             let _ = shared.completion_sender.send(job(&shared));
         });
     }
 
     /// Queues the last operation, which closes the store.
     fn submit_finish(&self) {
-        self.run_on_storage_thread(OperationKind::Last, |shared, storage| {
+        self.run_on_storage_thread(OperationKind::Close, |shared, storage| {
             shared.store_guard.finish(storage);
             None
         });
@@ -178,7 +178,7 @@ impl Disk for ThreadDisk {
     }
 
     fn submit_while_idle(&mut self, batch: WriteBatch) {
-        self.submit_write(OperationKind::LoneWrite, batch);
+        self.submit_write(OperationKind::WriteWhileIdle, batch);
     }
 
     fn read(&mut self, id: ReadId, read: Read) {
@@ -216,7 +216,7 @@ impl Disk for ThreadDisk {
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
         let (input_sender, input_receiver) = oneshot::channel();
         let input_if_not_run = job.failed();
-        self.threads.run(job.uses_state_machine(), move |should_continue| {
+        self.threads.start_job(job.uses_state_machine(), move |should_continue| {
             let _ = input_sender.send(job.run_or_fail(should_continue));
         });
         Box::pin(async move { input_receiver.await.unwrap_or(input_if_not_run) })

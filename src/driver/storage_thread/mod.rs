@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::runtime;
 use crate::base::primitives::{lock, unpoisoned};
-use crate::node::IDLE_TIME;
+use crate::node::IDLE_TIME as MAINTENANCE_DELAY;
 use crate::storage::Storage;
 
 /// Maximum duration of a write for which the node's own thread should block. For a longer write, the two thread wake-ups of a
@@ -32,9 +32,9 @@ pub(crate) enum OperationKind {
     Read,
     Write,
     /// A short write, during which the node will probably have nothing else to do.
-    LoneWrite,
+    WriteWhileIdle,
     /// Closes the store. It waits for the queued reads, too.
-    Last,
+    Close,
     /// Any other operation, such as saving a snapshot. It is queued with the writes.
     Other,
 }
@@ -89,11 +89,11 @@ impl<T> Queue<T> {
     }
 
     /// Takes the next operation, alternating between writes and reads.
-    fn take(&mut self) -> Option<(OperationKind, T)> {
-        let is_turn_of_reads =
-            self.last_was_write || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Last);
+    fn pop(&mut self) -> Option<(OperationKind, T)> {
+        let prefers_read =
+            self.last_was_write || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Close);
         self.last_was_write = false;
-        if is_turn_of_reads
+        if prefers_read
             && let Some(read) = self.reads.pop_front_if(|read| read.writes_before <= self.taken_write_count)
         {
             return Some((OperationKind::Read, read.operation));
@@ -115,15 +115,15 @@ pub(super) struct StorageThread<T: Operation>(Arc<Shared<T>>);
 struct Shared<T: Operation> {
     state: Mutex<State<T>>,
     /// Wakes the storage thread.
-    changed: Condvar,
+    wakeup: Condvar,
     /// Receives the results of the operations.
-    outbox: mpsc::UnboundedSender<T::Output>,
+    result_sender: mpsc::UnboundedSender<T::Output>,
 }
 
 struct State<T> {
     queue: Queue<T>,
     /// `None` while a thread uses the store.
-    store: Option<Store>,
+    store: Option<MaintainedStore>,
     /// Whether the [`StorageThread`] was dropped, so that no more operations arrive.
     is_closed: bool,
 }
@@ -132,10 +132,10 @@ impl<T: Operation> StorageThread<T> {
     /// Moves `storage` to a new thread. The returned channel closes when the store may be opened again.
     pub(super) fn start(
         storage: Box<dyn Storage>,
-        outbox: mpsc::UnboundedSender<T::Output>,
+        result_sender: mpsc::UnboundedSender<T::Output>,
         maintenance: Maintenance,
     ) -> std::io::Result<(StorageThread<T>, oneshot::Receiver<()>)> {
-        let shared = Arc::new(Shared::new(storage, outbox, maintenance));
+        let shared = Arc::new(Shared::new(storage, result_sender, maintenance));
         let (exit_sender, exit_receiver) = oneshot::channel::<()>();
         let thread_shared = Arc::clone(&shared);
         std::thread::Builder::new().name("rivven storage".to_owned()).spawn(move || {
@@ -146,16 +146,16 @@ impl<T: Operation> StorageThread<T> {
     }
 
     /// Queues an operation. The current thread performs a lone write if that thread may block and the disk is fast.
-    pub(super) fn send(&self, kind: OperationKind, operation: T) {
+    pub(super) fn submit(&self, kind: OperationKind, operation: T) {
         let mut state = self.0.state();
-        let may_write_inline = kind == OperationKind::LoneWrite
+        let may_write_inline = kind == OperationKind::WriteWhileIdle
             && state.store.as_ref().is_some_and(|store| store.consecutive_slow_writes < SLOW_DISK_THRESHOLD);
         state.queue.push(kind, operation);
         drop(state);
         let shared = Arc::clone(&self.0);
-        let is_deferred = may_write_inline && runtime::defer(Box::new(move || shared.write_inline()));
+        let is_deferred = may_write_inline && runtime::try_defer(Box::new(move || shared.write_inline()));
         if !is_deferred {
-            self.0.changed.notify_one();
+            self.0.wakeup.notify_one();
         }
     }
 }
@@ -163,20 +163,21 @@ impl<T: Operation> StorageThread<T> {
 impl<T: Operation> Drop for StorageThread<T> {
     fn drop(&mut self) {
         lock(&self.0.state).is_closed = true;
-        self.0.changed.notify_one();
+        self.0.wakeup.notify_one();
     }
 }
 
 impl<T: Operation> Shared<T> {
     fn new(
         storage: Box<dyn Storage>,
-        outbox: mpsc::UnboundedSender<T::Output>,
+        result_sender: mpsc::UnboundedSender<T::Output>,
         maintenance: Maintenance,
     ) -> Shared<T> {
-        let next_maintenance_at = Some(Instant::now() + IDLE_TIME);
-        let store = Some(Store { storage, maintenance, next_maintenance_at, consecutive_slow_writes: 0 });
+        let next_maintenance_at = Some(Instant::now() + MAINTENANCE_DELAY);
+        let store =
+            Some(MaintainedStore { storage, maintenance, next_maintenance_at, consecutive_slow_writes: 0 });
         let state = Mutex::new(State { queue: Queue::new(), store, is_closed: false });
-        Shared { state, changed: Condvar::new(), outbox }
+        Shared { state, wakeup: Condvar::new(), result_sender }
     }
 
     /// Performs operations until the queue is closed, and maintenance while there are none.
@@ -192,17 +193,17 @@ impl<T: Operation> Shared<T> {
             }
             let timeout = match &state.store {
                 // The runtime's thread has the store.
-                None => IDLE_TIME,
+                None => MAINTENANCE_DELAY,
                 Some(_) if state.queue.len() > 0 => Duration::ZERO,
                 Some(store) => store
                     .next_maintenance_at
                     .map_or(Duration::MAX, |due_at| due_at.saturating_duration_since(Instant::now())),
             };
             state = if timeout.is_zero() {
-                self.send_result(self.step(state));
+                self.send_result(self.perform_next(state));
                 self.state()
             } else {
-                unpoisoned(self.changed.wait_timeout(state, timeout)).0
+                unpoisoned(self.wakeup.wait_timeout(state, timeout)).0
             };
         }
     }
@@ -211,11 +212,11 @@ impl<T: Operation> Shared<T> {
     fn write_inline(self: Arc<Shared<T>>) -> runtime::DeliverResult {
         let state = self.state();
         let is_only_operation = state.queue.len() == 1
-            && state.queue.writes.front().is_some_and(|(kind, _)| *kind == OperationKind::LoneWrite);
+            && state.queue.writes.front().is_some_and(|(kind, _)| *kind == OperationKind::WriteWhileIdle);
         let had_no_maintenance =
             state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_none());
         let result = if is_only_operation {
-            self.step(state)
+            self.perform_next(state)
         } else {
             drop(state);
             None
@@ -228,15 +229,15 @@ impl<T: Operation> Shared<T> {
         let has_work = state.queue.len() > 0 || state.is_closed || has_new_maintenance;
         drop(state);
         if has_work {
-            self.changed.notify_one();
+            self.wakeup.notify_one();
         }
         Box::new(move || self.send_result(result))
     }
 
     /// Performs the next operation or a step of maintenance, unless the other thread has the store.
-    fn step(&self, mut state: MutexGuard<'_, State<T>>) -> Option<T::Output> {
+    fn perform_next(&self, mut state: MutexGuard<'_, State<T>>) -> Option<T::Output> {
         let mut store = state.store.take()?;
-        let operation = state.queue.take();
+        let operation = state.queue.pop();
         drop(state);
         let result = store.perform(operation);
         self.state().store = Some(store);
@@ -245,7 +246,7 @@ impl<T: Operation> Shared<T> {
 
     fn send_result(&self, result: Option<T::Output>) {
         if let Some(result) = result {
-            let _ = self.outbox.send(result);
+            let _ = self.result_sender.send(result);
         }
     }
 
@@ -254,7 +255,7 @@ impl<T: Operation> Shared<T> {
     }
 }
 
-struct Store {
+struct MaintainedStore {
     storage: Box<dyn Storage>,
     maintenance: Maintenance,
     /// Time of the next step of maintenance, unless an operation comes first. `None` if there is nothing to do.
@@ -263,18 +264,18 @@ struct Store {
     consecutive_slow_writes: u32,
 }
 
-impl Store {
+impl MaintainedStore {
     /// Performs an operation, or a step of maintenance if there is none.
     fn perform<T: Operation>(&mut self, operation: Option<(OperationKind, T)>) -> Option<T::Output> {
         let Some((kind, operation)) = operation else {
-            let has_more = (self.maintenance)(&mut *self.storage);
-            self.next_maintenance_at = has_more.then(|| Instant::now() + IDLE_TIME);
+            let has_more_maintenance = (self.maintenance)(&mut *self.storage);
+            self.next_maintenance_at = has_more_maintenance.then(|| Instant::now() + MAINTENANCE_DELAY);
             return None;
         };
         let started_at = Instant::now();
         let result = operation.run(&mut *self.storage);
         let ended_at = Instant::now();
-        if matches!(kind, OperationKind::Write | OperationKind::LoneWrite) {
+        if matches!(kind, OperationKind::Write | OperationKind::WriteWhileIdle) {
             self.consecutive_slow_writes = if ended_at - started_at > FAST_WRITE_DURATION_MAX {
                 self.consecutive_slow_writes.saturating_add(1)
             } else {
@@ -283,7 +284,7 @@ impl Store {
         }
         // Each operation postpones pending maintenance, and each but a read may cause some.
         if self.next_maintenance_at.is_some() || kind != OperationKind::Read {
-            self.next_maintenance_at = Some(ended_at + IDLE_TIME);
+            self.next_maintenance_at = Some(ended_at + MAINTENANCE_DELAY);
         }
         result
     }

@@ -68,7 +68,7 @@ fn timers_run_and_reads_wait_while_a_write_hangs() {
         let (mut disk, outcome) = hung_disk().await;
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         disk.read(ReadId::new(1), Read { partition, from: Offset::new(0), until: Offset::new(1), bytes: 1 });
-        tokio::time::timeout(2 * IDLE_TIME, disk.completed()).await.unwrap_err();
+        tokio::time::timeout(2 * MAINTENANCE_DELAY, disk.completed()).await.unwrap_err();
         outcome.send(|| Ok(())).unwrap();
         let done = [disk.completed().await, disk.completed().await];
         assert!(done.iter().any(|done| matches!(done, Completion::Written(_, Ok(())))), "{done:?}");
@@ -108,7 +108,7 @@ fn every_write_after_a_panic_of_the_store_fails() {
         outcome.send(|| panic!("a bug in the store")).unwrap();
         let first = failure(&mut disk).await;
         disk.submit(WriteBatch::default());
-        assert_eq!(tokio::time::timeout(IDLE_TIME, failure(&mut disk)).await, Ok(first));
+        assert_eq!(tokio::time::timeout(MAINTENANCE_DELAY, failure(&mut disk)).await, Ok(first));
     };
     run_dedicated(test).unwrap();
 }
@@ -147,18 +147,18 @@ fn read_waits_for_all_earlier_writes_and_no_later_one() {
     for kind in [OperationKind::Write, OperationKind::Write, OperationKind::Read, OperationKind::Write] {
         queue.push(kind, ());
     }
-    let mut order = core::iter::from_fn(|| queue.take());
+    let mut order = core::iter::from_fn(|| queue.pop());
     assert_eq!(order.position(|(kind, ())| kind == OperationKind::Read), Some(2));
 }
 
 #[test]
 fn store_is_closed_after_all_reads() {
     let mut queue = Queue::new();
-    let kinds = [OperationKind::Read, OperationKind::Read, OperationKind::Last];
+    let kinds = [OperationKind::Read, OperationKind::Read, OperationKind::Close];
     for kind in kinds {
         queue.push(kind, ());
     }
-    assert!(core::iter::from_fn(|| queue.take()).map(|(kind, ())| kind).eq(kinds));
+    assert!(core::iter::from_fn(|| queue.pop()).map(|(kind, ())| kind).eq(kinds));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn runtime_performs_a_write_only_if_no_other_operation_waits() {
             Box::new(|_| false),
         ));
         for _ in 0..queued {
-            shared.state().queue.push(OperationKind::LoneWrite, ());
+            shared.state().queue.push(OperationKind::WriteWhileIdle, ());
         }
         Arc::clone(&shared).write_inline()();
         assert_eq!(shared.state().queue.len(), left);
@@ -214,7 +214,7 @@ fn write_after_a_pause_runs_on_the_runtime_and_is_followed_by_maintenance() {
         assert_eq!(next().await, "tidy");
         // The storage thread takes a write that arrives before it has fallen asleep.
         for _ in 0..100 {
-            tokio::time::sleep(IDLE_TIME).await;
+            tokio::time::sleep(MAINTENANCE_DELAY).await;
             disk.submit_while_idle(WriteBatch::default());
             let writer = next().await;
             assert_eq!(next().await, "tidy");

@@ -90,7 +90,7 @@ pub enum OnGap {
 
 impl OnGap {
     /// Adds a gap to the list, or fails with it. A gap that adjoins the last one extends it.
-    pub(crate) fn record(self, gaps: &mut Vec<Gap>, gap: Gap) -> Result<(), BackupError> {
+    pub(crate) fn add_or_fail(self, gaps: &mut Vec<Gap>, gap: Gap) -> Result<(), BackupError> {
         match self {
             OnGap::Fail => return Err(BackupError::Gap(gap)),
             OnGap::Continue => match gaps.last_mut() {
@@ -127,22 +127,22 @@ impl Gap {
 
     /// Describes damaged records, after which the log continues.
     pub(crate) fn damaged(metadata: &Metadata, partition: PartitionId, offsets: Range<Offset>) -> Gap {
-        let gap = Gap::to_end(metadata, partition, Some(offsets.start), "they are damaged".to_owned());
+        let gap = Gap::open_ended(metadata, partition, Some(offsets.start), "they are damaged".to_owned());
         Gap { end: Some(offsets.end), ..gap }
     }
 
-    /// Describes the loss of all records from `first` on, or of the whole partition if that is `None`.
-    pub(crate) fn to_end(
+    /// Describes the loss of all records from `first_offset` on, or of the whole partition if that is `None`.
+    pub(crate) fn open_ended(
         metadata: &Metadata,
         partition: PartitionId,
-        first: Option<Offset>,
+        first_offset: Option<Offset>,
         reason: String,
     ) -> Gap {
-        let name = metadata.topic(partition.topic).map(|topic| topic.spec.name.clone());
+        let topic_name = metadata.topic(partition.topic).map(|topic| topic.spec.name.clone());
         Gap {
-            topic: name.unwrap_or_else(|| partition.topic.to_string()),
+            topic: topic_name.unwrap_or_else(|| partition.topic.to_string()),
             partition,
-            first,
+            first: first_offset,
             end: None,
             reason,
         }

@@ -19,7 +19,7 @@ use std::path::Path;
 use super::{Backup, BackupError, Contents, OnGap, back_up_with};
 use crate::application::state_machine::StateMachine;
 use crate::base::primitives::to_u64;
-use crate::storage::folder::{Bytes, Folder, SystemFolder, folder_error};
+use crate::storage::folder::{Bytes as FileBytes, Folder, SystemFolder, folder_error};
 use crate::storage::segments::{SegmentStorage, has_unused_store, is_store_file};
 use crate::storage::{Owner, Storage, StorageError};
 
@@ -43,9 +43,9 @@ pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Res
 
 /// Returns the directory and the name of a new backup. No other backup can use the name while the directory is open.
 pub(crate) fn lock_output(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
-    let invalid_name = || io::Error::from(io::ErrorKind::InvalidFilename);
-    let name = path.file_name().and_then(OsStr::to_str).ok_or_else(invalid_name)?;
-    let directory = path.parent().ok_or_else(invalid_name)?;
+    let invalid_name_error = || io::Error::from(io::ErrorKind::InvalidFilename);
+    let name = path.file_name().and_then(OsStr::to_str).ok_or_else(invalid_name_error)?;
+    let directory = path.parent().ok_or_else(invalid_name_error)?;
     if path.exists() {
         return Err(BackupError::Exists(path.display().to_string()));
     }
@@ -125,7 +125,7 @@ impl<F: Folder> BackupFile<F> {
         if !is_name_free {
             return Err(BackupError::Exists(format!("{}/{name}", folder.place())));
         }
-        let file_writer = FileWriter { file: folder.create(&temporary_name(name))?, end: 0 };
+        let file_writer = FileWriter { file: folder.create(&temporary_name(name))?, write_offset: 0 };
         Ok(BackupFile {
             folder,
             name: name.to_owned(),
@@ -172,13 +172,13 @@ fn temporary_name(name: &str) -> String {
 struct FileWriter<B> {
     file: B,
     /// Offset of the next write.
-    end: u64,
+    write_offset: u64,
 }
 
-impl<B: Bytes> Write for FileWriter<B> {
+impl<B: FileBytes> Write for FileWriter<B> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write(self.end, bytes)?;
-        self.end += to_u64(bytes.len());
+        self.file.write(self.write_offset, bytes)?;
+        self.write_offset += to_u64(bytes.len());
         Ok(bytes.len())
     }
 
@@ -241,7 +241,7 @@ impl<R: Read> Backup<R> {
         let result = restore();
         if result.is_err() {
             // This frees the space of the partial data. If it fails, too, the first error says more.
-            let _ = mark_and_clear(folder);
+            let _ = write_marker_and_remove_store(folder);
         }
         result
     }
@@ -289,11 +289,11 @@ pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageErro
 
 /// Marks a directory as incompletely restored, and removes its store.
 pub(crate) fn discard_store_for_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
-    mark_and_clear(folder).map_err(|error| folder_error(folder, &error))
+    write_marker_and_remove_store(folder).map_err(|error| folder_error(folder, &error))
 }
 
 /// Makes the marker of a restore durable, and then removes the files of the store.
-fn mark_and_clear<F: Folder>(folder: &F) -> io::Result<()> {
+fn write_marker_and_remove_store<F: Folder>(folder: &F) -> io::Result<()> {
     folder.create(RESTORE_MARKER)?.sync()?;
     folder.sync()?;
     remove_store_files(folder)

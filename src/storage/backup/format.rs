@@ -99,9 +99,9 @@ pub(crate) struct Writer<W> {
     /// Checksum of the last frame, which seeds that of the next.
     checksum: u64,
     /// Changes that are not written yet.
-    part: Vec<Change>,
+    pending_changes: Vec<Change>,
     /// Approximate size of these changes.
-    part_bytes: usize,
+    pending_bytes: usize,
     /// Number of parts that were written.
     part_count: u64,
     /// Size of all records so far, in bytes.
@@ -115,50 +115,50 @@ impl<W: Write> Writer<W> {
         Ok(Writer {
             out,
             checksum: format.checksum_seed(),
-            part: Vec::new(),
-            part_bytes: 0,
+            pending_changes: Vec::new(),
+            pending_bytes: 0,
             part_count: 0,
             record_bytes: 0,
         })
     }
 
     pub(crate) fn write_change(&mut self, change: Change) -> io::Result<()> {
-        let bytes = record_bytes(&change);
-        self.record_bytes += to_u64(bytes);
-        self.part_bytes += bytes + CHANGE_OVERHEAD_BYTES;
-        self.part.push(change);
-        if self.part_bytes >= PART_BYTES { self.flush_part() } else { Ok(()) }
+        let payload_bytes = appended_bytes(&change);
+        self.record_bytes += to_u64(payload_bytes);
+        self.pending_bytes += payload_bytes + CHANGE_OVERHEAD_BYTES;
+        self.pending_changes.push(change);
+        if self.pending_bytes >= PART_BYTES { self.flush_part() } else { Ok(()) }
     }
 
     pub(crate) fn write_frame(&mut self, frame: &BackupFrame) -> io::Result<()> {
         self.flush_part()?;
-        let bytes = codec::encode(frame);
-        self.checksum = xxh3_64_with_seed(&bytes, self.checksum);
-        let length = to_u64(bytes.len());
+        let encoded_frame = codec::encode(frame);
+        self.checksum = xxh3_64_with_seed(&encoded_frame, self.checksum);
+        let length = to_u64(encoded_frame.len());
         self.out.write_all(&length.to_le_bytes())?;
         self.out.write_all(&self.checksum.to_le_bytes())?;
-        self.out.write_all(&bytes)
+        self.out.write_all(&encoded_frame)
     }
 
-    pub(crate) fn end(&mut self) -> io::Result<()> {
+    pub(crate) fn finish(&mut self) -> io::Result<()> {
         self.flush_part()?;
         self.write_frame(&BackupFrame::End(self.part_count))?;
         self.out.flush()
     }
 
     fn flush_part(&mut self) -> io::Result<()> {
-        if self.part.is_empty() {
+        if self.pending_changes.is_empty() {
             return Ok(());
         }
-        let part = BackupFrame::Part(core::mem::take(&mut self.part));
+        let part = BackupFrame::Part(core::mem::take(&mut self.pending_changes));
         self.part_count += 1;
-        self.part_bytes = 0;
+        self.pending_bytes = 0;
         self.write_frame(&part)
     }
 }
 
 /// Returns the size of the records that a change appends, in bytes.
-pub(super) fn record_bytes(change: &Change) -> usize {
+pub(super) fn appended_bytes(change: &Change) -> usize {
     if let What::Append(batch) = &change.what { batch.records.len() } else { 0 }
 }
 
@@ -190,18 +190,18 @@ impl<R: Read> Reader<R> {
 
     /// Reads the head. Also returns whether the backup is of a cluster.
     pub(super) fn read_head(&mut self) -> Result<(Head, bool), BackupError> {
-        let mut state = Vec::new();
+        let mut snapshot_state = Vec::new();
         let mut entries = Vec::new();
         let mut is_cluster_backup = false;
         loop {
             match self.read_frame()? {
                 BackupFrame::Head(head) if !is_cluster_backup => return Ok((*head, false)),
                 BackupFrame::Head(head) => {
-                    let snapshot = Snapshot { state: state.into(), ..head.snapshot };
+                    let snapshot = Snapshot { state: snapshot_state.into(), ..head.snapshot };
                     return Ok((Head { snapshot, entries, ..*head }, true));
                 }
                 BackupFrame::OfCluster => is_cluster_backup = true,
-                BackupFrame::Snapshot(bytes) => state.extend_from_slice(&bytes),
+                BackupFrame::Snapshot(bytes) => snapshot_state.extend_from_slice(&bytes),
                 BackupFrame::Entries(more_entries) => entries.extend(more_entries),
                 BackupFrame::Part(_)
                 | BackupFrame::End(_)
@@ -223,15 +223,15 @@ impl<R: Read> Reader<R> {
         if length > FRAME_BYTES_MAX {
             return Err(BackupError::Damaged(format!("a piece has an impossible length of {length} bytes")));
         }
-        let mut bytes = Vec::new();
-        let read_bytes = self.input.by_ref().take(length).read_to_end(&mut bytes)?;
+        let mut encoded_frame = Vec::new();
+        let read_bytes = self.input.by_ref().take(length).read_to_end(&mut encoded_frame)?;
         if u64::try_from(read_bytes).ok() != Some(length) {
             return Err(BackupError::Damaged("it is truncated".to_owned()));
         }
-        self.checksum = xxh3_64_with_seed(&bytes, self.checksum);
+        self.checksum = xxh3_64_with_seed(&encoded_frame, self.checksum);
         if self.checksum != u64::from_le_bytes(stored_checksum) {
             return Err(BackupError::Damaged("the checksum of a piece does not match".to_owned()));
         }
-        codec::decode_state(&bytes).map_err(|error| BackupError::Damaged(error.to_string()))
+        codec::decode_state(&encoded_frame).map_err(|error| BackupError::Damaged(error.to_string()))
     }
 }

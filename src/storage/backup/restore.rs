@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use super::error::{BackupError, Gap};
-use super::format::{BackupFrame, Head, Reader, record_bytes};
+use super::format::{BackupFrame, Head, Reader, appended_bytes};
 use super::summary::Contents;
 use crate::application::state_machine::stored::{DatabaseHandle, STATE_IN_MEMORY_ERROR};
 use crate::application::state_machine::{RestoreError, Rules, StateMachine, Stored};
@@ -63,12 +63,12 @@ impl<R: Read> Backup<R> {
     }
 
     pub(crate) fn check_owner(&self, owner: &Owner) -> Result<(), BackupError> {
-        let is_member = || {
+        let is_member_of_cluster_backup = || {
             self.is_cluster_backup
                 && self.owner.cluster == owner.cluster
                 && self.survivor().is_ok_and(|recovery| recovery.members.contains(owner.node))
         };
-        if self.owner == *owner || is_member() {
+        if self.owner == *owner || is_member_of_cluster_backup() {
             return Ok(());
         }
         Err(BackupError::OtherOwner { found: self.owner.clone(), expected: owner.clone() })
@@ -119,8 +119,9 @@ impl<R: Read> Backup<R> {
         self.database = machine.stored().map(|stored| stored.handle().clone());
         self.unchecked_rules = None;
         self.check_database()?;
-        let is_in_memory = !self.reader.format.has_database;
-        self.imported_snapshot = self.durable().load_into(machine, is_in_memory).map_err(unloadable_error)?;
+        let is_state_in_memory = !self.reader.format.has_database;
+        self.imported_snapshot =
+            self.durable().load_into(machine, is_state_in_memory).map_err(unloadable_error)?;
         Ok(self)
     }
 
@@ -175,14 +176,14 @@ impl<R: Read> Backup<R> {
         if has_database && self.database.is_none() {
             return Err(BackupError::NeedsDatabase);
         }
-        let Some(rules) = &self.unchecked_rules else { return Ok(()) };
+        let Some(supported_rules) = &self.unchecked_rules else { return Ok(()) };
         let cluster_state = self.durable().cluster_state()?;
         if let Some(active_rules) = cluster_state.rules() {
-            rules.check(active_rules).map_err(unloadable_error)?;
+            supported_rules.check(active_rules).map_err(unloadable_error)?;
         }
         // A state machine can move its state into a database with a later version. Before its last version, a backup without
         // a database may therefore be right.
-        if !has_database && cluster_state.version() >= *rules.versions().end() {
+        if !has_database && cluster_state.version() >= *supported_rules.versions().end() {
             return Err(unloadable_error(RestoreError(STATE_IN_MEMORY_ERROR.to_owned())));
         }
         Ok(())
@@ -247,7 +248,7 @@ impl<R: Read> Backup<R> {
             Some(cluster) if self.owner != self.head.owner => cluster.clone(),
             Some(_) | None => return Ok(self.head.standing.clone()),
         };
-        let token = self.durable().metadata()?.node(self.owner.node).map(|record| record.token);
+        let token = self.durable().metadata()?.node(self.owner.node).map(|node_record| node_record.token);
         Ok(FormationState::Joined { cluster, token: token.unwrap_or_default() })
     }
 
@@ -311,9 +312,9 @@ impl<R: Read> Backup<R> {
                     write_batch(&logs.batch_for_part(changes, metadata.as_ref())?)?
                 }
                 (BackupFrame::Database(part), _) => import_database_part(&part)?,
-                (BackupFrame::Copied(topics, gaps), Some(metadata)) => {
+                (BackupFrame::Copied(copied_topics, gaps), Some(metadata)) => {
                     logs.gaps = gaps;
-                    copies = Some(logs.copies(&self.owner, metadata, &topics));
+                    copies = Some(logs.copies(&self.owner, metadata, &copied_topics));
                 }
                 // The backup of a cluster must have a `Copied` frame, and no other backup may.
                 (BackupFrame::End(part_count), _)
@@ -364,10 +365,10 @@ impl RestoredLogs {
     ) -> Result<WriteBatch, BackupError> {
         changes
             .retain(|change| metadata.is_none_or(|metadata| metadata.partition(change.partition).is_some()));
-        include_first_batch(&mut changes);
+        move_restart_to_first_batch(&mut changes);
         for change in &changes {
             self.advance_log_end(change)?;
-            self.record_bytes += to_u64(record_bytes(change));
+            self.record_bytes += to_u64(appended_bytes(change));
         }
         self.part_count += 1;
         Ok(WriteBatch { id: WriteId::new(self.part_count), logs: changes, ..WriteBatch::default() })
@@ -377,16 +378,16 @@ impl RestoredLogs {
     ///
     /// A store would accept a log with a gap, and then refuse to open.
     fn advance_log_end(&mut self, Change { partition, what }: &Change) -> Result<(), BackupError> {
-        let end = self.log_ends.remove(partition);
+        let log_end = self.log_ends.remove(partition);
         // `None` if the change does not continue the log.
         let new_end = match what {
             What::Remove => return Ok(()),
             What::Restart(start) => Some(*start),
-            What::Append(batch) if end == Some(batch.first) && batch.count > 0 => {
+            What::Append(batch) if log_end == Some(batch.first) && batch.count > 0 => {
                 batch.first.value().checked_add(batch.count.into()).map(Offset::new)
             }
-            What::Trim(start) => end.filter(|end| start <= end),
-            What::Committed(_) => end,
+            What::Trim(start) => log_end.filter(|log_end| start <= log_end),
+            What::Committed(_) => log_end,
             What::Append(_) | What::Truncate(_) => None,
         };
         let gap_error =
@@ -396,11 +397,11 @@ impl RestoredLogs {
     }
 
     /// Returns what the restored node has of the partitions of its cluster.
-    fn copies(&self, owner: &Owner, metadata: &Metadata, topics: &BTreeSet<TopicId>) -> Copies {
+    fn copies(&self, owner: &Owner, metadata: &Metadata, copied_topics: &BTreeSet<TopicId>) -> Copies {
         let partitions = metadata.all_partitions().map(|(partition, _)| partition);
         Copies {
             node: owner.node,
-            deleted: metadata.topics().map(|(id, _)| id).filter(|id| !topics.contains(id)).collect(),
+            deleted: metadata.topics().map(|(id, _)| id).filter(|id| !copied_topics.contains(id)).collect(),
             // A gap without an end reaches to the end of its log.
             partial: self.gaps.iter().filter(|gap| gap.end.is_none()).map(|gap| gap.partition).collect(),
             missing: partitions.filter(|partition| !self.log_ends.contains_key(partition)).collect(),
@@ -409,12 +410,12 @@ impl RestoredLogs {
 }
 
 /// Lets a log begin with its first batch if that one is partly trimmed. Earlier releases may name only the start.
-fn include_first_batch(part: &mut [Change]) {
+fn move_restart_to_first_batch(changes: &mut [Change]) {
     if let [
         Change { partition, what: What::Restart(start) },
         Change { partition: batch_partition, what: What::Append(batch) },
         ..,
-    ] = part
+    ] = changes
         && partition == batch_partition
         && let Some(trimmed_count) = start.value().checked_sub(batch.first.value())
         && trimmed_count < u64::from(batch.count)

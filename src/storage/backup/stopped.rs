@@ -74,7 +74,7 @@ pub fn back_up_with(
             writer.write_frame(&BackupFrame::Database(part))
         })?;
     }
-    writer.end()?;
+    writer.finish()?;
     let contents = Contents {
         owner: owner.clone(),
         last: last_index,
@@ -107,7 +107,7 @@ fn write_logs(
     let mut write = |partition: PartitionId, batch: Batch| -> Result<(), BackupError> {
         // A batch without a payload stands for damaged records.
         if batch.records.is_empty() {
-            on_gap.record(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
+            on_gap.add_or_fail(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
         }
         // The first batch may be partly trimmed.
         let is_first_batch = started_partitions.insert(partition);

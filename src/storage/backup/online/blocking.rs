@@ -30,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// `send` sends one request to the node at an address as an operator, and waits for the reply for at most the given time. It
 /// reports failures like the driver of a [`ClientMachine`](crate::client::ClientMachine). The records are read from the addresses
-/// that the nodes advertise. `cluster` is the name in the [`Owner`](crate::node::Owner) of their stores.
+/// that the nodes advertise. `cluster_name` is the name in the [`Owner`](crate::node::Owner) of their stores.
 ///
 /// The backup has every command and every record that was acknowledged before this call, unless the cluster has deleted it
 /// since. Write it to a [`BackupFile`](crate::storage::backup::BackupFile), and restore it with
@@ -40,7 +40,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// [`OnlineBackupError`] if the backup fails. The output then lacks its end, so it cannot be restored.
 pub fn back_up_cluster(
-    cluster: ClusterName,
+    cluster_name: ClusterName,
     nodes: Nodes,
     on_gap: OnGap,
     mut out: impl Write + Send,
@@ -48,7 +48,12 @@ pub fn back_up_cluster(
 ) -> Result<Report, OnlineBackupError> {
     let started_at = std::time::Instant::now();
     run(
-        &BlockingClient { cluster, nodes: Mutex::new(nodes), started_at, send: Mutex::new(&mut send) },
+        &BlockingClient {
+            cluster_name,
+            nodes: Mutex::new(nodes),
+            started_at,
+            send_request: Mutex::new(&mut send),
+        },
         &mut out,
         on_gap,
     )
@@ -60,18 +65,18 @@ fn run(
     on_gap: OnGap,
 ) -> Result<Report, OnlineBackupError> {
     let polled = pin!(super::copy(client, &mut out, on_gap)).poll(&mut Context::from_waker(Waker::noop()));
-    let Poll::Ready(report) = polled else { unreachable!("every operation blocks until it is done") };
+    let Poll::Ready(result) = polled else { unreachable!("every operation blocks until it is done") };
     out.flush()?;
-    report
+    result
 }
 
 type SendRequest<'a> = &'a mut (dyn FnMut(&PeerName, Request, Duration) -> Result<Reply, Failure> + Send);
 
 struct BlockingClient<'a> {
-    cluster: ClusterName,
+    cluster_name: ClusterName,
     nodes: Mutex<Nodes>,
     started_at: std::time::Instant,
-    send: Mutex<SendRequest<'a>>,
+    send_request: Mutex<SendRequest<'a>>,
 }
 
 impl BlockingClient<'_> {
@@ -81,7 +86,7 @@ impl BlockingClient<'_> {
         loop {
             let address = call.begin(self.now(), &mut self.nodes())?;
             // A silent node leaves time for the others.
-            let outcome = lock(&self.send)(&address, Request::Metadata, REQUEST_TIMEOUT / 4);
+            let outcome = lock(&self.send_request)(&address, Request::Metadata, REQUEST_TIMEOUT / 4);
             match call.answered(self.now(), &address, outcome, &mut self.nodes()) {
                 Next::Done(reply) => {
                     let reply = reply?;
@@ -96,7 +101,7 @@ impl BlockingClient<'_> {
 
 impl Cluster for BlockingClient<'_> {
     fn name(&self) -> ClusterName {
-        self.cluster.clone()
+        self.cluster_name.clone()
     }
 
     fn now(&self) -> Instant {
@@ -126,7 +131,7 @@ impl Cluster for BlockingClient<'_> {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Reply, Failure>> {
-        Box::pin(ready(lock(&self.send)(address, request, timeout)))
+        Box::pin(ready(lock(&self.send_request)(address, request, timeout)))
     }
 
     fn request<'a>(
@@ -134,7 +139,9 @@ impl Cluster for BlockingClient<'_> {
         address: &'a PeerName,
         request: Request,
     ) -> BoxFuture<'a, Result<Reply, ClientError>> {
-        Box::pin(ready(lock(&self.send)(address, request, REQUEST_TIMEOUT).map_err(ClientError::from)))
+        Box::pin(ready(
+            lock(&self.send_request)(address, request, REQUEST_TIMEOUT).map_err(ClientError::from),
+        ))
     }
 
     fn metadata(&self) -> BoxFuture<'_, Result<(LogIndex, Metadata), ClientError>> {

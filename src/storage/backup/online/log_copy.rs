@@ -30,13 +30,13 @@ use crate::partition::replicas::io::{
 /// Time for which a read waits for records to be committed.
 const COMMIT_WAIT: Duration = Duration::from_millis(200);
 /// Maximum number of damaged records that one step skips. Each is probed, because the next one may be intact.
-const PROBES_MAX: u64 = 1024;
+const DAMAGE_PROBES_MAX: u64 = 1024;
 /// Time that the nodes get to repair the first damaged batch of a log.
 const REPAIR_WAIT: Duration = Duration::from_secs(3);
 /// Size of a read that is to return only one batch. A read always returns the first batch whole.
 const SINGLE_BATCH_BYTES: u32 = 1;
 /// The leader epoch of a new partition.
-const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(1);
+const INITIAL_LEADER_EPOCH: LeaderEpoch = LeaderEpoch::new(1);
 /// An offset that no log reaches, and so the upper bound of a log whose end is unknown.
 const UNKNOWN_END: Offset = Offset::new(u64::MAX);
 
@@ -51,8 +51,8 @@ pub(crate) struct Replicas {
 }
 
 /// The replicas of a partition, with the client that reaches them.
-struct ReplicaClient<'a> {
-    cluster: &'a dyn Cluster,
+struct ReplicaReader<'a> {
+    client: &'a dyn Cluster,
     replicas: Replicas,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct LogCopy {
     /// Leader epoch of the last copied batch, or `None` if there is no batch to continue from.
     last_batch_epoch: Option<LeaderEpoch>,
     /// The latest time among the copied batches.
-    pub(super) last_batch_time: WallSeconds,
+    pub(super) latest_batch_time: WallSeconds,
     /// Number of steps so far, including failed ones.
     pub(super) step_count: u64,
     /// Offsets of damaged records. Batches without records stand for them.
@@ -100,7 +100,7 @@ impl LogCopy {
             remaining: None,
             verified_epoch: None,
             last_batch_epoch: None,
-            last_batch_time: WallSeconds::default(),
+            latest_batch_time: WallSeconds::default(),
             step_count: 0,
             damaged_ranges: Vec::new(),
             failing_since: None,
@@ -118,42 +118,42 @@ impl LogCopy {
 
     /// Makes progress, and returns the changes of the copy. After an error, the copy is unchanged or starts over.
     pub(crate) async fn into_step(mut self, client: &dyn Cluster, replicas: Replicas) -> StepResult {
-        let changes = self.step(&ReplicaClient { cluster: client, replicas }).await;
+        let changes = self.step(&ReplicaReader { client, replicas }).await;
         (self, changes)
     }
 
-    async fn step(&mut self, client: &ReplicaClient<'_>) -> Result<Vec<What>, CopyError> {
+    async fn step(&mut self, reader: &ReplicaReader<'_>) -> Result<Vec<What>, CopyError> {
         self.step_count += 1;
         let remaining = match &self.remaining {
-            Some(remaining) if self.verified_epoch == Some(client.replicas.epoch) => remaining.clone(),
-            _ => return self.align_with_leader(client).await,
+            Some(remaining) if self.verified_epoch == Some(reader.replicas.epoch) => remaining.clone(),
+            _ => return self.align_with_leader(reader).await,
         };
         // The leader may have begun to report an end.
-        if remaining.end == UNKNOWN_END && client.leader_offsets().await?.is_some() {
-            return self.align_with_leader(client).await;
+        if remaining.end == UNKNOWN_END && reader.leader_offsets().await?.is_some() {
+            return self.align_with_leader(reader).await;
         }
-        let mut batches = match client.read(remaining.start, client.replicas.read_bytes).await? {
+        let mut batches = match reader.read(remaining.start, reader.replicas.read_bytes).await? {
             ReadOutcome::Batches(batches) => batches,
-            ReadOutcome::Damaged => vec![self.skip_damage(client, remaining.clone()).await?],
+            ReadOutcome::Damaged => vec![self.skip_damage(reader, remaining.clone()).await?],
             ReadOutcome::OutOfRange => {
                 self.verified_epoch = None;
-                return Err(CopyError::Missing);
+                return Err(CopyError::OutOfRange);
             }
         };
         batches.retain(|batch| batch.first < remaining.end);
-        let first_offset = batches.first().ok_or(CopyError::OtherRecords)?.first;
-        let last_batch = batches.last().ok_or(CopyError::OtherRecords)?;
+        let first_offset = batches.first().ok_or(CopyError::UnexpectedOffsets)?.first;
+        let last_batch = batches.last().ok_or(CopyError::UnexpectedOffsets)?;
         let has_copied_batches = self.last_batch_epoch.is_some();
         if first_offset < remaining.start && has_copied_batches {
             // The batch overlaps records that were skipped as damaged, so the next step starts over.
             self.last_batch_epoch = None;
             self.verified_epoch = None;
-            return Err(CopyError::Repaired);
+            return Err(CopyError::RepairedAfterSkip);
         }
-        let end = last_batch.end();
-        self.remaining = Some(end..remaining.end);
+        let copied_end = last_batch.end();
+        self.remaining = Some(copied_end..remaining.end);
         self.last_batch_epoch = Some(last_batch.epoch);
-        self.last_batch_time = self.last_batch_time.max(last_batch.time);
+        self.latest_batch_time = self.latest_batch_time.max(last_batch.time);
         // The first batch of a log may be partly trimmed.
         let is_trimmed = first_offset < remaining.start;
         // The three further changes are the restart, the trim and the high watermark.
@@ -165,23 +165,23 @@ impl LogCopy {
         if is_trimmed {
             changes.push(What::Trim(remaining.start));
         }
-        changes.push(What::Committed(end));
+        changes.push(What::Committed(copied_end));
         Ok(changes)
     }
 
     /// Finds the end of the copy, and starts it over unless the leader's log continues it.
-    async fn align_with_leader(&mut self, client: &ReplicaClient<'_>) -> Result<Vec<What>, CopyError> {
-        let leader_offsets = match client.leader_offsets().await? {
+    async fn align_with_leader(&mut self, reader: &ReplicaReader<'_>) -> Result<Vec<What>, CopyError> {
+        let leader_offsets = match reader.leader_offsets().await? {
             Some(leader_offsets) => leader_offsets,
-            None => client.start().await?..UNKNOWN_END,
+            None => reader.log_start().await?..UNKNOWN_END,
         };
         let copy_end = self
             .remaining
             .as_ref()
             .map_or(leader_offsets.end, |remaining| remaining.end.min(leader_offsets.end));
-        let resume_offset = self.resume_offset(client, &leader_offsets).await?;
+        let resume_offset = self.resume_offset(reader, &leader_offsets).await?;
         self.remaining = Some(resume_offset.unwrap_or(leader_offsets.start)..copy_end);
-        self.verified_epoch = Some(client.replicas.epoch);
+        self.verified_epoch = Some(reader.replicas.epoch);
         if resume_offset.is_some() {
             return Ok(Vec::new());
         }
@@ -193,7 +193,7 @@ impl LogCopy {
     /// Returns the offset after the last copied batch, if the leader's log still has that batch.
     async fn resume_offset(
         &self,
-        client: &ReplicaClient<'_>,
+        reader: &ReplicaReader<'_>,
         leader_offsets: &Range<Offset>,
     ) -> Result<Option<Offset>, CopyError> {
         let Some(next_offset) = self.next_offset() else { return Ok(None) };
@@ -202,7 +202,7 @@ impl LogCopy {
             return Ok(None);
         }
         let ReadOutcome::Batches(batches) =
-            client.read(Offset::new(next_offset.value() - 1), SINGLE_BATCH_BYTES).await?
+            reader.read(Offset::new(next_offset.value() - 1), SINGLE_BATCH_BYTES).await?
         else {
             return Ok(None);
         };
@@ -215,32 +215,32 @@ impl LogCopy {
     /// Searches for the end of the damaged records at the start of `remaining`. Returns the batch that stands for them.
     async fn skip_damage(
         &mut self,
-        client: &ReplicaClient<'_>,
+        reader: &ReplicaReader<'_>,
         remaining: Range<Offset>,
     ) -> Result<Batch, CopyError> {
         let failing_for = match self.failing_since {
-            Some(failing_since) => client.cluster.now().saturating_since(failing_since),
+            Some(failing_since) => reader.client.now().saturating_since(failing_since),
             None => Duration::ZERO,
         };
         // At the first damage in a log, the step fails and is retried for a while, so that the nodes can repair it.
         let is_first_damage = self.damaged_ranges.is_empty();
-        if is_first_damage && failing_for < REPAIR_WAIT.min(client.cluster.request_timeout() / 2) {
+        if is_first_damage && failing_for < REPAIR_WAIT.min(reader.client.request_timeout() / 2) {
             return Err(CopyError::Damaged);
         }
         let mut damage_end = remaining.start.next();
-        let probe_limit = remaining.end.min(remaining.start.plus(PROBES_MAX));
+        let probe_end = remaining.end.min(remaining.start.plus(DAMAGE_PROBES_MAX));
         // The epochs of a log must never decrease. So the placeholder gets the epoch of the batch before it, or else of the
-        // batch after it. If neither is known and batches may follow beyond `probe_limit`, only the lowest epoch is safe.
-        let mut epoch = if probe_limit < remaining.end { FIRST_EPOCH } else { client.replicas.epoch };
-        while damage_end < probe_limit {
-            match client.read(damage_end, SINGLE_BATCH_BYTES).await? {
+        // batch after it. If neither is known and batches may follow beyond `probe_end`, only the lowest epoch is safe.
+        let mut epoch = if probe_end < remaining.end { INITIAL_LEADER_EPOCH } else { reader.replicas.epoch };
+        while damage_end < probe_end {
+            match reader.read(damage_end, SINGLE_BATCH_BYTES).await? {
                 ReadOutcome::Damaged => damage_end = damage_end.next(),
                 ReadOutcome::Batches(batches) => {
                     let intact_batch = batches.first().filter(|batch| batch.first == damage_end);
-                    epoch = intact_batch.ok_or(CopyError::DamageRepairedDuringProbe)?.epoch;
+                    epoch = intact_batch.ok_or(CopyError::RepairedDuringProbe)?.epoch;
                     break;
                 }
-                ReadOutcome::OutOfRange => return Err(CopyError::Missing),
+                ReadOutcome::OutOfRange => return Err(CopyError::OutOfRange),
             }
         }
         let adjacent_range = self.damaged_ranges.pop_if(|range| range.end == remaining.start);
@@ -253,42 +253,42 @@ impl LogCopy {
     }
 }
 
-impl ReplicaClient<'_> {
+impl ReplicaReader<'_> {
     /// Returns the offsets of the leader's log, including uncommitted records. Returns `None` if a new leader reports none yet.
     async fn leader_offsets(&self) -> Result<Option<Range<Offset>>, CopyError> {
         match self.request(&self.replicas.leader, PartitionRequest::Offsets).await? {
             Ok(Answer::Offsets { start, end, .. }) => Ok(Some(start..end)),
             Ok(Answer::Produced { .. } | Answer::Consumed { .. }) => Err(self.unexpected_answer_error()),
             Err(PartitionRequestError::NotAvailable) => Ok(None),
-            Err(error) => Err(CopyError::Refused(self.replicas.leader.clone(), error)),
+            Err(error) => Err(CopyError::Partition(self.replicas.leader.clone(), error)),
         }
     }
 
     /// Returns the start of the leader's log.
-    async fn start(&self) -> Result<Offset, CopyError> {
+    async fn log_start(&self) -> Result<Offset, CopyError> {
         let answer =
             self.request(&self.replicas.leader, PartitionRequest::Consume(Consume::LOG_START_PROBE)).await?;
         log_start_in(&answer).ok_or_else(|| match answer {
             Ok(_) => self.unexpected_answer_error(),
-            Err(error) => CopyError::Refused(self.replicas.leader.clone(), error),
+            Err(error) => CopyError::Partition(self.replicas.leader.clone(), error),
         })
     }
 
     /// Reads from the leader, or from a follower if the leader's copy is damaged.
-    async fn read(&self, from: Offset, bytes: u32) -> Result<ReadOutcome, CopyError> {
-        let outcome = self.read_from_replica(&self.replicas.leader, from, bytes).await?;
+    async fn read(&self, from: Offset, bytes_max: u32) -> Result<ReadOutcome, CopyError> {
+        let outcome = self.read_from_replica(&self.replicas.leader, from, bytes_max).await?;
         if !matches!(outcome, ReadOutcome::Damaged) {
             return Ok(outcome);
         }
-        let mut failure = None;
+        let mut last_error = None;
         for follower in &self.replicas.followers {
-            match self.read_from_replica(follower, from, bytes).await {
+            match self.read_from_replica(follower, from, bytes_max).await {
                 Ok(intact @ ReadOutcome::Batches(_)) => return Ok(intact),
                 Ok(ReadOutcome::Damaged | ReadOutcome::OutOfRange) => {}
-                Err(error) => failure = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        match failure {
+        match last_error {
             Some(error) => Err(error),
             None => Ok(outcome),
         }
@@ -298,10 +298,14 @@ impl ReplicaClient<'_> {
         &self,
         address: &PeerName,
         from: Offset,
-        bytes: u32,
+        bytes_max: u32,
     ) -> Result<ReadOutcome, CopyError> {
-        let consume =
-            Consume { from, bytes, wait: COMMIT_WAIT, from_anybody: *address != self.replicas.leader };
+        let consume = Consume {
+            from,
+            bytes: bytes_max,
+            wait: COMMIT_WAIT,
+            from_anybody: *address != self.replicas.leader,
+        };
         match self.request(address, PartitionRequest::Consume(consume)).await? {
             Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => Err(CopyError::Uncommitted),
             Ok(Answer::Consumed { mut batches, .. }) => {
@@ -313,7 +317,7 @@ impl ReplicaClient<'_> {
             Ok(Answer::Produced { .. } | Answer::Offsets { .. }) => Err(self.unexpected_answer_error()),
             Err(PartitionRequestError::Malformed(RecordsError::Checksum)) => Ok(ReadOutcome::Damaged),
             Err(PartitionRequestError::OutOfRange { .. }) => Ok(ReadOutcome::OutOfRange),
-            Err(error) => Err(CopyError::Refused(address.clone(), error)),
+            Err(error) => Err(CopyError::Partition(address.clone(), error)),
         }
     }
 
@@ -329,7 +333,7 @@ impl ReplicaClient<'_> {
             epoch: Some(self.replicas.epoch),
             ask: partition_request,
         };
-        match self.cluster.request(address, request).await? {
+        match self.client.request(address, request).await? {
             Reply::Told(answer) => Ok(answer),
             Reply::Rejected(rejection) => Err(CopyError::Rejected(address.clone(), rejection)),
             _ => Err(self.unexpected_answer_error()),
@@ -337,7 +341,7 @@ impl ReplicaClient<'_> {
     }
 
     fn unexpected_answer_error(&self) -> CopyError {
-        CopyError::Unexpected(self.replicas.leader.clone())
+        CopyError::UnexpectedAnswer(self.replicas.leader.clone())
     }
 }
 
@@ -345,25 +349,25 @@ impl ReplicaClient<'_> {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
     #[error("the leader does not have the records")]
-    Missing,
+    OutOfRange,
     #[error("the leader has sent other records")]
-    OtherRecords,
+    UnexpectedOffsets,
     #[error("a batch was repaired after a part of it was skipped")]
-    Repaired,
+    RepairedAfterSkip,
     #[error("they are damaged")]
     Damaged,
     #[error("they were repaired just now")]
-    DamageRepairedDuringProbe,
+    RepairedDuringProbe,
     #[error("the partition has no leader")]
     NoLeader,
     #[error("they are not committed, because too few replicas are in sync")]
     Uncommitted,
     #[error("{0}: {1}")]
-    Refused(PeerName, PartitionRequestError),
+    Partition(PeerName, PartitionRequestError),
     #[error("{0}: {1}")]
     Rejected(PeerName, Rejection),
     #[error("{0} has sent an unexpected answer")]
-    Unexpected(PeerName),
+    UnexpectedAnswer(PeerName),
     #[error(transparent)]
     Client(#[from] ClientError),
 }
@@ -388,7 +392,7 @@ mod tests {
         let epoch = LeaderEpoch::new(epoch);
         let leader = address(id(1));
         let replicas = Replicas { partition: PARTITION, epoch, leader, followers: Vec::new(), read_bytes: 1 };
-        copy.step(&ReplicaClient { cluster: &client, replicas }).await
+        copy.step(&ReplicaReader { client: &client, replicas }).await
     }
 
     /// Returns a copy that has begun in epoch 3, and no longer waits for a repair.
@@ -413,11 +417,17 @@ mod tests {
     async fn only_the_first_batch_may_begin_before_the_requested_offset() {
         let mut copy = begun(2, 9).await;
         let at = Offset::new;
-        assert_matches!(step(&mut copy, 3, &[consumed(&[batch(9, 1)])]).await, Err(CopyError::OtherRecords));
+        assert_matches!(
+            step(&mut copy, 3, &[consumed(&[batch(9, 1)])]).await,
+            Err(CopyError::UnexpectedOffsets)
+        );
         let trimmed =
             [What::Restart(at(0)), What::Append(batch(0, 4)), What::Trim(at(2)), What::Committed(at(4))];
         assert_eq!(step(&mut copy, 3, &[consumed(&[batch(0, 4)])]).await.unwrap(), trimmed);
-        assert_matches!(step(&mut copy, 3, &[consumed(&[batch(3, 4)])]).await, Err(CopyError::Repaired));
+        assert_matches!(
+            step(&mut copy, 3, &[consumed(&[batch(3, 4)])]).await,
+            Err(CopyError::RepairedAfterSkip)
+        );
         assert_eq!(step(&mut copy, 3, &[offsets(2, 9)]).await.unwrap(), [What::Restart(at(2))]);
     }
 
@@ -439,9 +449,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn epochs_do_not_decrease_after_long_damage_at_the_start() {
-        let mut copy = begun(0, PROBES_MAX + 1).await;
-        let intact = batch(PROBES_MAX, 1);
-        let answers: Vec<Told> = (0..PROBES_MAX).map(|_| damaged()).collect();
+        let mut copy = begun(0, DAMAGE_PROBES_MAX + 1).await;
+        let intact = batch(DAMAGE_PROBES_MAX, 1);
+        let answers: Vec<Told> = (0..DAMAGE_PROBES_MAX).map(|_| damaged()).collect();
         let changes = step(&mut copy, 3, &answers).await.unwrap();
         let What::Append(lost) = &changes[0] else { panic!("{changes:?}") };
         assert_eq!(lost.end(), intact.first);

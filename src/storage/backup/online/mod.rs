@@ -44,21 +44,21 @@ pub(crate) async fn copy(
     sink: &mut dyn Sink,
     on_gap: OnGap,
 ) -> Result<Report, OnlineBackupError> {
-    let (index_min, initial_metadata) = client.metadata().await?;
-    let export = state::Export::begin(client, index_min).await?;
+    let (read_index, initial_metadata) = client.metadata().await?;
+    let export = state::Export::begin(client, read_index).await?;
     let owner = Owner { cluster: client.name(), node: export.source.node };
     let last_index = export.source.last;
     let format = Format { has_database: export.source.has_database, is_interleaved: true };
     let mut output = Output { writer: Writer::begin(Vec::new(), format)?, sink };
     let copy_result = export.copy(&owner, &mut output).await;
-    export.end().await;
+    export.release().await;
     copy_result?;
     let records::CopiedRecords { topics, partition_count, gaps } =
         records::copy(client, last_index, on_gap, &mut output).await?;
     let deleted = initial_metadata.topics().filter(|(id, _)| !topics.contains(id));
     let deleted_topics = deleted.map(|(_, topic)| topic.spec.name.clone()).collect();
     output.writer.write_frame(&BackupFrame::Copied(topics, gaps.clone()))?;
-    output.writer.end()?;
+    output.writer.finish()?;
     output.flush().await?;
     let contents = Contents {
         owner,

@@ -21,7 +21,7 @@ use crate::partition::metadata::Metadata;
 use crate::storage::backup::{BackupError, Gap, OnGap};
 
 /// Maximum number of reads in flight.
-const READS_MAX: usize = 8;
+const CONCURRENT_STEPS_MAX: usize = 8;
 /// Bytes that one read of every partition may span. A node must cache the positions of their batches.
 const ROUND_BYTES: u32 = 8 * 1024 * 1024;
 /// Minimum size of a read, in bytes.
@@ -29,7 +29,7 @@ const READ_BYTES_MIN: u32 = 32 * 1024;
 /// Maximum size of a read, in bytes.
 const READ_BYTES_MAX: u32 = 1024 * 1024;
 /// Minimum time between two fetches of the metadata.
-const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+const METADATA_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What a backup has of the partitions.
 pub(super) struct CopiedRecords {
@@ -42,7 +42,7 @@ pub(super) struct CopiedRecords {
 /// The order in which copies continue. The lowest comes first.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct Priority {
-    last_batch_time: WallSeconds,
+    latest_batch_time: WallSeconds,
     step_count: u64,
     partition: PartitionId,
 }
@@ -71,10 +71,10 @@ pub(super) async fn copy(
 ) -> Result<CopiedRecords, OnlineBackupError> {
     let (_, metadata) = client.metadata().await?;
     // The ID of a topic is the index of the entry that created it.
-    let is_in_state = |topic: &TopicId| topic.value() <= last_index.value();
-    let mut topics: BTreeSet<TopicId> = metadata.topics().map(|(id, _)| id).filter(is_in_state).collect();
+    let is_in_backup = |topic: &TopicId| topic.value() <= last_index.value();
+    let mut topics: BTreeSet<TopicId> = metadata.topics().map(|(id, _)| id).filter(is_in_backup).collect();
     let partitions: Vec<PartitionId> =
-        metadata.all_partitions().map(|(id, _)| id).filter(|id| is_in_state(&id.topic)).collect();
+        metadata.all_partitions().map(|(id, _)| id).filter(|id| is_in_backup(&id.topic)).collect();
     let read_bytes =
         (ROUND_BYTES / saturating_u32(partitions.len().max(1))).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
     let mut copier = RecordCopier {
@@ -110,7 +110,7 @@ impl RecordCopier<'_> {
     async fn run(&mut self, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
         let mut next_refresh_at = self.client.now();
         loop {
-            while self.running_steps.len() < READS_MAX
+            while self.running_steps.len() < CONCURRENT_STEPS_MAX
                 && let Some((_, copy)) = self.ready_copies.pop_first()
             {
                 self.begin_step(copy)?;
@@ -122,7 +122,7 @@ impl RecordCopier<'_> {
                 self.client.sleep(next_refresh_at.saturating_since(self.client.now())).await;
                 let (_, metadata) = self.client.metadata().await?;
                 self.metadata = metadata;
-                next_refresh_at = self.client.now() + REFRESH_INTERVAL;
+                next_refresh_at = self.client.now() + METADATA_REFRESH_INTERVAL;
                 for copy in core::mem::take(&mut self.stalled_copies) {
                     self.enqueue(copy);
                 }
@@ -134,9 +134,9 @@ impl RecordCopier<'_> {
             match take_first_ready(&mut self.running_steps).await? {
                 (copy, Ok(changes)) => {
                     let partition = copy.partition;
-                    self.on_progress(copy)?;
-                    for what in changes {
-                        output.writer.write_change(Change { partition, what })?;
+                    self.on_step_succeeded(copy)?;
+                    for change in changes {
+                        output.writer.write_change(Change { partition, what: change })?;
                     }
                     output.flush().await?;
                 }
@@ -147,7 +147,7 @@ impl RecordCopier<'_> {
 
     fn enqueue(&mut self, copy: LogCopy) {
         let priority = Priority {
-            last_batch_time: copy.last_batch_time,
+            latest_batch_time: copy.latest_batch_time,
             step_count: copy.step_count,
             partition: copy.partition,
         };
@@ -155,32 +155,28 @@ impl RecordCopier<'_> {
     }
 
     fn begin_step(&mut self, copy: LogCopy) -> Result<(), BackupError> {
-        let Some(partition) = self.metadata.partition(copy.partition) else {
+        let Some(state) = self.metadata.partition(copy.partition) else {
             self.deleted_topics.insert(copy.partition.topic);
             return Ok(());
         };
         let address_of = |node: &_| Some(self.metadata.node(*node)?.address.clone());
-        let Some(leader) = partition.leader.as_ref().and_then(address_of) else {
+        let Some(leader) = state.leader.as_ref().and_then(address_of) else {
             return self.retry_or_give_up(copy, &CopyError::NoLeader);
         };
-        let followers = partition
-            .in_sync
-            .iter()
-            .filter(|node| Some(**node) != partition.leader)
-            .filter_map(address_of)
-            .collect();
-        let epoch = partition.leader_epoch;
+        let followers =
+            state.in_sync.iter().filter(|node| Some(**node) != state.leader).filter_map(address_of).collect();
+        let epoch = state.leader_epoch;
         let read_bytes = self.read_bytes;
         let replicas = Replicas { partition: copy.partition, epoch, leader, followers, read_bytes };
         self.running_steps.push(self.client.step(copy, replicas));
         Ok(())
     }
 
-    fn on_progress(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
+    fn on_step_succeeded(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
         copy.failing_since = None;
         let has_fatal_damage = self.on_gap == OnGap::Fail && !copy.damaged_ranges.is_empty();
         if copy.is_complete() || has_fatal_damage {
-            return self.record_damaged_ranges(copy);
+            return self.report_damaged_ranges(copy);
         }
         self.enqueue(copy);
         Ok(())
@@ -194,14 +190,14 @@ impl RecordCopier<'_> {
             self.stalled_copies.push(copy);
             return Ok(());
         }
-        let gap = Gap::to_end(&self.metadata, copy.partition, copy.next_offset(), error.to_string());
-        self.record_damaged_ranges(copy)?;
-        self.on_gap.record(&mut self.gaps, gap)
+        let gap = Gap::open_ended(&self.metadata, copy.partition, copy.next_offset(), error.to_string());
+        self.report_damaged_ranges(copy)?;
+        self.on_gap.add_or_fail(&mut self.gaps, gap)
     }
 
-    fn record_damaged_ranges(&mut self, copy: LogCopy) -> Result<(), BackupError> {
+    fn report_damaged_ranges(&mut self, copy: LogCopy) -> Result<(), BackupError> {
         for offsets in copy.damaged_ranges {
-            self.on_gap.record(&mut self.gaps, Gap::damaged(&self.metadata, copy.partition, offsets))?;
+            self.on_gap.add_or_fail(&mut self.gaps, Gap::damaged(&self.metadata, copy.partition, offsets))?;
         }
         Ok(())
     }

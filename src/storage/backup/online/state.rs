@@ -57,8 +57,8 @@ impl Export<'_> {
                     Err(Failure::Refused("it does not support backups".to_owned()))
                 }
             };
-            let next = call.answered(client.now(), &address, outcome, &mut client.nodes());
-            match next {
+            let next_action = call.answered(client.now(), &address, outcome, &mut client.nodes());
+            match next_action {
                 Next::Done(Ok(reply)) => {
                     let source = match reply.exported() {
                         Some((ExportResult::Opened, data)) => {
@@ -93,11 +93,11 @@ impl Export<'_> {
         let head = Head { owner: owner.clone(), snapshot, entries: Vec::new(), hard_state, standing };
         // The head is written after the snapshot and the entries, and before the database.
         let mut pending_head = Some(BackupFrame::Head(Box::new(head)));
-        let mut fragment_number = 0;
+        let mut next_fragment_number = 0;
         output.writer.write_frame(&BackupFrame::OfCluster)?;
         let interrupted_error =
             |reason| OnlineBackupError::Interrupted { address: self.address.clone(), reason };
-        while let Some(part) = self.read_part(&mut fragment_number).await.map_err(interrupted_error)? {
+        while let Some(part) = self.read_part(&mut next_fragment_number).await.map_err(interrupted_error)? {
             let frame = match part {
                 StatePart::Snapshot(bytes) => BackupFrame::Snapshot(bytes),
                 StatePart::Entries(entries) => BackupFrame::Entries(entries),
@@ -118,7 +118,7 @@ impl Export<'_> {
     }
 
     /// Lets the node release the export. If this request is lost, the node does so after a timeout.
-    pub(super) async fn end(self) {
+    pub(super) async fn release(self) {
         let request = NodeRequest::Export(self.key, ExportRequest::End).into();
         let _ = self
             .client
@@ -127,11 +127,11 @@ impl Export<'_> {
     }
 
     /// Reads the next part, from the fragment with this number on. Returns `None` at the end.
-    async fn read_part(&self, fragment_number: &mut u64) -> Result<Option<StatePart>, String> {
+    async fn read_part(&self, next_fragment_number: &mut u64) -> Result<Option<StatePart>, String> {
         let mut part = Vec::new();
         loop {
-            let reply = self.read_fragment(*fragment_number).await?;
-            *fragment_number += 1;
+            let reply = self.read_fragment(*next_fragment_number).await?;
+            *next_fragment_number += 1;
             match reply.exported() {
                 Some((ExportResult::Fragment { ends_part }, data)) => {
                     part.extend_from_slice(&data);
