@@ -38,11 +38,11 @@ impl Client {
         if config.addresses.is_empty() {
             return Err(EndpointError::NoAddress);
         }
-        let timeouts = Timeouts::of_client(config.timeout);
+        let timeouts = Timeouts::for_client(config.timeout);
         let (endpoint, reloadable_endpoint) =
-            endpoint::open_with(environment, credentials, &EndpointRole::Client, timeouts)?;
+            endpoint::open_with_timeouts(environment, credentials, &EndpointRole::Client, timeouts)?;
         let reloader = CertificateReloader::default();
-        reloader.add(reloadable_endpoint);
+        reloader.add_endpoint(reloadable_endpoint);
         let connections =
             Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials, reloader.clone());
         let transport = Transport::Quic(Box::new(connections));

@@ -60,7 +60,7 @@ impl Connections {
     ) -> Connections {
         Connections {
             reloader,
-            certificate_generation: endpoint.generation.clone(),
+            certificate_generation: endpoint.certificate_generation.clone(),
             endpoint: Mutex::new(Some(endpoint)),
             socket,
             initial_credentials: credentials.clone(),
@@ -125,7 +125,7 @@ impl Connections {
     async fn reload_refused_certificate(&self, refused_generation: u64) -> Result<(), Failure> {
         let has_refused_certificate = || self.certificate_generation.get() == refused_generation;
         if has_refused_certificate() {
-            self.reloader.refresh().await;
+            self.reloader.reload_now().await;
         }
         // The reload may have found no new certificate.
         if has_refused_certificate() {

@@ -194,7 +194,7 @@ impl Dialer {
         self,
         locked_slot: &mut OwnedMutexGuard<NodeConnection>,
     ) -> Result<RequestStream, DialError> {
-        let certificate_generation = self.endpoint.generation.get();
+        let certificate_generation = self.endpoint.certificate_generation.get();
         // A node can refuse the certificate after the handshake, so only a reply disproves an earlier refusal.
         let was_refused = locked_slot.failed_dial().is_some_and(|failed_dial| failed_dial.error.is_refused);
         let confirmation = if was_refused { Confirmation::FirstReply } else { Confirmation::Handshake };
@@ -250,7 +250,7 @@ impl Dialer {
     /// Connects to the address, and checks that the peer is a trusted node of the expected cluster.
     async fn connect(&self, confirmation: Confirmation) -> Result<NewConnection, DialError> {
         let Dialer { endpoint, address, cluster_name, expectations } = self;
-        let certificate_generation = endpoint.generation.get();
+        let certificate_generation = endpoint.certificate_generation.get();
         let connection = expectations.dial(endpoint, address, cluster_name).await?;
         let identity =
             identify(&connection, cluster_name).map_err(|close_reason| close_reason.to_string())?;

@@ -210,7 +210,7 @@ impl Client {
         let Transport::Quic(connections) = &self.shared.transport else {
             return Err("it has no resolver".to_owned());
         };
-        let resolution = connections.endpoint().ok_or(CLOSED_REASON)?.names().resolve(name).await;
+        let resolution = connections.endpoint().ok_or(CLOSED_REASON)?.name_cache().resolve(name).await;
         match resolution {
             Ok(resolved) => Ok(resolved.addresses),
             Err(error) => Err(format!("it cannot resolve the name: {error}")),

@@ -99,7 +99,7 @@ impl CloseReason {
             CloseReason::Wire(_) | CloseReason::Misplaced(_) | CloseReason::TooLong(_) => {
                 Some(RejectionCause::InvalidData)
             }
-            CloseReason::TooManyClients(_) | CloseReason::NoRoom(_) => Some(RejectionCause::Full),
+            CloseReason::TooManyClients(_) | CloseReason::NoRoom(_) => Some(RejectionCause::LimitReached),
             CloseReason::Stalled(_) => Some(RejectionCause::Stalled),
             CloseReason::Unread(_) => Some(RejectionCause::Unread),
         }

@@ -39,19 +39,19 @@ use crate::base::primitives::lock;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES};
 
 /// Number of bytes per stream that may be in memory without being counted by the quota.
-const UNCOUNTED_BYTES: usize = 4 * 1024;
+const QUOTA_EXEMPT_BYTES_MAX: usize = 4 * 1024;
 
 /// ID of the reply with which a node announces that it reads no further request of a stream. No request has it.
 pub(super) const GOODBYE_ID: u64 = 0;
 
 /// The [codes](CloseReason::code) with which a node rejects a connection before it reads a request: those of `Nameless` and
 /// `Untrusted`, `OtherCluster`, `OwnIdentity`, `NotANode` and `TooManyClients`.
-const REJECTED_BEFORE_REQUEST: [u32; 5] = [1, 2, 3, 4, 7];
+const EARLY_REJECTION_CODES: [u32; 5] = [1, 2, 3, 4, 7];
 
 /// Checks whether the node rejected the connection before it read a request.
 pub(super) fn was_rejected_before_request(error: &ConnectionError) -> bool {
     let ConnectionError::ApplicationClosed(close) = error else { return false };
-    REJECTED_BEFORE_REQUEST.iter().any(|code| close.error_code == VarInt::from_u32(*code))
+    EARLY_REJECTION_CODES.iter().any(|code| close.error_code == VarInt::from_u32(*code))
 }
 
 /// Checks whether the node rejected the connection because of the holder of our certificate, so that a retry is useless.
@@ -114,7 +114,7 @@ pub(super) struct FrameReader {
     /// Size of the last frame in bytes.
     last_frame_bytes: usize,
     /// If set, the reader stores here when it last received bytes of an incomplete frame. The cell is `None` until then.
-    progressed_at: Option<Arc<Mutex<Option<Instant>>>>,
+    last_progress_at: Option<Arc<Mutex<Option<Instant>>>>,
 }
 
 impl FrameReader {
@@ -127,13 +127,13 @@ impl FrameReader {
             chunk_deadline: None,
             reservation: None,
             last_frame_bytes: 0,
-            progressed_at: None,
+            last_progress_at: None,
         }
     }
 
-    /// Records in `progressed_at` when more of a long frame has arrived.
-    pub(super) fn with_progress(self, progressed_at: Arc<Mutex<Option<Instant>>>) -> FrameReader {
-        FrameReader { progressed_at: Some(progressed_at), ..self }
+    /// Records in `last_progress_at` when more of a long frame has arrived.
+    pub(super) fn with_progress(self, last_progress_at: Arc<Mutex<Option<Instant>>>) -> FrameReader {
+        FrameReader { last_progress_at: Some(last_progress_at), ..self }
     }
 
     /// Counts the memory of long frames in `reservation`, and waits for that memory before it reads them.
@@ -143,7 +143,7 @@ impl FrameReader {
 
     /// Returns the memory reserved for the last frame, and the frame's size in bytes; `None` if memory is not counted.
     ///
-    /// The reservation is empty for a frame of at most [`UNCOUNTED_BYTES`].
+    /// The reservation is empty for a frame of at most [`QUOTA_EXEMPT_BYTES_MAX`].
     pub(super) fn take_last_reservation(&mut self) -> Option<(Reservation, usize)> {
         let frame_bytes = self.last_frame_bytes;
         self.reservation.as_mut().map(|reservation| (reservation.split_all(), frame_bytes))
@@ -192,7 +192,7 @@ impl FrameReader {
     /// ended.
     async fn read_more(&mut self, missing_bytes: usize) -> Result<bool, CloseReason> {
         let frame_bytes = self.buffer.len() + missing_bytes;
-        if frame_bytes > UNCOUNTED_BYTES
+        if frame_bytes > QUOTA_EXEMPT_BYTES_MAX
             && let Some(reservation) = &mut self.reservation
         {
             let deadline = *self.chunk_deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
@@ -200,7 +200,7 @@ impl FrameReader {
             grow_result.map_err(|_| CloseReason::NoRoom(self.chunk_timeout))?;
         }
         let read_bytes_max = if self.reservation.is_some() {
-            missing_bytes.clamp(UNCOUNTED_BYTES, CHUNK_BYTES)
+            missing_bytes.clamp(QUOTA_EXEMPT_BYTES_MAX, CHUNK_BYTES)
         } else {
             CHUNK_BYTES
         };
@@ -220,8 +220,8 @@ impl FrameReader {
         if completes_chunk {
             self.chunk_deadline = None;
         }
-        if has_frame_begun && let Some(progressed_at) = &self.progressed_at {
-            *lock(progressed_at) = Some(Instant::now());
+        if has_frame_begun && let Some(last_progress_at) = &self.last_progress_at {
+            *lock(last_progress_at) = Some(Instant::now());
         }
         self.buffer.extend_from_slice(&received.bytes);
         Ok(true)
@@ -229,7 +229,7 @@ impl FrameReader {
 }
 
 /// Describes why a connection failed, in terms of the certificates on both sides.
-pub(super) fn explain(error: &ConnectionError, cluster: &ClusterName) -> String {
+pub(super) fn describe_failure(error: &ConnectionError, cluster: &ClusterName) -> String {
     let text = error.to_string();
     // If the peer closed the connection, it rejected our certificate; otherwise we rejected the peer's.
     let is_closed_by_peer = matches!(error, ConnectionError::ConnectionClosed(_));
@@ -250,13 +250,13 @@ pub(super) fn explain(error: &ConnectionError, cluster: &ClusterName) -> String 
         RejectionCause::Expired => Denial::expired_certificate_reason(certificate_owner, &text),
         RejectionCause::NoCertificate => format!("no certificate was presented ({text})"),
         RejectionCause::OtherProtocol => format!("the peer uses another version of the protocol ({text})"),
-        RejectionCause::Handshake
+        RejectionCause::HandshakeFailed
         | RejectionCause::Untrusted
         | RejectionCause::OwnIdentity
         | RejectionCause::InvalidData
         | RejectionCause::Stalled
         | RejectionCause::Unread
-        | RejectionCause::Full
+        | RejectionCause::LimitReached
         | RejectionCause::TooManyHandshakes
         | RejectionCause::TooManyFailures => text,
     }

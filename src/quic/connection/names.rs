@@ -58,7 +58,7 @@ type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 /// The names that an endpoint has looked up.
 pub(in crate::quic) struct NameCache {
     resolver: Arc<dyn Resolver>,
-    cache: Mutex<SortedMap<PeerName, CacheEntry>>,
+    entries: Mutex<SortedMap<PeerName, CacheEntry>>,
 }
 
 #[derive(Default)]
@@ -86,7 +86,7 @@ pub(in crate::quic) struct Resolved {
 
 impl NameCache {
     pub(super) fn new(resolver: Arc<dyn Resolver>) -> NameCache {
-        NameCache { resolver, cache: Mutex::default() }
+        NameCache { resolver, entries: Mutex::default() }
     }
 
     /// Returns the current addresses of a name, or those of the last answer if there is none in time.
@@ -98,7 +98,7 @@ impl NameCache {
         self: &Arc<Self>,
         name: &PeerName,
     ) -> Result<Resolved, Arc<io::Error>> {
-        let Lookup { result, cached_addresses } = self.look_up(name);
+        let Lookup { result, cached_addresses } = self.start_or_join_lookup(name);
         let completion = result.wait_for(|lookup_result| lookup_result);
         let lookup_result = if cached_addresses.is_empty() {
             completion.await
@@ -118,9 +118,9 @@ impl NameCache {
     }
 
     /// Begins a lookup, or joins the one in progress.
-    fn look_up(self: &Arc<Self>, name: &PeerName) -> Lookup {
-        let mut cache = lock(&self.cache);
-        let entry = cache.entry(name.clone()).or_default();
+    fn start_or_join_lookup(self: &Arc<Self>, name: &PeerName) -> Lookup {
+        let mut entries = lock(&self.entries);
+        let entry = entries.entry(name.clone()).or_default();
         // If the resolver has panicked, the entry still has its signal, but with a result. A new lookup begins then.
         if let Some(result_signal) = &entry.pending_result
             && result_signal.get().is_none()
@@ -136,7 +136,7 @@ impl NameCache {
         let query = self.resolver.resolve(name);
         let name = name.clone();
         let cached_addresses = entry.addresses.clone();
-        drop(cache);
+        drop(entries);
         spawn(async move {
             let lookup_result = timeout(LOOKUP_TIMEOUT, query)
                 .await
@@ -150,8 +150,8 @@ impl NameCache {
     }
 
     fn record_result(&self, name: PeerName, lookup_result: &LookupResult) {
-        let mut cache = lock(&self.cache);
-        let entry = cache.entry(name).or_default();
+        let mut entries = lock(&self.entries);
+        let entry = entries.entry(name).or_default();
         entry.pending_result = None;
         if let Ok(addresses) = lookup_result
             && !addresses.is_empty()

@@ -18,25 +18,25 @@ use crate::base::sorted_map::SortedMap;
 use crate::node::Caller;
 
 /// Maximum surplus that a reservation keeps when it shrinks. Releasing it would take the lock of the quota.
-const SLACK_MAX: usize = 1024;
+const SURPLUS_MAX: usize = 1024;
 /// Selects the /64 network of an IPv6 address.
 const IPV6_NETWORK_MASK: u128 = u128::MAX << 64;
 
 /// Key of a holder: all callers with the same rights and the same address share one quota.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(in crate::quic) struct QuotaKey {
+pub(in crate::quic) struct QuotaHolder {
     pub(in crate::quic) caller: Caller,
     address: IpAddr,
 }
 
 /// Returns the key for a caller at this address. The owner of one IPv6 address usually has 2⁶⁴ of them, so the whole
 /// /64 network counts as one.
-pub(in crate::quic) fn quota_key(caller: Caller, address: IpAddr) -> QuotaKey {
+pub(in crate::quic) fn quota_holder_of(caller: Caller, address: IpAddr) -> QuotaHolder {
     let address = match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & IPV6_NETWORK_MASK)),
         address @ IpAddr::V4(_) => address,
     };
-    QuotaKey { caller, address }
+    QuotaHolder { caller, address }
 }
 
 /// A limited resource that many holders share. All amounts are in its unit: bytes, requests or connections.
@@ -51,14 +51,14 @@ pub(in crate::quic) struct Quota {
 struct QuotaUsage {
     total_used: usize,
     /// The share of each holder: the amount that it has reserved.
-    by_holder: SortedMap<QuotaKey, usize>,
+    shares: SortedMap<QuotaHolder, usize>,
     /// Pending reservations by waiter ID, which is their order of arrival.
     waiters: SortedMap<u64, Waiter>,
     last_waiter_id: u64,
 }
 
 struct Waiter {
-    holder: QuotaKey,
+    holder: QuotaHolder,
     amount: usize,
     grant_sender: oneshot::Sender<()>,
 }
@@ -66,7 +66,7 @@ struct Waiter {
 /// A reserved part of a [`Quota`]. It is released when this is dropped.
 pub(in crate::quic) struct Reservation {
     quota: Arc<Quota>,
-    holder: QuotaKey,
+    holder: QuotaHolder,
     amount: usize,
 }
 
@@ -78,7 +78,7 @@ impl Quota {
     }
 
     /// Creates an empty reservation for this holder.
-    pub(in crate::quic) fn reservation_for(self: &Arc<Quota>, holder: QuotaKey) -> Reservation {
+    pub(in crate::quic) fn reservation_for(self: &Arc<Quota>, holder: QuotaHolder) -> Reservation {
         Reservation { quota: Arc::clone(self), holder, amount: 0 }
     }
 
@@ -89,28 +89,28 @@ impl Quota {
 
 impl QuotaUsage {
     /// Checks whether this holder may reserve `amount` more, in a quota of this size.
-    fn has_capacity(&self, capacity: usize, holder: QuotaKey, amount: usize) -> bool {
+    fn may_reserve(&self, capacity: usize, holder: QuotaHolder, amount: usize) -> bool {
         let Some(free_afterwards) = (capacity - self.total_used).checked_sub(amount) else { return false };
         // While at most half of the quota is used, no share can exceed the free rest.
         if self.total_used + amount <= free_afterwards {
             return true;
         }
-        let share = self.by_holder.get(&holder).copied().unwrap_or_default();
+        let share = self.shares.get(&holder).copied().unwrap_or_default();
         // A holder without a share gets whatever is free.
         share == 0 || share.saturating_add(amount) <= free_afterwards
     }
 
-    fn acquire(&mut self, holder: QuotaKey, amount: usize) {
+    fn acquire(&mut self, holder: QuotaHolder, amount: usize) {
         self.total_used += amount;
-        *self.by_holder.entry(holder).or_default() += amount;
+        *self.shares.entry(holder).or_default() += amount;
     }
 
-    fn release(&mut self, holder: QuotaKey, amount: usize) {
+    fn release(&mut self, holder: QuotaHolder, amount: usize) {
         self.total_used -= amount;
-        if let Some(share) = self.by_holder.get_mut(&holder) {
+        if let Some(share) = self.shares.get_mut(&holder) {
             *share -= amount;
             if *share == 0 {
-                self.by_holder.remove(&holder);
+                self.shares.remove(&holder);
             }
         }
     }
@@ -123,7 +123,7 @@ impl QuotaUsage {
             .map(|(waiter_id, waiter)| (*waiter_id, waiter.holder, waiter.amount))
             .collect();
         for (waiter_id, holder, amount) in candidates {
-            if !self.has_capacity(capacity, holder, amount) {
+            if !self.may_reserve(capacity, holder, amount) {
                 continue;
             }
             let Some(waiter) = self.waiters.remove(&waiter_id) else { continue };
@@ -139,16 +139,16 @@ impl QuotaUsage {
 struct PendingReservation<'a> {
     quota: &'a Quota,
     waiter_id: u64,
-    holder: QuotaKey,
+    holder: QuotaHolder,
     amount: usize,
     grant_receiver: oneshot::Receiver<()>,
     /// Whether the grant has arrived, so that the amount belongs to the [`Reservation`].
-    was_received: bool,
+    is_handed_over: bool,
 }
 
 impl Drop for PendingReservation<'_> {
     fn drop(&mut self) {
-        if self.was_received {
+        if self.is_handed_over {
             return;
         }
         let mut usage = lock(&self.quota.usage);
@@ -166,7 +166,7 @@ impl Reservation {
     /// Reserves `amount` more; returns `false` if this holder cannot get it now.
     pub(in crate::quic) fn try_grow(&mut self, amount: usize) -> bool {
         let mut usage = lock(&self.quota.usage);
-        if !usage.has_capacity(self.quota.capacity, self.holder, amount) {
+        if !usage.may_reserve(self.quota.capacity, self.holder, amount) {
             return false;
         }
         usage.acquire(self.holder, amount);
@@ -199,22 +199,22 @@ impl Reservation {
                 holder,
                 amount: extra_amount,
                 grant_receiver,
-                was_received: false,
+                is_handed_over: false,
             }
         };
         let _ = (&mut pending.grant_receiver).await;
-        pending.was_received = true;
+        pending.is_handed_over = true;
         drop(pending);
         self.amount += extra_amount;
     }
 
-    /// Changes the reservation to `amount`, or keeps up to [`SLACK_MAX`] more; returns `false` if it cannot grow.
+    /// Changes the reservation to `amount`, or keeps up to [`SURPLUS_MAX`] more; returns `false` if it cannot grow.
     pub(in crate::quic) fn try_resize(&mut self, amount: usize) -> bool {
         if amount > self.amount {
             return self.try_grow(amount - self.amount);
         }
         let surplus = self.amount - amount;
-        if surplus > SLACK_MAX {
+        if surplus > SURPLUS_MAX {
             drop(self.split(surplus));
         }
         true
@@ -258,14 +258,14 @@ mod tests {
 
     use super::*;
 
-    fn quota_key(last: u8) -> QuotaKey {
-        QuotaKey { caller: Caller::Client, address: IpAddr::V4(Ipv4Addr::new(10, 0, 0, last)) }
+    fn quota_holder_of(last: u8) -> QuotaHolder {
+        QuotaHolder { caller: Caller::Client, address: IpAddr::V4(Ipv4Addr::new(10, 0, 0, last)) }
     }
 
     /// Makes reservations of 1 until this holder gets no more.
     fn take_all(quota: &Arc<Quota>, last: u8) -> Vec<Reservation> {
         let one = || {
-            let mut reservation = quota.reservation_for(quota_key(last));
+            let mut reservation = quota.reservation_for(quota_holder_of(last));
             reservation.try_grow(1).then_some(reservation)
         };
         core::iter::from_fn(one).collect()
@@ -285,7 +285,7 @@ mod tests {
         drop(first);
         assert_eq!(take_all(&quota, 2).len(), 8);
         assert_eq!(lock(&quota.usage).total_used, 0);
-        assert!(lock(&quota.usage).by_holder.is_empty(), "a holder without a share is forgotten");
+        assert!(lock(&quota.usage).shares.is_empty(), "a holder without a share is forgotten");
     }
 
     #[test]
@@ -299,7 +299,8 @@ mod tests {
     fn operators_and_clients_on_one_address_have_separate_shares() {
         let quota = Quota::new(4, Gauge::noop());
         let _clients = take_all(&quota, 1);
-        let mut operator = quota.reservation_for(QuotaKey { caller: Caller::Operator, ..quota_key(1) });
+        let mut operator =
+            quota.reservation_for(QuotaHolder { caller: Caller::Operator, ..quota_holder_of(1) });
         assert!(operator.try_grow(2), "clients hold two");
         assert!(!operator.try_grow(1));
     }
@@ -307,7 +308,7 @@ mod tests {
     #[test]
     fn split_reservation_is_released_independently() {
         let quota = Quota::new(100, Gauge::noop());
-        let mut reservation = quota.reservation_for(quota_key(1));
+        let mut reservation = quota.reservation_for(quota_holder_of(1));
         assert!(reservation.try_grow(30));
         let part = reservation.split(20);
         drop(reservation);
@@ -319,8 +320,9 @@ mod tests {
     #[test]
     fn fit_reserves_the_amount_with_bounded_slack() {
         let quota = Quota::new(100_000, Gauge::noop());
-        let mut reservation = quota.reservation_for(quota_key(1));
-        for (amount, reserved) in [(5000, 5000), (5000 - SLACK_MAX, 5000), (3000, 3000), (3001, 3001), (0, 0)]
+        let mut reservation = quota.reservation_for(quota_holder_of(1));
+        for (amount, reserved) in
+            [(5000, 5000), (5000 - SURPLUS_MAX, 5000), (3000, 3000), (3001, 3001), (0, 0)]
         {
             assert!(reservation.try_resize(amount));
             assert_eq!(lock(&quota.usage).total_used, reserved);
@@ -330,20 +332,20 @@ mod tests {
     #[test]
     fn only_a_holders_first_reservation_may_exceed_the_free_remainder() {
         let quota = Quota::new(100, Gauge::noop());
-        let mut first = quota.reservation_for(quota_key(1));
+        let mut first = quota.reservation_for(quota_holder_of(1));
         assert!(first.try_grow(20) && first.try_grow(30), "fifty are left");
         assert!(!first.try_grow(1));
-        let mut second = quota.reservation_for(quota_key(2));
+        let mut second = quota.reservation_for(quota_holder_of(2));
         assert!(!second.try_grow(51), "there is no more than there is");
         assert!(second.try_grow(50), "who holds nothing gets what is there");
-        assert!(!quota.reservation_for(quota_key(3)).try_grow(1));
+        assert!(!quota.reservation_for(quota_holder_of(3)).try_grow(1));
         drop(second);
         assert!(!first.try_grow(26), "that would leave twenty-four");
     }
 
     #[test]
     fn quota_holder_is_an_ipv6_network_or_an_ipv4_address() {
-        let from = |address: &str| super::quota_key(Caller::Client, address.parse().unwrap());
+        let from = |address: &str| super::quota_holder_of(Caller::Client, address.parse().unwrap());
         assert_eq!(from("2001:db8::1"), from("2001:db8::2:3"));
         assert_ne!(from("2001:db8:0:1::1"), from("2001:db8:0:2::1"));
         assert_eq!(from("::ffff:10.0.0.1"), from("10.0.0.1"));
@@ -362,10 +364,10 @@ mod tests {
     #[tokio::test]
     async fn a_release_wakes_only_waiters_whose_request_fits() {
         let quota = Quota::new(10, Gauge::noop());
-        let mut held = quota.reservation_for(quota_key(1));
+        let mut held = quota.reservation_for(quota_holder_of(1));
         assert!(held.try_grow(5));
-        let mut much = quota.reservation_for(quota_key(1));
-        let mut little = quota.reservation_for(quota_key(1));
+        let mut much = quota.reservation_for(quota_holder_of(1));
+        let mut little = quota.reservation_for(quota_holder_of(1));
         let mut waits_for_much = Box::pin(much.grow_to(5));
         let mut waits_for_little = Box::pin(little.grow_to(2));
         assert!(!is_done(&mut waits_for_much).await && !is_done(&mut waits_for_little).await);
@@ -385,9 +387,9 @@ mod tests {
     #[tokio::test]
     async fn a_cancelled_wait_reserves_nothing() {
         let quota = Quota::new(10, Gauge::noop());
-        let mut held = quota.reservation_for(quota_key(1));
+        let mut held = quota.reservation_for(quota_holder_of(1));
         assert!(held.try_grow(5));
-        let mut first = quota.reservation_for(quota_key(1));
+        let mut first = quota.reservation_for(quota_holder_of(1));
         let mut waits = Box::pin(first.grow_to(2));
         assert!(!is_done(&mut waits).await);
         drop(waits);
@@ -405,8 +407,8 @@ mod tests {
     fn merge_releases_a_reservation_of_another_quota_or_holder() {
         let [own, other] = [10; 2].map(|capacity| Quota::new(capacity, Gauge::noop()));
         for (quota, last, kept) in [(&own, 1, 3), (&own, 2, 0), (&other, 1, 0)] {
-            let mut merged = own.reservation_for(quota_key(1));
-            let mut part = quota.reservation_for(quota_key(last));
+            let mut merged = own.reservation_for(quota_holder_of(1));
+            let mut part = quota.reservation_for(quota_holder_of(last));
             assert!(part.try_grow(3));
             merged.merge(part);
             assert_eq!((merged.amount, lock(&quota.usage).total_used), (kept, kept));

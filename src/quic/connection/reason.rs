@@ -30,7 +30,7 @@ pub(in crate::quic) enum RejectionCause {
     /// The peer uses another protocol, or another version of this one.
     OtherProtocol,
     /// The handshake failed in another way, or took too long.
-    Handshake,
+    HandshakeFailed,
     /// The peer's certificate contains the ID of this node.
     OwnIdentity,
     /// The peer sent data that cannot be decoded, or that is not allowed in this place.
@@ -40,7 +40,7 @@ pub(in crate::quic) enum RejectionCause {
     /// The peer does not read its answers.
     Unread,
     /// The limit on connections or on memory is reached.
-    Full,
+    LimitReached,
     /// Many handshakes are in progress: the peer has to prove that it owns its address, or got no turn in time.
     TooManyHandshakes,
     /// Too many connections from the peer's address failed recently.
@@ -57,31 +57,31 @@ impl RejectionCause {
         RejectionCause::OtherAuthority,
         RejectionCause::OtherName,
         RejectionCause::OtherProtocol,
-        RejectionCause::Handshake,
+        RejectionCause::HandshakeFailed,
         RejectionCause::OwnIdentity,
         RejectionCause::InvalidData,
         RejectionCause::Stalled,
         RejectionCause::Unread,
-        RejectionCause::Full,
+        RejectionCause::LimitReached,
         RejectionCause::TooManyHandshakes,
         RejectionCause::TooManyFailures,
         RejectionCause::Untrusted,
     ];
 
     /// Returns the value of the metric label `reason`.
-    pub(in crate::quic) fn name(self) -> &'static str {
+    pub(in crate::quic) fn metric_label(self) -> &'static str {
         match self {
             RejectionCause::NoCertificate => "no_certificate",
             RejectionCause::Expired => "expired",
             RejectionCause::OtherAuthority => "other_authority",
             RejectionCause::OtherName => "other_name",
             RejectionCause::OtherProtocol => "other_protocol",
-            RejectionCause::Handshake => "handshake",
+            RejectionCause::HandshakeFailed => "handshake",
             RejectionCause::OwnIdentity => "own_identity",
             RejectionCause::InvalidData => "nonsense",
             RejectionCause::Stalled => "stalled",
             RejectionCause::Unread => "unread",
-            RejectionCause::Full => "full",
+            RejectionCause::LimitReached => "full",
             RejectionCause::TooManyHandshakes => "crowd",
             RejectionCause::TooManyFailures => "again",
             RejectionCause::Untrusted => "untrusted",
@@ -108,7 +108,7 @@ impl RejectionCause {
             | ConnectionError::Reset
             | ConnectionError::TimedOut
             | ConnectionError::LocallyClosed
-            | ConnectionError::CidsExhausted => return RejectionCause::Handshake,
+            | ConnectionError::CidsExhausted => return RejectionCause::HandshakeFailed,
         };
         let tls_alert = code.checked_sub(TLS_ALERT_BASE);
         match tls_alert {
@@ -121,7 +121,7 @@ impl RejectionCause {
                 RejectionCause::OtherName
             }
             Some(PROTOCOL_VERSION | NO_APPLICATION_PROTOCOL) => RejectionCause::OtherProtocol,
-            _ => RejectionCause::Handshake,
+            _ => RejectionCause::HandshakeFailed,
         }
     }
 }

@@ -25,9 +25,9 @@ use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 /// Clones control the same endpoints.
 #[derive(Clone, Default)]
 pub struct CertificateReloader {
-    endpoints: Arc<Endpoints>,
+    endpoints: Arc<EndpointList>,
     /// For a node, the endpoints of its client. They are renewed, too, but the client's own reloader adds and releases them.
-    client_endpoints: Arc<OnceLock<Arc<Endpoints>>>,
+    client_endpoints: Arc<OnceLock<Arc<EndpointList>>>,
     /// The files that [`follow`](Self::follow) polls. The reference is dead unless that future runs.
     watched_files: Arc<Mutex<Weak<AsyncMutex<WatchedFiles>>>>,
     /// Why the last attempt to load the watched files has failed. `None` if it has not.
@@ -35,7 +35,7 @@ pub struct CertificateReloader {
 }
 
 /// Maximum time for which a client whose certificate was refused waits for its files to be read again.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+const RELOAD_NOW_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before unusable files are read a second time. A certificate and its key are replaced one after the other.
 const REREAD_DELAY: Duration = Duration::from_millis(100);
 
@@ -45,10 +45,10 @@ struct WatchedFiles {
     /// The credentials that are in use.
     current_credentials: Credentials,
     /// Time at which the last complete reading began.
-    read_at: Instant,
+    last_read_began_at: Instant,
 }
 
-type Endpoints = Mutex<Vec<ReloadableEndpoint>>;
+type EndpointList = Mutex<Vec<ReloadableEndpoint>>;
 
 /// The reason why a [`CertificateReloader`] rejected new credentials. The previous ones stay in use.
 #[derive(Debug, thiserror::Error)]
@@ -158,13 +158,14 @@ impl CertificateReloader {
     }
 
     /// Sets the gauge of the node's certificate.
-    pub(in crate::quic) fn export_expiry(&self) {
-        lock(&self.endpoints).iter().for_each(ReloadableEndpoint::export_expiry);
+    pub(in crate::quic) fn update_expiry_gauge(&self) {
+        lock(&self.endpoints).iter().for_each(ReloadableEndpoint::update_expiry_gauge);
     }
 
     /// Adds the expiry of the certificate to the vitals, and why its files cannot be loaded.
     pub(in crate::quic) fn fill_vitals(&self, vitals: &mut Vitals) {
-        vitals.certificate_expires = lock(&self.endpoints).first().and_then(|endpoint| endpoint.expires);
+        vitals.certificate_expires =
+            lock(&self.endpoints).first().and_then(|endpoint| endpoint.expiry_unix_secs);
         vitals.certificate_error = lock(&self.last_error).clone();
     }
 
@@ -176,7 +177,7 @@ impl CertificateReloader {
         let watched_files = Arc::new(AsyncMutex::new(WatchedFiles {
             files,
             current_credentials: current,
-            read_at: Instant::now(),
+            last_read_began_at: Instant::now(),
         }));
         *lock(&self.watched_files) = Arc::downgrade(&watched_files);
         loop {
@@ -186,27 +187,27 @@ impl CertificateReloader {
     }
 
     /// Reads the followed files at once. A certificate may be revoked a moment after it was replaced.
-    pub(in crate::quic) async fn refresh(&self) {
+    pub(in crate::quic) async fn reload_now(&self) {
         let Some(watched_files) = lock(&self.watched_files).upgrade() else { return };
         let started_at = Instant::now();
         let reload = async {
             let mut watched_files = watched_files.lock().await;
-            let was_read_meanwhile = watched_files.read_at > started_at;
+            let was_read_meanwhile = watched_files.last_read_began_at > started_at;
             if !was_read_meanwhile {
                 self.reload(&mut watched_files).await;
             }
         };
-        let _ = timeout(REFRESH_TIMEOUT, reload).await;
+        let _ = timeout(RELOAD_NOW_TIMEOUT, reload).await;
     }
 
     /// Loads the files, tries once more after a new failure, and reports the result.
     async fn reload(&self, watched_files: &mut WatchedFiles) {
         let started_at = Instant::now();
-        let mut load_result = self.load(watched_files).await;
+        let mut load_result = self.read_and_renew(watched_files).await;
         let last_error = lock(&self.last_error).clone();
         if load_result.is_err() && last_error.is_none() {
             sleep(REREAD_DELAY).await;
-            load_result = self.load(watched_files).await;
+            load_result = self.read_and_renew(watched_files).await;
         }
         let error = load_result.err().map(|error| error.to_string());
         metrics::gauge!("rivven_certificates_invalid").set(u8::from(error.is_some()));
@@ -216,11 +217,11 @@ impl CertificateReloader {
             tracing::error!("cannot load the new certificates, so the old ones stay in use: {error}");
         }
         *lock(&self.last_error) = error;
-        watched_files.read_at = started_at;
+        watched_files.last_read_began_at = started_at;
     }
 
     /// Reads the files, and renews the endpoints if the credentials have changed.
-    async fn load(&self, watched_files: &mut WatchedFiles) -> Result<(), RenewalError> {
+    async fn read_and_renew(&self, watched_files: &mut WatchedFiles) -> Result<(), RenewalError> {
         let Some(read_result) = read_on_thread(watched_files.files.clone()).await else {
             // No thread is available. The next poll tries again.
             return Ok(());
@@ -234,7 +235,7 @@ impl CertificateReloader {
         Ok(())
     }
 
-    pub(in crate::quic) fn add(&self, endpoint: ReloadableEndpoint) {
+    pub(in crate::quic) fn add_endpoint(&self, endpoint: ReloadableEndpoint) {
         // Prometheus would miss the first renewal if the counter appeared with it.
         metrics::counter!("rivven_certificates_renewed_total").increment(0);
         lock(&self.endpoints).push(endpoint);
@@ -269,7 +270,7 @@ mod tests {
             development_authority().issue_named("shop.client".parse().unwrap(), identity.cluster, expires);
         let environment = Environment::system("127.0.0.1:0".parse().unwrap()).unwrap();
         let reloader = CertificateReloader::default();
-        reloader.add(open(&environment, &own, &EndpointRole::Client).unwrap().1);
+        reloader.add_endpoint(open(&environment, &own, &EndpointRole::Client).unwrap().1);
         assert_matches!(reloader.renew(&named.unwrap()), Err(RenewalError::OtherName { .. }));
     }
 }

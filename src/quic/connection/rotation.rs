@@ -18,12 +18,15 @@ use quinn::Connection;
 use super::endpoint::Endpoint;
 
 /// Content of the stream with which the accepting side announces its new certificate.
-const NOTICE: &[u8] = b"renewed";
+const RENEWAL_NOTICE: &[u8] = b"renewed";
 /// Delay after a failed dial of the next connection.
 pub(in crate::quic) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 async fn wait_for_renewal(endpoint: &Endpoint, generation: u64) {
-    endpoint.generation.wait_for(|current_generation| (current_generation != generation).then_some(())).await;
+    endpoint
+        .certificate_generation
+        .wait_for(|current_generation| (current_generation != generation).then_some(()))
+        .await;
 }
 
 /// Sends the notice on an accepted connection, when the endpoint has another certificate than that of `generation`.
@@ -37,7 +40,7 @@ pub(in crate::quic) async fn announce_renewal<T>(
     wait_for_renewal(endpoint, generation).await;
     if let Ok(mut stream) = connection.open_uni().await {
         // This fails only if the connection has ended anyway.
-        let _ = stream.write_all(NOTICE).await;
+        let _ = stream.write_all(RENEWAL_NOTICE).await;
     }
     pending().await
 }
@@ -50,7 +53,7 @@ pub(in crate::quic) async fn wait_until_outdated(
 ) {
     let notice = async {
         while let Ok(mut stream) = connection.accept_uni().await {
-            if stream.read_to_end(NOTICE.len()).await.is_ok_and(|content| content == NOTICE) {
+            if stream.read_to_end(RENEWAL_NOTICE.len()).await.is_ok_and(|content| content == RENEWAL_NOTICE) {
                 return;
             }
         }

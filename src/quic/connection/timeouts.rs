@@ -15,9 +15,9 @@ pub(in crate::quic) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between keep-alive packets on an idle connection.
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest election timeout that leaves the defaults unchanged.
-const ELECTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const SCALING_ELECTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Election timeout from which the timeouts grow no further.
-const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+const SCALING_ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::quic) struct Timeouts {
@@ -37,8 +37,9 @@ impl Timeouts {
     };
 
     /// Returns the timeouts of a node with this upper bound of the election timeout.
-    pub(in crate::quic) fn of_node(election_timeout: Duration) -> Timeouts {
-        let election_timeout = election_timeout.clamp(ELECTION_TIMEOUT_MIN, ELECTION_TIMEOUT_MAX);
+    pub(in crate::quic) fn for_node(election_timeout: Duration) -> Timeouts {
+        let election_timeout =
+            election_timeout.clamp(SCALING_ELECTION_TIMEOUT_MIN, SCALING_ELECTION_TIMEOUT_MAX);
         Timeouts {
             handshake: election_timeout * 2,
             idle: election_timeout * 2,
@@ -47,8 +48,8 @@ impl Timeouts {
     }
 
     /// Returns the timeouts of a client with this timeout for a request.
-    pub(in crate::quic) fn of_client(request_timeout: Duration) -> Timeouts {
-        let handshake = request_timeout.clamp(DIAL_TIMEOUT, ELECTION_TIMEOUT_MAX * 2);
+    pub(in crate::quic) fn for_client(request_timeout: Duration) -> Timeouts {
+        let handshake = request_timeout.clamp(DIAL_TIMEOUT, SCALING_ELECTION_TIMEOUT_MAX * 2);
         Timeouts { handshake, ..Timeouts::DEFAULT }
     }
 }
@@ -61,7 +62,7 @@ mod tests {
     #[test]
     fn only_a_longer_election_timeout_changes_the_timeouts() {
         let default = Timing::default().election_timeout.end;
-        assert_eq!([default / 10, default].map(Timeouts::of_node), [Timeouts::DEFAULT; 2]);
-        assert_eq!(Timeouts::of_node(default * 4).silence, Timeouts::DEFAULT.silence * 4);
+        assert_eq!([default / 10, default].map(Timeouts::for_node), [Timeouts::DEFAULT; 2]);
+        assert_eq!(Timeouts::for_node(default * 4).silence, Timeouts::DEFAULT.silence * 4);
     }
 }

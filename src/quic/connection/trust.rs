@@ -24,14 +24,14 @@ use crate::quic::tls::credentials::expiry;
 use crate::quic::tls::identity::holder_of;
 
 /// Maximum time between two readings of the wall clock, which may jump.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Expiry of a chain in which no date can be read.
 const NEVER_EXPIRES: u64 = u64::MAX;
 /// Revision of the authorities with which an endpoint was opened.
 const INITIAL_REVISION: u64 = 0;
 
 /// The current CAs and revocations of an endpoint.
-pub(in crate::quic) struct Trust {
+pub(in crate::quic) struct TrustStore {
     crypto: Arc<CryptoProvider>,
     wall_clock: Arc<dyn TimeProvider>,
     state: Mutex<TrustState>,
@@ -41,37 +41,37 @@ pub(in crate::quic) struct Trust {
 struct TrustState {
     authorities: Arc<[CertificateDer<'static>]>,
     /// Number of times that the authorities have changed.
-    revision: u64,
+    authorities_revision: u64,
     /// The access policy, which contains the revocations.
     policy: Policy,
 }
 
-impl Trust {
+impl TrustStore {
     pub(super) fn new(
         crypto: Arc<CryptoProvider>,
         wall_clock: Arc<dyn TimeProvider>,
         authorities: &[CertificateDer<'static>],
-    ) -> Arc<Trust> {
+    ) -> Arc<TrustStore> {
         let state = TrustState {
             authorities: authorities.into(),
-            revision: INITIAL_REVISION,
+            authorities_revision: INITIAL_REVISION,
             policy: Policy::default(),
         };
-        Arc::new(Trust { crypto, wall_clock, state: Mutex::new(state), change_notify: Notify::new() })
+        Arc::new(TrustStore { crypto, wall_clock, state: Mutex::new(state), change_notify: Notify::new() })
     }
 
     pub(super) fn set_authorities(&self, authorities: &[CertificateDer<'static>]) {
         let mut state = lock(&self.state);
         if *state.authorities != *authorities {
             state.authorities = authorities.into();
-            state.revision += 1;
+            state.authorities_revision += 1;
             self.change_notify.notify_waiters();
         }
     }
 
     /// Returns the number of times that the authorities have changed.
-    pub(in crate::quic) fn revision(&self) -> u64 {
-        lock(&self.state).revision
+    pub(in crate::quic) fn authorities_revision(&self) -> u64 {
+        lock(&self.state).authorities_revision
     }
 
     pub(in crate::quic) fn set_policy(&self, policy: &Policy) {
@@ -81,13 +81,14 @@ impl Trust {
 
     /// Checks the peer of a connection whose handshake has just ended.
     pub(in crate::quic) fn admit(
-        self: &Arc<Trust>,
+        self: &Arc<TrustStore>,
         connection: &Connection,
     ) -> Result<TrustedPeer, CloseReason> {
         let chain = peer_chain(connection)?;
         let (_, sender) = holder_of(&chain[0])?;
         let authorities = Arc::clone(&lock(&self.state).authorities);
-        let valid_until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(NEVER_EXPIRES);
+        let valid_until_unix_secs =
+            chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(NEVER_EXPIRES);
         // The handshake may have used any earlier authorities. So assume the initial ones: if they have changed since, the
         // check below verifies the chain again.
         let mut peer = TrustedPeer {
@@ -95,9 +96,9 @@ impl Trust {
             chain,
             sender,
             verified_revision: INITIAL_REVISION,
-            valid_until,
+            valid_until_unix_secs,
         };
-        peer.check().map_err(CloseReason::Untrusted)?;
+        peer.revalidate().map_err(CloseReason::Untrusted)?;
         Ok(peer)
     }
 }
@@ -111,13 +112,13 @@ pub(in crate::quic) fn sender_of(connection: &Connection) -> Option<Sender> {
 
 /// The peer of an open connection.
 pub(in crate::quic) struct TrustedPeer {
-    trust: Arc<Trust>,
+    trust: Arc<TrustStore>,
     chain: Vec<CertificateDer<'static>>,
     pub(in crate::quic) sender: Sender,
     /// Revision of the authorities with which the chain was verified.
     verified_revision: u64,
     /// Last second since the Unix epoch for which that verification holds.
-    valid_until: u64,
+    valid_until_unix_secs: u64,
 }
 
 impl TrustedPeer {
@@ -131,15 +132,15 @@ impl TrustedPeer {
         let trust = Arc::clone(&self.trust);
         loop {
             let change = trust.change_notify.notified();
-            match self.check() {
-                Ok(time_to_expiry) => _ = timeout(time_to_expiry.min(CLOCK_INTERVAL), change).await,
+            match self.revalidate() {
+                Ok(time_to_expiry) => _ = timeout(time_to_expiry.min(CLOCK_CHECK_INTERVAL), change).await,
                 Err(reason) => return CloseReason::NoLongerTrusted(reason),
             }
         }
     }
 
     /// Returns the time until the next certificate expires, or the reason why the peer is not trusted.
-    fn check(&mut self) -> Result<Duration, String> {
+    fn revalidate(&mut self) -> Result<Duration, String> {
         let state = lock(&self.trust.state);
         // Whether a revoked name applies to a peer node is left to the local node, which knows the members.
         let is_node = matches!(self.sender.principal.role(), Caller::Node(_));
@@ -149,24 +150,24 @@ impl TrustedPeer {
             .check_certificate(&self.sender, should_check_name)
             .map_err(|denial| denial.to_string())?;
         let authorities = Arc::clone(&state.authorities);
-        let revision = state.revision;
+        let revision = state.authorities_revision;
         drop(state);
         let now = self.trust.wall_clock.current_time().ok_or("the system has no time")?;
-        if revision != self.verified_revision || now.as_secs() > self.valid_until {
-            verify(&self.trust.crypto, &authorities, &self.chain, now).map_err(|error| {
+        if revision != self.verified_revision || now.as_secs() > self.valid_until_unix_secs {
+            verify_client_chain(&self.trust.crypto, &authorities, &self.chain, now).map_err(|error| {
                 format!("the certificate of {} is not accepted: {error}", self.sender.principal)
             })?;
             let expiries = self.chain.iter().chain(&*authorities).filter_map(expiry);
-            self.valid_until =
+            self.valid_until_unix_secs =
                 expiries.filter(|expires| *expires >= now.as_secs()).min().unwrap_or(NEVER_EXPIRES);
             self.verified_revision = revision;
         }
-        Ok(Duration::from_secs(self.valid_until.saturating_sub(now.as_secs()).saturating_add(1)))
+        Ok(Duration::from_secs(self.valid_until_unix_secs.saturating_sub(now.as_secs()).saturating_add(1)))
     }
 }
 
 /// Verifies a certificate of a client or a node against those authorities that have not expired.
-pub(super) fn verify(
+pub(super) fn verify_client_chain(
     crypto: &Arc<CryptoProvider>,
     authorities: &[CertificateDer<'static>],
     chain: &[CertificateDer<'static>],

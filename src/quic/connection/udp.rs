@@ -36,7 +36,7 @@ impl TokioUdpSocket {
     }
 
     /// Makes the senders wait until the send buffer has room.
-    fn pause_senders(&self) -> io::Result<()> {
+    fn register_for_writable(&self) -> io::Result<()> {
         let mut writable_duplicate = lock(&self.writable_duplicate);
         if writable_duplicate.is_none() {
             *writable_duplicate =
@@ -62,7 +62,7 @@ impl AsyncUdpSocket for TokioUdpSocket {
         if let Err(error) = &result
             && error.kind() == io::ErrorKind::WouldBlock
         {
-            let pause_result = self.pause_senders();
+            let pause_result = self.register_for_writable();
             if pause_result.is_err() {
                 // Without a free descriptor, the datagram is dropped as by a full queue in the network.
                 return Ok(());
@@ -176,7 +176,7 @@ mod tests {
     async fn all_paused_senders_resume_when_the_socket_is_writable() {
         let udp = Arc::new(TokioUdpSocket::new(bind()).unwrap());
         let mut pollers = [(); 2].map(|()| Arc::clone(&udp).create_io_poller());
-        udp.pause_senders().unwrap();
+        udp.register_for_writable().unwrap();
         for poller in &mut pollers {
             assert!(poller.as_mut().poll_writable(&mut Context::from_waker(Waker::noop())).is_pending());
         }

@@ -24,7 +24,7 @@ const MEMBERS_MAX: usize = 4096;
 pub(super) struct DialBackoffs {
     backoffs: SortedMap<NodeId, MemberBackoff>,
     /// How often this member's certificate and CAs had changed when the backoffs began.
-    credential_changes: u64,
+    credential_change_count: u64,
 }
 
 struct MemberBackoff {
@@ -35,9 +35,9 @@ struct MemberBackoff {
 
 impl DialBackoffs {
     /// Ends all backoffs if the certificate or the CAs of this member have changed.
-    pub(super) fn reset_if_credentials_changed(&mut self, credential_changes: u64) {
-        if self.credential_changes != credential_changes {
-            self.credential_changes = credential_changes;
+    pub(super) fn reset_if_credentials_changed(&mut self, credential_change_count: u64) {
+        if self.credential_change_count != credential_change_count {
+            self.credential_change_count = credential_change_count;
             self.backoffs.clear();
         }
     }

@@ -19,7 +19,7 @@ use crate::swim::{Event, Input, Lifecycle, Member, Output, Stats, Swim};
 /// Maximum number of commands that wait. Beyond it, their senders wait.
 const COMMANDS_MAX: usize = 64;
 /// Maximum number of further inputs that are handled before their outputs are carried out.
-const BATCH_MAX: usize = 64;
+const BATCH_INPUTS_MAX: usize = 64;
 /// Interval at which the wall clock is read.
 const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -38,7 +38,7 @@ pub(in crate::quic) enum Command {
 }
 
 /// Channels from the application to a running member, and its task.
-pub(in crate::quic) struct Controls {
+pub(in crate::quic) struct DriverHandle {
     pub(in crate::quic) commands: mpsc::Sender<Command>,
     pub(in crate::quic) events: broadcast::Sender<Event>,
     pub(in crate::quic) lifecycle: watch::Receiver<Lifecycle>,
@@ -52,13 +52,13 @@ pub(in crate::quic) fn start(
     gossip: Gossip,
     input_receiver: mpsc::Receiver<GossipInput>,
     events: broadcast::Sender<Event>,
-) -> Controls {
+) -> DriverHandle {
     let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
     let (lifecycle_sender, lifecycle) = watch::channel(swim.lifecycle());
     let pending_answers = PendingAnswers::default();
     let driver = Driver { swim, clock, gossip, events: events.clone(), lifecycle_sender, pending_answers };
     let task = tokio::spawn(driver.run(command_receiver, input_receiver));
-    Controls { commands, events, lifecycle, task }
+    DriverHandle { commands, events, lifecycle, task }
 }
 
 /// State of the task.
@@ -74,12 +74,12 @@ struct Driver {
 impl Driver {
     async fn run(
         mut self,
-        mut commands: mpsc::Receiver<Command>,
+        mut command_receiver: mpsc::Receiver<Command>,
         mut input_receiver: mpsc::Receiver<GossipInput>,
     ) {
-        let mut next_wall_reading_at = TokioInstant::now() + WALL_CLOCK_INTERVAL;
+        let mut next_wall_clock_read_at = TokioInstant::now() + WALL_CLOCK_INTERVAL;
         loop {
-            self.drain();
+            self.drain_outputs();
             match self.swim.lifecycle() {
                 Lifecycle::Gone => return,
                 Lifecycle::Fenced => return self.gossip.close(),
@@ -90,18 +90,18 @@ impl Driver {
                 | Lifecycle::Leaving => {}
             }
             let wake_at = match self.swim.deadline() {
-                Some(deadline) => self.clock.wake_at(deadline).min(next_wall_reading_at),
-                None => next_wall_reading_at,
+                Some(deadline) => self.clock.wake_at(deadline).min(next_wall_clock_read_at),
+                None => next_wall_clock_read_at,
             };
             tokio::select! {
                 biased;
-                command = commands.recv() => match command {
+                command = command_receiver.recv() => match command {
                     Some(command) => self.handle_command(command),
                     None => return,
                 },
                 Some(input) = input_receiver.recv() => {
                     self.handle_input(input);
-                    for _ in 0..BATCH_MAX {
+                    for _ in 0..BATCH_INPUTS_MAX {
                         // Stop at the next timer: if it fired late, the member would assume that its process had been
                         // paused.
                         if self.swim.deadline().is_some_and(|deadline| deadline <= self.clock.now()) {
@@ -113,8 +113,8 @@ impl Driver {
                 }
                 () = sleep_until(wake_at) => {}
             }
-            if TokioInstant::now() >= next_wall_reading_at {
-                next_wall_reading_at += WALL_CLOCK_INTERVAL;
+            if TokioInstant::now() >= next_wall_clock_read_at {
+                next_wall_clock_read_at += WALL_CLOCK_INTERVAL;
                 self.swim.handle(self.clock.now(), Input::WallClock(self.clock.wall()));
             }
             let now = self.clock.now();
@@ -144,7 +144,7 @@ impl Driver {
     }
 
     /// Carries out all outputs of the state machine, and publishes its lifecycle.
-    fn drain(&mut self) {
+    fn drain_outputs(&mut self) {
         while let Some(output) = self.swim.poll() {
             match output {
                 // There may be no subscriber.

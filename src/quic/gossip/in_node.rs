@@ -39,14 +39,14 @@ impl NodeGossip {
         credentials: &Credentials,
         cluster: ClusterName,
         own_id: NodeId,
-        node: Handle,
+        node_handle: Handle,
     ) -> Result<(NodeGossip, ReloadableEndpoint), EndpointError> {
         let role = EndpointRole::Gossip { resumed_sessions: Arc::default() };
         let (endpoint, reloadable) = endpoint::open(environment, credentials, &role)?;
-        let (incoming_sender, incoming_receiver) = mpsc::channel(INPUTS_MAX);
-        let gossip = Gossip::start(endpoint, cluster, own_id, incoming_sender, None);
+        let (input_sender, input_receiver) = mpsc::channel(INPUTS_MAX);
+        let gossip = Gossip::start(endpoint, cluster, own_id, input_sender, None);
         let pending_answers = Arc::new(Mutex::new(PendingAnswers::default()));
-        let task = spawn(forward_inputs(node, incoming_receiver, Arc::clone(&pending_answers)));
+        let task = spawn(forward_inputs(node_handle, input_receiver, Arc::clone(&pending_answers)));
         Ok((
             NodeGossip { gossip, pending_answers, task, socket: Arc::downgrade(&environment.socket) },
             reloadable,
@@ -85,12 +85,12 @@ impl Drop for NodeGossip {
 }
 
 async fn forward_inputs(
-    node: Handle,
-    mut incoming_receiver: mpsc::Receiver<GossipInput>,
+    node_handle: Handle,
+    mut input_receiver: mpsc::Receiver<GossipInput>,
     pending_answers: Arc<Mutex<PendingAnswers>>,
 ) {
-    while let Some(incoming) = incoming_receiver.recv().await {
-        let input = lock(&pending_answers).convert_input(incoming);
-        node.input(Input::Gossip(input)).await;
+    while let Some(gossip_input) = input_receiver.recv().await {
+        let input = lock(&pending_answers).convert_input(gossip_input);
+        node_handle.input(Input::Gossip(input)).await;
     }
 }

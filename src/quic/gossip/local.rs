@@ -14,12 +14,12 @@ pub(super) struct LocalAddress {
     /// Address of the socket. `None` if the socket does not report it.
     listen_address: Option<SocketAddr>,
     /// Address of the last known peer. A peer on this host counts only while no other is known.
-    last_peer: Mutex<Option<SocketAddr>>,
+    last_peer_address: Mutex<Option<SocketAddr>>,
 }
 
 impl LocalAddress {
     pub(super) fn new(listen_address: Option<SocketAddr>) -> LocalAddress {
-        LocalAddress { listen_address, last_peer: Mutex::default() }
+        LocalAddress { listen_address, last_peer_address: Mutex::default() }
     }
 
     /// Checks whether this member listens on exactly this address.
@@ -28,7 +28,7 @@ impl LocalAddress {
     }
 
     /// Checks whether the socket can send to the family of this address.
-    pub(super) fn has_family_of(&self, address: SocketAddr) -> bool {
+    pub(super) fn supports_family_of(&self, address: SocketAddr) -> bool {
         let Some(listen_address) = self.listen_address else { return true };
         let is_dual_stack = listen_address.is_ipv6() && listen_address.ip().is_unspecified();
         let has_same_family =
@@ -37,7 +37,7 @@ impl LocalAddress {
     }
 
     /// Checks whether this address leads to the socket itself. A wildcard socket has all addresses of its host.
-    pub(super) fn is_own(&self, address: SocketAddr) -> bool {
+    pub(super) fn is_own_address(&self, address: SocketAddr) -> bool {
         if self.listens_on(address) {
             return true;
         }
@@ -53,7 +53,7 @@ impl LocalAddress {
         let ip = address.ip().to_canonical();
         let is_this_member = ip.is_loopback() && address.port() == listen_address.port();
         let has_usable_family = listen_address.is_ipv6() || ip.is_ipv4();
-        let mut peer = lock(&self.last_peer);
+        let mut peer = lock(&self.last_peer_address);
         let would_replace_remote = ip.is_loopback() && peer.is_some_and(|peer| !peer.ip().is_loopback());
         if has_usable_family && !is_this_member && !would_replace_remote {
             *peer = Some(SocketAddr::new(ip, address.port()));
@@ -66,19 +66,19 @@ impl LocalAddress {
         if !listen_address.ip().is_unspecified() {
             return Some(listen_address);
         }
-        let peer = (*lock(&self.last_peer))?;
-        let ip = source_towards(peer).ok()?;
+        let peer = (*lock(&self.last_peer_address))?;
+        let ip = source_ip_for(peer).ok()?;
         Some(SocketAddr::new(ip, listen_address.port()))
     }
 }
 
 /// Checks whether the IP address belongs to this host, which then also selects it as the source.
 fn is_on_this_host(address: SocketAddr) -> bool {
-    address.ip().is_loopback() || source_towards(address).is_ok_and(|source| source == address.ip())
+    address.ip().is_loopback() || source_ip_for(address).is_ok_and(|source| source == address.ip())
 }
 
 /// Returns the source address that the system selects for packets to `peer`.
-fn source_towards(peer: SocketAddr) -> io::Result<IpAddr> {
+fn source_ip_for(peer: SocketAddr) -> io::Result<IpAddr> {
     let wildcard: IpAddr = match peer {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -112,7 +112,7 @@ mod tests {
     fn only_a_wildcard_ipv6_socket_has_both_families() {
         let families = |listen_address| {
             let local = LocalAddress::new(Some(address(listen_address)));
-            ["127.0.0.1:1", "[::1]:1"].map(|peer| local.has_family_of(address(peer)))
+            ["127.0.0.1:1", "[::1]:1"].map(|peer| local.supports_family_of(address(peer)))
         };
         assert_eq!(
             ["0.0.0.0:2", "[::1]:2", "[::]:2"].map(families),
@@ -124,8 +124,10 @@ mod tests {
     fn wildcard_socket_recognizes_its_other_addresses() {
         let local = LocalAddress::new(Some(address("[::]:7946")));
         let peers = ["127.0.1.1:7946", "[::1]:7946", "127.0.0.1:7947"];
-        assert_eq!(peers.map(|peer| local.is_own(address(peer))), [true, true, false]);
-        assert!(!LocalAddress::new(Some(address("127.0.0.1:7946"))).is_own(address("127.0.0.2:7946")));
+        assert_eq!(peers.map(|peer| local.is_own_address(address(peer))), [true, true, false]);
+        assert!(
+            !LocalAddress::new(Some(address("127.0.0.1:7946"))).is_own_address(address("127.0.0.2:7946"))
+        );
     }
 
     #[test]
@@ -139,6 +141,6 @@ mod tests {
         let local = LocalAddress::new(Some(address("0.0.0.0:7946")));
         local.record_peer(address("192.0.2.1:7946"));
         local.record_peer(address("127.0.0.1:7947"));
-        assert_eq!(*lock(&local.last_peer), Some(address("192.0.2.1:7946")));
+        assert_eq!(*lock(&local.last_peer_address), Some(address("192.0.2.1:7946")));
     }
 }

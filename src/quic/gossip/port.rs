@@ -1,4 +1,4 @@
-//! [`Port`]: closes the socket of an endpoint synchronously.
+//! [`PortGuard`]: closes the socket of an endpoint synchronously.
 //!
 //! quinn's tasks share the socket, and drop it only some time after the endpoint was closed. So they get a proxy
 //! instead. Once the port is closed, the proxy discards what they send, and they end without it.
@@ -16,11 +16,11 @@ use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 
 /// Owner of a socket. The socket is closed when this is dropped.
-pub(super) struct Port(Arc<SocketProxy>);
+pub(super) struct PortGuard(Arc<SocketProxy>);
 
-impl Port {
+impl PortGuard {
     /// Takes over `socket`, and replaces it with a proxy. It must have no other owner.
-    pub(super) fn take_over(socket: &mut Arc<dyn AsyncUdpSocket>) -> io::Result<Port> {
+    pub(super) fn take_over(socket: &mut Arc<dyn AsyncUdpSocket>) -> io::Result<PortGuard> {
         let open_socket =
             OpenSocket { socket: Arc::clone(socket), pollers: SortedMap::new(), last_poller_id: 0 };
         let proxy = Arc::new(SocketProxy {
@@ -28,11 +28,11 @@ impl Port {
             open_socket: Mutex::new(Some(open_socket)),
         });
         *socket = Arc::<SocketProxy>::clone(&proxy);
-        Ok(Port(proxy))
+        Ok(PortGuard(proxy))
     }
 }
 
-impl Drop for Port {
+impl Drop for PortGuard {
     fn drop(&mut self) {
         let open_socket = lock(&self.0.open_socket).take();
         drop(open_socket);
@@ -57,14 +57,14 @@ struct OpenSocket {
 
 impl SocketProxy {
     /// Calls `action` unless the port is closed.
-    fn if_open<T>(&self, action: impl FnOnce(&mut OpenSocket) -> T) -> Option<T> {
+    fn with_open_socket<T>(&self, action: impl FnOnce(&mut OpenSocket) -> T) -> Option<T> {
         lock(&self.open_socket).as_mut().map(action)
     }
 }
 
 impl AsyncUdpSocket for SocketProxy {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        let poller_id = self.if_open(|open_socket| {
+        let poller_id = self.with_open_socket(|open_socket| {
             open_socket.last_poller_id += 1;
             open_socket
                 .pollers
@@ -75,7 +75,7 @@ impl AsyncUdpSocket for SocketProxy {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.if_open(|open_socket| open_socket.socket.try_send(transmit)).unwrap_or(Ok(()))
+        self.with_open_socket(|open_socket| open_socket.socket.try_send(transmit)).unwrap_or(Ok(()))
     }
 
     fn poll_recv(
@@ -84,7 +84,8 @@ impl AsyncUdpSocket for SocketProxy {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        self.if_open(|open_socket| open_socket.socket.poll_recv(cx, bufs, meta)).unwrap_or(Poll::Pending)
+        self.with_open_socket(|open_socket| open_socket.socket.poll_recv(cx, bufs, meta))
+            .unwrap_or(Poll::Pending)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -92,15 +93,15 @@ impl AsyncUdpSocket for SocketProxy {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.if_open(|open_socket| open_socket.socket.max_transmit_segments()).unwrap_or(1)
+        self.with_open_socket(|open_socket| open_socket.socket.max_transmit_segments()).unwrap_or(1)
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.if_open(|open_socket| open_socket.socket.max_receive_segments()).unwrap_or(1)
+        self.with_open_socket(|open_socket| open_socket.socket.max_receive_segments()).unwrap_or(1)
     }
 
     fn may_fragment(&self) -> bool {
-        self.if_open(|open_socket| open_socket.socket.may_fragment()).unwrap_or(false)
+        self.with_open_socket(|open_socket| open_socket.socket.may_fragment()).unwrap_or(false)
     }
 }
 
@@ -127,7 +128,7 @@ impl UdpPoller for Poller {
 impl Drop for Poller {
     fn drop(&mut self) {
         if let Some(poller_id) = self.poller_id {
-            self.proxy.if_open(|open_socket| open_socket.pollers.remove(&poller_id));
+            self.proxy.with_open_socket(|open_socket| open_socket.pollers.remove(&poller_id));
         }
     }
 }

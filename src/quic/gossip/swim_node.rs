@@ -10,8 +10,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Gossip;
-use super::driver::{self, Command, Controls};
-use super::port::Port;
+use super::driver::{self, Command, DriverHandle};
+use super::port::PortGuard;
 use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::driver::{Clock, TokioClock};
 use crate::node::Caller;
@@ -217,13 +217,13 @@ pub struct SwimNode {
     id: NodeId,
     address: SocketAddr,
     /// Channels to the task that runs the state machine.
-    controls: Controls,
+    controls: DriverHandle,
     /// Number of TLS sessions that other members have resumed.
     resumed_sessions: Arc<AtomicU64>,
     gossip: Gossip,
     reloader: CertificateReloader,
     /// Closes the socket when the member is dropped.
-    _port: Port,
+    _port: PortGuard,
 }
 
 impl SwimNode {
@@ -268,7 +268,7 @@ impl SwimNode {
         clock: Box<dyn Clock + Send>,
     ) -> Result<SwimNode, SwimNodeError> {
         let bind_error = |reason| SwimNodeError::Bind { address: config.bind_addr, reason };
-        let port = Port::take_over(&mut environment.socket).map_err(bind_error)?;
+        let port = PortGuard::take_over(&mut environment.socket).map_err(bind_error)?;
         let listening = environment.socket.local_addr().map_err(bind_error)?;
         let address = config.advertise_addr.unwrap_or(listening);
         if address.ip().is_unspecified() {
@@ -283,7 +283,7 @@ impl SwimNode {
         let role = EndpointRole::Gossip { resumed_sessions: Arc::clone(&resumed_sessions) };
         let (endpoint, reloadable) = endpoint::open(&environment, &credentials, &role)?;
         let reloader = CertificateReloader::default();
-        reloader.add(reloadable);
+        reloader.add_endpoint(reloadable);
         let boot_id =
             u32::try_from(environment.entropy.stream("swim boot", 0).draw() >> 32).expect("half of 64 bits");
         let (input_sender, input_receiver) = mpsc::channel(INPUTS_MAX);
@@ -503,11 +503,11 @@ fn build_config(
     boot_id: u32,
 ) -> Result<Config, SwimNodeError> {
     let timing = effective_timing(config);
-    let is_own = |peer: &PeerName| peer.as_str() == address.to_string();
+    let is_own_address = |peer: &PeerName| peer.as_str() == address.to_string();
     let swim_config = Config {
         zone: config.zone,
         metadata: config.metadata.clone(),
-        seeds: config.known_peers.iter().filter(|peer| !is_own(peer)).cloned().collect(),
+        seeds: config.known_peers.iter().filter(|peer| !is_own_address(peer)).cloned().collect(),
         timing,
         datagram_max: DATAGRAM_MAX,
         ..Config::new(id, cluster, address, boot_id)

@@ -17,7 +17,7 @@ use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::{JoinRefusal, JoiningNode, PublicKey};
 use crate::quic::Client;
 use crate::quic::connection::endpoint::Environment;
-use crate::quic::connection::endpoint::joining::{ConnectError, JoinEndpoint, has_proof};
+use crate::quic::connection::endpoint::joining::{ConnectError, JoinEndpoint, expects_join_proof};
 use crate::quic::tls::token::JoinToken;
 
 /// Delay between two attempts.
@@ -81,7 +81,7 @@ impl JoinConfig {
         let attempt = || async {
             let connection = self.connect(environment, &endpoint, &dial_counter).await?;
             let join_request = self.join_request(&connection, &key)?;
-            let outcome: JoinOutcome = if has_proof(&connection) {
+            let outcome: JoinOutcome = if expects_join_proof(&connection) {
                 let proof = self.proof(&join_request.joiner);
                 exchange(&connection, &(&join_request, proof)).await?
             } else {

@@ -17,7 +17,7 @@ use crate::cluster_state::enrollment::{EnrollmentRequest, EnrollmentResponse, Jo
 use crate::driver::audit::AuditLog;
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
-use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, has_proof, is_inspection};
+use crate::quic::connection::endpoint::joining::{JOIN_REQUEST_BYTES_MAX, expects_join_proof, is_inspection};
 use crate::quic::connection::socket::canonical;
 use crate::quic::server::joiners::{JoinQueue, PendingJoiner};
 use crate::quic::tls::identity::holder_of;
@@ -64,7 +64,7 @@ async fn serve(
     settings: SharedSettings,
 ) -> Option<()> {
     let (mut response_stream, mut request_stream) = connection.accept_bi().await.ok()?;
-    let request_bytes = request_stream.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
+    let request_bytes = request_stream.read_to_end(JOIN_REQUEST_BYTES_MAX.into()).await.ok()?;
     let (response, outcome) = if is_inspection(&connection) {
         let InspectionRequest { join_request, nonce } = codec::decode_borrowed(&request_bytes).ok()?;
         let inspection_result = match verify(&connection, join_request) {
@@ -73,7 +73,7 @@ async fn serve(
         };
         (codec::encode(&inspection_result), inspection_result.err())
     } else {
-        let (join_request, proof): (JoinRequest, _) = if has_proof(&connection) {
+        let (join_request, proof): (JoinRequest, _) = if expects_join_proof(&connection) {
             let (join_request, proof) = codec::decode_borrowed(&request_bytes).ok()?;
             (join_request, Some(proof))
         } else {

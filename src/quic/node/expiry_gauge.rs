@@ -25,7 +25,7 @@ impl<S: StateMachine> Observer<S> for ExpiryGauge {
     fn settled(&mut self, now: Instant, _node: &Node<S>) {
         if self.next_export_at <= now {
             self.next_export_at = now + EXPORT_INTERVAL;
-            self.certificate_reloader.export_expiry();
+            self.certificate_reloader.update_expiry_gauge();
         }
     }
 }

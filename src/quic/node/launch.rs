@@ -237,7 +237,7 @@ impl NodeSettings {
         };
         let settings = TransportSettings {
             limits: connection_limits,
-            timeouts: Timeouts::of_node(config.timing.election_timeout.end),
+            timeouts: Timeouts::for_node(config.timing.election_timeout.end),
             recorder: recorder_trigger.clone(),
             joiners: owner_link.joiners.take(),
         };

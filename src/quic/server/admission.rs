@@ -26,7 +26,7 @@ use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::driver::audit;
 use crate::node::Caller;
-use crate::quic::connection::endpoint::acceptor::ExpiredPeerSlot;
+use crate::quic::connection::endpoint::acceptor::ExpiredHolderSlot;
 use crate::quic::connection::reason::RejectionCause;
 use crate::quic::connection::socket::canonical;
 use crate::quic::connection::timeouts::IDLE_TIMEOUT;
@@ -77,7 +77,7 @@ impl Admission {
     pub(in crate::quic) fn new(handshakes_max: usize) -> Admission {
         // Prometheus would miss the first event of a counter that appears with it.
         for cause in RejectionCause::ALL {
-            metrics::counter!("rivven_turned_away_total", "reason" => cause.name()).increment(0);
+            metrics::counter!("rivven_turned_away_total", "reason" => cause.metric_label()).increment(0);
         }
         Admission {
             handshake_permits: Semaphore::new(handshakes_max),
@@ -98,7 +98,7 @@ impl Admission {
     pub(in crate::quic) async fn complete_handshake_with(
         &self,
         incoming: Incoming,
-        make_config: impl FnOnce(ExpiredPeerSlot) -> Option<Arc<quinn::ServerConfig>>,
+        make_config: impl FnOnce(ExpiredHolderSlot) -> Option<Arc<quinn::ServerConfig>>,
     ) -> Result<Connection, HandshakeFailure> {
         let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
@@ -134,7 +134,7 @@ impl Admission {
             incoming.ignore();
             return Err(HandshakeFailure::Other);
         };
-        let expired_slot = ExpiredPeerSlot::default();
+        let expired_slot = ExpiredHolderSlot::default();
         let connecting = match make_config(Arc::clone(&expired_slot)) {
             Some(config) => incoming.accept_with(config),
             None => incoming.accept(),
@@ -163,7 +163,7 @@ impl Admission {
             }
             self.record_rejection(
                 from,
-                RejectionCause::Handshake,
+                RejectionCause::HandshakeFailed,
                 &"it did not complete its handshake in time",
             );
             return;
@@ -227,9 +227,9 @@ impl Admission {
         reason: RejectionCause,
         description: &dyn fmt::Display,
     ) -> Option<u64> {
-        metrics::counter!("rivven_turned_away_total", "reason" => reason.name()).increment(1);
+        metrics::counter!("rivven_turned_away_total", "reason" => reason.metric_label()).increment(1);
         let suppressed_count = self.pass_log_throttle(from.ip(), reason)?;
-        tracing::warn!(%from, reason = reason.name(), since = suppressed_count, "rejected a connection: {}", one_line(&description.to_string()));
+        tracing::warn!(%from, reason = reason.metric_label(), since = suppressed_count, "rejected a connection: {}", one_line(&description.to_string()));
         Some(suppressed_count)
     }
 
@@ -312,7 +312,7 @@ mod tests {
             assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Expired), None);
         }
         assert_eq!(
-            admission.pass_log_throttle(address(1), RejectionCause::Full),
+            admission.pass_log_throttle(address(1), RejectionCause::LimitReached),
             Some(0),
             "this is another matter"
         );
@@ -347,8 +347,8 @@ mod tests {
     async fn tracked_address_keeps_its_throttle_in_a_full_table() {
         let admission = Admission::new(1);
         for number in (1..).take(LOG_THROTTLES_MAX) {
-            admission.pass_log_throttle(address(number), RejectionCause::Full);
+            admission.pass_log_throttle(address(number), RejectionCause::LimitReached);
         }
-        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Full), None);
+        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::LimitReached), None);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
-use crate::quic::connection::quota::{Quota, QuotaKey, Reservation};
+use crate::quic::connection::quota::{Quota, QuotaHolder, Reservation};
 
 pub(super) struct ConnectionPermits {
     quota: Arc<Quota>,
@@ -38,7 +38,11 @@ impl ConnectionPermits {
     }
 
     /// Counts a new connection of a client. Returns `None` if the limit is reached and the socket may have no extra one.
-    pub(super) fn try_acquire(&self, holder: QuotaKey, socket: SocketAddr) -> Option<ConnectionPermit<'_>> {
+    pub(super) fn try_acquire(
+        &self,
+        holder: QuotaHolder,
+        socket: SocketAddr,
+    ) -> Option<ConnectionPermit<'_>> {
         let mut state = lock(&self.state);
         let mut reservation = self.quota.reservation_for(holder);
         if reservation.try_grow(1) {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use quinn::{Connection, VarInt};
 
 use crate::base::primitives::{lock, saturating_u32, to_usize};
-use crate::quic::connection::endpoint::{CALLER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::quic::connection::endpoint::{CLIENT_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::quic::connection::quota::Reservation;
 
 /// The quota for wide windows is the memory for requests and responses divided by this.
@@ -34,7 +34,7 @@ impl ConnectionWindows {
     pub(super) fn new(connection: Connection, reservation: Reservation) -> ConnectionWindows {
         ConnectionWindows {
             connection,
-            window: Arc::new(Mutex::new(Window { bytes: CALLER_WINDOW_BYTES, reservation })),
+            window: Arc::new(Mutex::new(Window { bytes: CLIENT_WINDOW_BYTES, reservation })),
         }
     }
 

@@ -17,49 +17,49 @@ use crate::quic::tls::credentials::expiry;
 use crate::quic::tls::identity::holder_of;
 
 /// Receives the holder of a certificate that was valid until it expired. The peer has not proved that it has the key.
-pub(in crate::quic) type ExpiredPeerSlot = Arc<OnceLock<Sender>>;
+pub(in crate::quic) type ExpiredHolderSlot = Arc<OnceLock<Sender>>;
 
 /// The configuration of incoming connections, with its parts.
 #[derive(Clone)]
 pub(in crate::quic) struct Acceptor {
-    pub(super) quic: quinn::ServerConfig,
-    pub(super) tls: Arc<rustls::ServerConfig>,
+    pub(super) quic_config: quinn::ServerConfig,
+    pub(super) tls_config: Arc<rustls::ServerConfig>,
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl Acceptor {
     pub(super) fn config(&self) -> quinn::ServerConfig {
-        self.quic.clone()
+        self.quic_config.clone()
     }
 
     /// Returns the configuration for one handshake of a node, which resumes no sessions.
     pub(in crate::quic) fn for_handshake(
         mut self,
-        expired_holder: ExpiredPeerSlot,
+        expired_holder: ExpiredHolderSlot,
     ) -> Option<Arc<quinn::ServerConfig>> {
-        let crypto = Arc::clone(self.tls.crypto_provider());
-        let wall_clock = Arc::clone(&self.tls.time_provider);
+        let crypto = Arc::clone(self.tls_config.crypto_provider());
+        let wall_clock = Arc::clone(&self.tls_config.time_provider);
         let mut tls = rustls::ServerConfig::builder_with_details(crypto, wall_clock)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .ok()?
-            .with_client_cert_verifier(Arc::new(ExpiryVerifier { verifier: self.verifier, expired_holder }))
-            .with_cert_resolver(Arc::clone(&self.tls.cert_resolver));
-        tls.alpn_protocols.clone_from(&self.tls.alpn_protocols);
-        tls.session_storage = Arc::clone(&self.tls.session_storage);
+            .with_client_cert_verifier(Arc::new(ExpiryRecorder { verifier: self.verifier, expired_holder }))
+            .with_cert_resolver(Arc::clone(&self.tls_config.cert_resolver));
+        tls.alpn_protocols.clone_from(&self.tls_config.alpn_protocols);
+        tls.session_storage = Arc::clone(&self.tls_config.session_storage);
         tls.send_tls13_tickets = 0;
-        self.quic.crypto = Arc::new(QuicServerConfig::try_from(tls).ok()?);
-        Some(Arc::new(self.quic))
+        self.quic_config.crypto = Arc::new(QuicServerConfig::try_from(tls).ok()?);
+        Some(Arc::new(self.quic_config))
     }
 }
 
 /// Wraps a verifier without changing its verdicts, and records the holder of an expired certificate.
 #[derive(Debug)]
-struct ExpiryVerifier {
+struct ExpiryRecorder {
     verifier: Arc<dyn ClientCertVerifier>,
-    expired_holder: ExpiredPeerSlot,
+    expired_holder: ExpiredHolderSlot,
 }
 
-impl ClientCertVerifier for ExpiryVerifier {
+impl ClientCertVerifier for ExpiryRecorder {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -123,10 +123,10 @@ mod tests {
             authority.issue_named(holder, name.parse().unwrap(), std::time::UNIX_EPOCH + expires).unwrap()
         });
         for (peer, noted) in [(&end_entity, Some(end_entity.sender())), (&foreign, None)] {
-            let roots = super::super::roots(&end_entity).unwrap();
+            let root_store = super::super::root_store(&end_entity).unwrap();
             let verifier =
-                WebPkiClientVerifier::builder_with_provider(roots, crypto_provider()).build().unwrap();
-            let witness = ExpiryVerifier { verifier, expired_holder: Arc::default() };
+                WebPkiClientVerifier::builder_with_provider(root_store, crypto_provider()).build().unwrap();
+            let witness = ExpiryRecorder { verifier, expired_holder: Arc::default() };
             witness
                 .verify_client_cert(&peer.chain[0], &[], UnixTime::since_unix_epoch(2 * expires))
                 .unwrap_err();

@@ -17,8 +17,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use super::{
-    Endpoint, EndpointRole, Environment, TlsSettings, TlsSource, check_chain, endpoint_config, secrets,
-    server_config_with_tokens, tls_error, transport_config,
+    Endpoint, EndpointRole, Environment, TlsInputs, TlsSettings, derive_secrets, endpoint_config,
+    server_config_with_tokens, tls_error, transport_config, verify_credentials,
 };
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
@@ -35,12 +35,12 @@ const INSPECTION_PROTOCOL: &[u8] = b"rivven-inspection/1";
 /// The protocol in which a proof for the leader follows the join request.
 const JOIN_PROTOCOL_WITH_PROOF: &[u8] = b"rivven-join/2";
 /// Prefix of the first connection ID of a joining node.
-const JOIN_MARKER: &[u8; 8] = b"newcomer";
+const JOIN_CID_PREFIX: &[u8; 8] = b"newcomer";
 /// Maximum length of a request to join, in bytes.
-pub(in crate::quic) const REQUEST_BYTES_MAX: u16 = 2048;
+pub(in crate::quic) const JOIN_REQUEST_BYTES_MAX: u16 = 2048;
 
-pub(in crate::quic) fn is_joiner(incoming: &Incoming) -> bool {
-    incoming.orig_dst_cid().starts_with(JOIN_MARKER)
+pub(in crate::quic) fn is_from_joining_node(incoming: &Incoming) -> bool {
+    incoming.orig_dst_cid().starts_with(JOIN_CID_PREFIX)
 }
 
 /// Checks whether both sides have agreed on an inspection.
@@ -49,7 +49,7 @@ pub(in crate::quic) fn is_inspection(connection: &quinn::Connection) -> bool {
 }
 
 /// Checks whether both sides have agreed that the join request has a proof for the leader.
-pub(in crate::quic) fn has_proof(connection: &quinn::Connection) -> bool {
+pub(in crate::quic) fn expects_join_proof(connection: &quinn::Connection) -> bool {
     has_negotiated(connection, JOIN_PROTOCOL_WITH_PROOF)
 }
 
@@ -61,12 +61,12 @@ fn has_negotiated(connection: &quinn::Connection, protocol: &[u8]) -> bool {
 }
 
 impl Endpoint {
-    fn tls_source(&self) -> TlsSource {
-        lock(&self.tls_source).clone()
+    fn tls_inputs(&self) -> TlsInputs {
+        lock(&self.tls_inputs).clone()
     }
 
     pub(in crate::quic) fn credentials(&self) -> Credentials {
-        self.tls_source().credentials
+        self.tls_inputs().credentials
     }
 
     /// Fills `bytes` from the random source of TLS.
@@ -74,21 +74,21 @@ impl Endpoint {
         &self,
         bytes: &mut [u8],
     ) -> Result<(), rustls::crypto::GetRandomFailed> {
-        self.tls_source().settings.crypto.secure_random.fill(bytes)
+        self.tls_inputs().settings.crypto.secure_random.fill(bytes)
     }
 
     /// Returns the hash of the authority above the certificate of this endpoint.
     ///
     /// A root CA is preferred, so that a token with this hash outlives an intermediate CA.
     pub(in crate::quic) fn own_authority_hash(&self) -> Option<AuthorityHash> {
-        let TlsSource { settings, mut credentials } = self.tls_source();
+        let TlsInputs { settings, mut credentials } = self.tls_inputs();
         let mut candidates = core::mem::take(&mut credentials.authorities);
         let is_intermediate = |authority: &CertificateDer<'_>| !is_self_signed(authority);
         candidates.sort_by_key(is_intermediate);
         for authority in candidates {
             // Verify the chain with this candidate as the only trusted CA.
             credentials.authorities = vec![authority.clone()];
-            if check_chain(&settings.crypto, &*settings.wall_clock, &credentials).is_ok() {
+            if verify_credentials(&settings.crypto, &*settings.wall_clock, &credentials).is_ok() {
                 return authority_hash(&authority);
             }
         }
@@ -97,7 +97,7 @@ impl Endpoint {
 
     /// Returns the configuration for a joining node. It sends the CA certificates with the certificate of the node.
     pub(in crate::quic) fn config_for_joiner(&self) -> Option<Arc<quinn::ServerConfig>> {
-        let TlsSource { settings, credentials } = self.tls_source();
+        let TlsInputs { settings, credentials } = self.tls_inputs();
         let TlsSettings { crypto, wall_clock, entropy, .. } = settings;
         let Credentials { chain, authorities, key, .. } = credentials;
         let mut tls = rustls::ServerConfig::builder_with_details(crypto, Arc::clone(&wall_clock))
@@ -112,7 +112,7 @@ impl Endpoint {
         let mut config =
             server_config_with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall_clock);
         let mut transport = transport_config(&EndpointRole::Node, Timeouts::DEFAULT);
-        transport.receive_window(VarInt::from(REQUEST_BYTES_MAX));
+        transport.receive_window(VarInt::from(JOIN_REQUEST_BYTES_MAX));
         config.transport_config(Arc::new(transport)).migration(false);
         Some(Arc::new(config))
     }
@@ -138,7 +138,7 @@ pub(in crate::quic) enum ConnectError {
 impl JoinEndpoint {
     pub(in crate::quic) fn open(environment: Environment, token: JoinToken) -> std::io::Result<JoinEndpoint> {
         // Without credentials, there is no private key from which to derive the key of stateless resets.
-        let reset_secret = secrets(environment.entropy).rng_seed;
+        let reset_secret = derive_secrets(environment.entropy).rng_seed;
         let config = endpoint_config(&reset_secret, environment.entropy);
         let socket = Arc::clone(&environment.socket);
         let runtime = Arc::clone(&environment.runtime);
@@ -192,7 +192,7 @@ impl JoinEndpoint {
         let tls =
             QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
         let random_suffix = entropy.stream("newcomer", dial_number).draw().to_le_bytes();
-        let connection_id = ConnectionId::new([*JOIN_MARKER, random_suffix].as_flattened());
+        let connection_id = ConnectionId::new([*JOIN_CID_PREFIX, random_suffix].as_flattened());
         let mut config = quinn::ClientConfig::new(Arc::new(tls));
         config
             .transport_config(Arc::new(transport_config(&EndpointRole::Client, Timeouts::DEFAULT)))

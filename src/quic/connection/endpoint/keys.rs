@@ -21,7 +21,7 @@ pub(super) struct Secrets {
     token_key: TokenKey,
 }
 
-pub(super) fn secrets(entropy: Seed) -> Secrets {
+pub(super) fn derive_secrets(entropy: Seed) -> Secrets {
     let mut rng = entropy.stream("quic endpoint", 0);
     let mut random_key = || {
         let mut bytes = [0; 32];
@@ -39,7 +39,7 @@ pub(super) fn server_config_with_tokens(
     entropy: Seed,
     wall_clock: Arc<dyn TimeProvider>,
 ) -> quinn::ServerConfig {
-    let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(entropy).token_key));
+    let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(derive_secrets(entropy).token_key));
     let mut token_config = quinn::ValidationTokenConfig::default();
     // Send no NEW_TOKEN frames.
     token_config.sent(0);
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn token_opens_only_with_its_own_key_and_context() {
-        let key = |seed, random: &[u8]| secrets(Seed::new(seed)).token_key.aead_from_hkdf(random);
+        let key = |seed, random: &[u8]| derive_secrets(Seed::new(seed)).token_key.aead_from_hkdf(random);
         let mut sealed = b"token".to_vec();
         key(1, b"a").seal(&mut sealed, b"address").unwrap();
         assert_eq!(key(1, b"a").open(&mut sealed.clone(), b"address").unwrap(), b"token");

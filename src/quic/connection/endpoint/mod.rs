@@ -30,11 +30,11 @@ use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use socket2::{SockRef, Type};
 
 use self::acceptor::Acceptor;
-use self::keys::{ResetKey, secrets, server_config_with_tokens};
+use self::keys::{ResetKey, derive_secrets, server_config_with_tokens};
 use super::congestion::CorrectedCubicFactory;
 use super::names::{NameCache, Resolver, SystemResolver};
 use super::timeouts::{KEEP_ALIVE_INTERVAL, Timeouts};
-use super::trust::{Trust, verify};
+use super::trust::{TrustStore, verify_client_chain};
 use super::udp::TokioUdpSocket;
 use crate::application::access::{Principal, Sender};
 use crate::base::primitives::{lock, saturating_u32};
@@ -92,7 +92,7 @@ pub(in crate::quic) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 pub(in crate::quic) const CONNECTION_WINDOW_BYTES: u32 = LANE_COUNT * STREAM_WINDOW_BYTES;
 /// Maximum number of bytes in flight per connection and direction, for a peer that is not known to be a node. It grows for
 /// a client with a long round-trip time that produces or consumes records.
-pub(in crate::quic) const CALLER_WINDOW_BYTES: u32 = 1024 * 1024;
+pub(in crate::quic) const CLIENT_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Maximum number of a peer's unidirectional streams: one for each lane.
 const LANE_COUNT: u32 = 4;
 /// Maximum number of a peer's request streams. Incomplete frames wait in memory, so this also limits that memory.
@@ -133,7 +133,7 @@ const RECEIVE_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
 /// Number of packets after which an acknowledgement is sent at once. Until then it can wait for its maximum delay,
 /// and is usually sent along with an answer.
-const ACK_THRESHOLD: VarInt = VarInt::from_u32(10);
+const ACK_THRESHOLD_PACKETS: VarInt = VarInt::from_u32(10);
 
 impl Environment {
     /// Creates a production environment with a UDP socket bound to `bind`.
@@ -213,7 +213,7 @@ struct TlsSettings {
 
 /// What the current TLS configurations of an endpoint were built from.
 #[derive(Clone)]
-struct TlsSource {
+struct TlsInputs {
     settings: TlsSettings,
     credentials: Credentials,
 }
@@ -227,15 +227,15 @@ pub(in crate::quic) struct Endpoint {
     quinn: quinn::Endpoint,
     client_config: Arc<Mutex<quinn::ClientConfig>>,
     /// Cache of DNS lookups.
-    names: Arc<NameCache>,
+    name_cache: Arc<NameCache>,
     /// The current credentials and settings, from which further TLS configurations are built.
-    tls_source: Arc<Mutex<TlsSource>>,
+    tls_inputs: Arc<Mutex<TlsInputs>>,
     /// The CAs and revocations against which open connections are checked.
-    pub(in crate::quic) trust: Arc<Trust>,
+    pub(in crate::quic) trust: Arc<TrustStore>,
     /// Configuration for incoming connections. `None` for a client.
     acceptor: Arc<Mutex<Option<Acceptor>>>,
     /// Number of times that the certificate was replaced. It grows after the configurations have changed.
-    pub(in crate::quic) generation: Signal<u64>,
+    pub(in crate::quic) certificate_generation: Signal<u64>,
 }
 
 impl core::ops::Deref for Endpoint {
@@ -248,17 +248,17 @@ impl core::ops::Deref for Endpoint {
 
 impl Endpoint {
     /// Returns the DNS cache of this endpoint.
-    pub(in crate::quic) fn names(&self) -> &Arc<NameCache> {
-        &self.names
+    pub(in crate::quic) fn name_cache(&self) -> &Arc<NameCache> {
+        &self.name_cache
     }
 
     pub(in crate::quic) fn timeouts(&self) -> Timeouts {
-        lock(&self.tls_source).settings.timeouts
+        lock(&self.tls_inputs).settings.timeouts
     }
 
     /// Returns the name and the ID of the current certificate.
     pub(in crate::quic) fn sender(&self) -> Sender {
-        lock(&self.tls_source).credentials.sender()
+        lock(&self.tls_inputs).credentials.sender()
     }
 
     /// Returns the current configuration for incoming connections, unless this is the endpoint of a client.
@@ -282,7 +282,7 @@ pub(in crate::quic) struct ReloadableEndpoint {
     endpoint: Endpoint,
     identity: Identity,
     /// Expiry of the credentials in seconds since the Unix epoch. It caches [`Credentials::expires`], which is slow.
-    pub(super) expires: Option<u64>,
+    pub(super) expiry_unix_secs: Option<u64>,
     tls_settings: TlsSettings,
 }
 
@@ -296,9 +296,9 @@ impl ReloadableEndpoint {
     }
 
     /// Shows in the metrics how long a node can use its certificate.
-    pub(in crate::quic) fn export_expiry(&self) {
+    pub(in crate::quic) fn update_expiry_gauge(&self) {
         if matches!(self.tls_settings.role, EndpointRole::Node)
-            && let Some(expires) = self.expires
+            && let Some(expires) = self.expiry_unix_secs
         {
             // Exact until the year 2106.
             let expires = f64::from(saturating_u32(expires));
@@ -310,21 +310,21 @@ impl ReloadableEndpoint {
     pub(in crate::quic) fn renew(&mut self, credentials: &Credentials) -> Result<(), EndpointError> {
         let mut tls_settings = self.tls_settings.clone();
         tls_settings.renewal_count += 1;
-        check_chain(&tls_settings.crypto, &*tls_settings.wall_clock, credentials)?;
+        verify_credentials(&tls_settings.crypto, &*tls_settings.wall_clock, credentials)?;
         let acceptor = build_acceptor(&tls_settings, credentials)?;
         let client_config = client_config(&tls_settings, credentials)?;
         self.endpoint.set_server_config(acceptor.as_ref().map(Acceptor::config));
         *lock(&self.endpoint.acceptor) = acceptor;
         *lock(&self.endpoint.client_config) = client_config;
         let previous_credentials =
-            core::mem::replace(&mut lock(&self.endpoint.tls_source).credentials, credentials.clone());
+            core::mem::replace(&mut lock(&self.endpoint.tls_inputs).credentials, credentials.clone());
         self.endpoint.trust.set_authorities(&credentials.authorities);
         if previous_credentials.chain != credentials.chain {
-            self.endpoint.generation.set(self.endpoint.generation.get() + 1);
+            self.endpoint.certificate_generation.set(self.endpoint.certificate_generation.get() + 1);
         }
         self.tls_settings = tls_settings;
-        self.expires = credentials.expires();
-        self.export_expiry();
+        self.expiry_unix_secs = credentials.expires();
+        self.update_expiry_gauge();
         Ok(())
     }
 }
@@ -341,11 +341,11 @@ pub(in crate::quic) fn open(
     credentials: &Credentials,
     role: &EndpointRole,
 ) -> Result<(Endpoint, ReloadableEndpoint), EndpointError> {
-    open_with(environment, credentials, role, Timeouts::DEFAULT)
+    open_with_timeouts(environment, credentials, role, Timeouts::DEFAULT)
 }
 
 /// Works as [`open`], with other timeouts.
-pub(in crate::quic) fn open_with(
+pub(in crate::quic) fn open_with_timeouts(
     environment: &Environment,
     credentials: &Credentials,
     role: &EndpointRole,
@@ -369,22 +369,32 @@ pub(in crate::quic) fn open_with(
     let runtime = Arc::clone(&environment.runtime);
     let quinn = quinn::Endpoint::new_with_abstract_socket(config, server_config, socket, runtime)?;
     let client_config = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
-    let names = Arc::new(NameCache::new(Arc::clone(&environment.resolver)));
-    let tls_source =
-        Arc::new(Mutex::new(TlsSource { settings: tls_settings.clone(), credentials: credentials.clone() }));
-    let trust =
-        Trust::new(Arc::clone(&environment.crypto), Arc::clone(&environment.wall), &credentials.authorities);
+    let name_cache = Arc::new(NameCache::new(Arc::clone(&environment.resolver)));
+    let tls_inputs =
+        Arc::new(Mutex::new(TlsInputs { settings: tls_settings.clone(), credentials: credentials.clone() }));
+    let trust = TrustStore::new(
+        Arc::clone(&environment.crypto),
+        Arc::clone(&environment.wall),
+        &credentials.authorities,
+    );
     let acceptor = Arc::new(Mutex::new(acceptor));
-    let endpoint =
-        Endpoint { quinn, client_config, names, tls_source, trust, acceptor, generation: Signal::new(0) };
+    let endpoint = Endpoint {
+        quinn,
+        client_config,
+        name_cache,
+        tls_inputs,
+        trust,
+        acceptor,
+        certificate_generation: Signal::new(0),
+    };
     let identity = credentials.identity().clone();
     let reloadable = ReloadableEndpoint {
         endpoint: endpoint.clone(),
         identity,
-        expires: credentials.expires(),
+        expiry_unix_secs: credentials.expires(),
         tls_settings,
     };
-    reloadable.export_expiry();
+    reloadable.update_expiry_gauge();
     Ok((endpoint, reloadable))
 }
 
@@ -405,12 +415,12 @@ pub enum EndpointError {
 
 /// Checks that peers with the same authorities would accept this certificate in every use: when they are dialled, and
 /// when they dial a node. It fails, for example, if only the authority's file was replaced.
-fn check_chain(
+fn verify_credentials(
     crypto: &Arc<CryptoProvider>,
     wall_clock: &dyn TimeProvider,
     credentials: &Credentials,
 ) -> Result<(), CredentialsError> {
-    let roots = roots(credentials)?;
+    let root_store = root_store(credentials)?;
     let chain = credentials.chain.clone();
     CertifiedKey::from_der(chain, credentials.key.clone_key(), crypto).map_err(tls_error)?;
     let verifier_error =
@@ -421,10 +431,11 @@ fn check_chain(
     let end_entity = &credentials.chain[0];
     let intermediates = &credentials.chain[1..];
     // Every holder dials, and so presents the certificate as a TLS client. Only a node is also a server.
-    verify(crypto, &credentials.authorities, &credentials.chain, now).map_err(CredentialsError::Tls)?;
+    verify_client_chain(crypto, &credentials.authorities, &credentials.chain, now)
+        .map_err(CredentialsError::Tls)?;
     let identity = credentials.identity();
     if matches!(identity.caller, Caller::Node(_)) {
-        let server_verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(crypto));
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(root_store, Arc::clone(crypto));
         let server_verifier = server_verifier.build().map_err(verifier_error)?;
         for name in identity.names() {
             let name =
@@ -445,7 +456,7 @@ impl Credentials {
     ///
     /// Returns [`CredentialsError::Tls`] with the reason why a peer would reject it.
     pub fn verify(&self) -> Result<(), CredentialsError> {
-        check_chain(&crypto_provider(), &DefaultTimeProvider, self)
+        verify_credentials(&crypto_provider(), &DefaultTimeProvider, self)
     }
 
     /// Makes new credentials trust exactly the CAs that `others` trust, and verifies that those accept the certificate.
@@ -477,7 +488,7 @@ fn build_acceptor(
     if matches!(role, EndpointRole::Client) {
         return Ok(None);
     }
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots(credentials)?, Arc::clone(crypto))
+    let verifier = WebPkiClientVerifier::builder_with_provider(root_store(credentials)?, Arc::clone(crypto))
         .build()
         .map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut tls = rustls::ServerConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall_clock))
@@ -501,10 +512,10 @@ fn build_acceptor(
     let mut transport = transport_config(role, *timeouts);
     if matches!(role, EndpointRole::Node) {
         // The server widens this window when the peer has proved to be a node.
-        transport.receive_window(VarInt::from_u32(CALLER_WINDOW_BYTES));
+        transport.receive_window(VarInt::from_u32(CLIENT_WINDOW_BYTES));
     }
     config.transport_config(Arc::new(transport)).migration(false);
-    Ok(Some(Acceptor { quic: config, tls, verifier }))
+    Ok(Some(Acceptor { quic_config: config, tls_config: tls, verifier }))
 }
 
 fn client_config(
@@ -515,7 +526,7 @@ fn client_config(
     let mut tls = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall_clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(tls_error)?
-        .with_root_certificates(roots(credentials)?)
+        .with_root_certificates(root_store(credentials)?)
         .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
         .map_err(tls_error)?;
     tls.alpn_protocols = vec![role.protocol().to_vec()];
@@ -535,7 +546,7 @@ fn client_config(
 fn transport_config(role: &EndpointRole, timeouts: Timeouts) -> quinn::TransportConfig {
     let mut config = quinn::TransportConfig::default();
     let mut ack_frequency = quinn::AckFrequencyConfig::default();
-    ack_frequency.ack_eliciting_threshold(ACK_THRESHOLD);
+    ack_frequency.ack_eliciting_threshold(ACK_THRESHOLD_PACKETS);
     let idle_timeout = quinn::IdleTimeout::try_from(timeouts.idle).expect("some seconds fit");
     let mut mtu_discovery = quinn::MtuDiscoveryConfig::default();
     mtu_discovery.upper_bound(UDP_PAYLOAD_BYTES_MAX);
@@ -600,12 +611,12 @@ impl StoresServerSessions for CountingSessionStore {
 }
 
 /// Returns the trusted CAs of the credentials as trust anchors.
-fn roots(credentials: &Credentials) -> Result<Arc<RootCertStore>, CredentialsError> {
-    let mut roots = RootCertStore::empty();
+fn root_store(credentials: &Credentials) -> Result<Arc<RootCertStore>, CredentialsError> {
+    let mut root_store = RootCertStore::empty();
     for authority in &credentials.authorities {
-        roots.add(authority.clone()).map_err(tls_error)?;
+        root_store.add(authority.clone()).map_err(tls_error)?;
     }
-    Ok(Arc::new(roots))
+    Ok(Arc::new(root_store))
 }
 
 fn tls_error(error: rustls::Error) -> CredentialsError {
@@ -616,7 +627,7 @@ fn tls_error(error: rustls::Error) -> CredentialsError {
 fn endpoint_config(reset_secret: &[u8], entropy: Seed) -> quinn::EndpointConfig {
     let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey::of(reset_secret)));
     let connection_ids = entropy.stream("quic connection ids", 0);
-    config.rng_seed(Some(secrets(entropy).rng_seed)).grease_quic_bit(false);
+    config.rng_seed(Some(derive_secrets(entropy).rng_seed)).grease_quic_bit(false);
     config.cid_generator(move || Box::new(SeededConnectionIds(connection_ids.clone())));
     config
 }
