@@ -16,7 +16,7 @@ use super::audit::AuditLog;
 use super::callers::Callers;
 use super::handle::reject_unhandled;
 use super::idle_detector::IdleDetector;
-use super::observed::ObservedNode;
+use super::observed::{ObservedNode, Teardown};
 use super::storage_thread::OperationKind;
 use super::timer::{Due, Timer};
 use super::workers::Workers;
@@ -142,7 +142,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Ends the node, unless it has ended. The workers close its store and drop its state machine, because both may block.
     fn finish_node(&mut self) {
-        let Some((close_task, drop_job)) = self.node.finish() else { return };
+        let Some(Teardown { close_task, drop_job }) = self.node.finish() else { return };
         self.workers.start_task(close_task, OperationKind::Close);
         if let Some(drop_job) = drop_job {
             self.workers.start_job(drop_job);
@@ -283,7 +283,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 Some(NodeOutput::ReadWallClock) => self.handle(Input::WallClock(self.clock.wall()))?,
                 Some(NodeOutput::Event(event)) => {
                     self.callers.on_event(self.cached_now, self.node.config().id, &event);
-                    self.node.log(&event, &self.audit);
+                    self.node.log_event(&event, &self.audit);
                 }
                 // The node has handled all inputs so far.
                 Some(NodeOutput::Settled) => {

@@ -1,8 +1,7 @@
 //! Logs the events of a node. Events that need the attention of an operator are warnings or errors. Changes of
 //! the leader and of the members have level info, and all others debug.
 //!
-//! Each line is in a span with the node's term. That span is nested in one with the node's ID, if the code that started
-//! the node created one.
+//! Each line is in a span with the node's term. The code that starts the node may add an outer span with the node's ID.
 
 use core::ops::Range;
 
@@ -17,6 +16,7 @@ use crate::swim;
 #[expect(clippy::too_many_lines, reason = "a table with one message for each event")]
 pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Metadata, audit: &AuditLog) {
     let term = soft_state.map(|soft_state| soft_state.term.value());
+    // The span has the highest level, so that it is enabled for every line.
     let _span_guard = tracing::error_span!("raft", term).entered();
     match event {
         Event::Alarm { from, refusal } => {
@@ -86,10 +86,15 @@ pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Met
         Event::ProblemEnded(problem) => tracing::info!("resolved: {problem}"),
         Event::DutyViolated { reason, .. } => tracing::error!("{reason}"),
         Event::Halted { reason } => tracing::error!("the node has halted: {reason}"),
+        // SWIM fences this process when another one has taken over its ID.
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");
         }
-        Event::Metadata { deltas, .. } => log_deltas(deltas, metadata),
+        Event::Metadata { deltas, .. } => {
+            for delta in deltas {
+                log_metadata_change(*delta, metadata);
+            }
+        }
         Event::Formed { voters } => tracing::info!(voters = ?node_ids(voters), "the cluster has formed"),
         Event::TakenIn => tracing::info!("this node has joined the cluster"),
         Event::Standing(soft_state) => log_leader(soft_state),
@@ -127,27 +132,23 @@ fn log_resignation(to: NodeId, ineligibility: Option<Unfitness>) {
     }
 }
 
-fn log_deltas(deltas: &[Delta], metadata: &Metadata) {
-    for delta in deltas {
-        log_delta(*delta, metadata);
-    }
-}
-
-fn log_repair(PartitionId { topic, number }: PartitionId, offsets: &Range<Offset>, from: NodeId) {
+fn log_repair(partition: PartitionId, offsets: &Range<Offset>, from: NodeId) {
+    let PartitionId { topic, number } = partition;
     let offsets = offsets.start.value()..offsets.end.value();
     tracing::warn!(
         "the damaged records {offsets:?} of partition {number} of topic {topic} were repaired from node {from}"
     );
 }
 
-fn log_delta(delta: Delta, metadata: &Metadata) {
+fn log_metadata_change(delta: Delta, metadata: &Metadata) {
     let (Delta::Partition(id) | Delta::MayHaveLost(id)) = delta else {
         tracing::debug!(?delta);
         return;
     };
     let topic = metadata.topic(id.topic).map(|topic| topic.spec.name.as_str());
     let partition = id.number;
-    if matches!(delta, Delta::MayHaveLost(_)) {
+    let is_unclean_election = matches!(delta, Delta::MayHaveLost(_));
+    if is_unclean_election {
         tracing::warn!(topic, partition, "the new leader may lack acknowledged records");
     } else if let Some(state) = metadata.partition(id) {
         let leader = state.leader.map(NodeId::value);

@@ -23,10 +23,11 @@ use crate::swim::{self, State, Swim};
 /// Interval at which the metrics are updated.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Upper bound on the number of totals that a [`CounterExporter`] exports: one for each kind of refusal, and up to 48 others.
+/// Upper bound on the number of calls of [`CounterExporter::export`] in one update: one for each kind of refused Raft
+/// message, and up to 48 for all other counters.
 const TOTALS_MAX: usize = 48 + Refusal::ALL.len();
 
-/// The gauges that have labels.
+/// The gauges that have labels, and so cannot be reset by name alone. The group lag is reported by consumers, not by the node.
 const LABELED_GAUGES: [&str; 4] =
     ["rivven_links", "rivven_problems", "rivven_members", "rivven_group_lag_records"];
 
@@ -99,10 +100,10 @@ pub fn list() -> Vec<Metric> {
 pub struct Meter {
     /// `None` before the first update.
     next_update_at: Option<Instant>,
-    /// Time of the first update. It has no meaning before that.
-    started_at: Instant,
-    /// Whether the node had halted or left at the last update.
-    had_stopped: bool,
+    /// Time of the first update, from which the uptime is measured.
+    first_update_at: Option<Instant>,
+    /// Whether the node had halted or left the cluster at the last update. A change causes an immediate update.
+    was_inactive: bool,
     /// Whether the node ran SWIM at the last update, and so has gauges of members.
     has_gossip: bool,
     /// Whether a leader has asked this node to take over, and that election is not decided yet.
@@ -115,8 +116,8 @@ impl Default for Meter {
     fn default() -> Meter {
         Meter {
             next_update_at: None,
-            started_at: Instant::ORIGIN,
-            had_stopped: false,
+            first_update_at: None,
+            was_inactive: false,
             has_gossip: false,
             is_transfer_target: false,
             previous_totals: [0; TOTALS_MAX],
@@ -124,14 +125,16 @@ impl Default for Meter {
     }
 }
 
-/// Exports the node's totals as counters. Each update must export them in the same order as the previous one.
+/// Exports the node's running totals as counters.
+///
+/// A total is matched with its previous value by position, so each update must export the totals in the same order.
 struct CounterExporter<'a> {
     /// The previous values of the totals that this update has yet to export.
     previous_totals: core::slice::IterMut<'a, u64>,
 }
 
 impl CounterExporter<'_> {
-    /// Adds the growth of a total to its counter, which may have counted for an earlier node of this process.
+    /// Adds the growth of a total to its counter. Setting the counter would lose the counts of earlier nodes of this process.
     fn export(&mut self, counter: &Counter, total: u64) {
         let previous_total = self.previous_totals.next().expect("each counter has a place");
         counter.increment(total.saturating_sub(*previous_total));
@@ -141,9 +144,11 @@ impl CounterExporter<'_> {
 
 impl<S: StateMachine> Observer<S> for Meter {
     fn input(&mut self, _now: Instant, input: &Input) {
-        if let Input::Message { message: Message::Raft(message), .. } = input {
-            // A leader sends `TimeoutNow` to transfer its leadership.
-            self.is_transfer_target |= matches!(message.body, Body::TimeoutNow);
+        // A leader sends `TimeoutNow` to transfer its leadership.
+        if let Input::Message { message: Message::Raft(message), .. } = input
+            && matches!(message.body, Body::TimeoutNow)
+        {
+            self.is_transfer_target = true;
         }
     }
 
@@ -154,17 +159,16 @@ impl<S: StateMachine> Observer<S> for Meter {
     }
 
     fn settled(&mut self, now: Instant, node: &Node<S>) {
-        let has_stopped = node.halted().is_some() || node.has_left();
+        let is_inactive = node.halted().is_some() || node.has_left();
         let is_update_due = self.next_update_at.is_none_or(|next_update_at| next_update_at <= now);
-        if is_update_due || has_stopped != self.had_stopped {
-            let is_first_update = self.next_update_at.is_none();
-            if is_first_update {
-                self.started_at = now;
+        if is_update_due || is_inactive != self.was_inactive {
+            if self.first_update_at.is_none() {
                 export_zero_counters();
             }
-            gauge!("rivven_uptime_seconds").set(now.saturating_since(self.started_at).as_secs_f64());
+            let first_update_at = *self.first_update_at.get_or_insert(now);
+            gauge!("rivven_uptime_seconds").set(now.saturating_since(first_update_at).as_secs_f64());
             self.next_update_at = Some(now + UPDATE_INTERVAL);
-            self.had_stopped = has_stopped;
+            self.was_inactive = is_inactive;
             self.has_gossip = node.gossip().is_some();
             export_node(node, &mut CounterExporter { previous_totals: self.previous_totals.iter_mut() });
         }
@@ -184,8 +188,9 @@ impl Meter {
         } else if matches!(event, Event::Resigning { .. }) {
             counter!("rivven_resignations_total").increment(1);
         } else if let Event::Standing(SoftState { role, leader: Some(_), .. }) = event {
+            // The node's soft state has changed and names a leader, so the election is decided.
             let was_transfer_target = core::mem::take(&mut self.is_transfer_target);
-            // A leadership transfer is no failover.
+            // A leadership transfer is not a failover.
             if *role == Role::Leader && !was_transfer_target {
                 counter!("rivven_failovers_total").increment(1);
             }
@@ -211,7 +216,7 @@ fn reset_gauges(has_gossip: bool) {
     }
 }
 
-/// Exports the counters of events that have not happened yet. Otherwise Prometheus would miss the first one.
+/// Exports the counters of events that have not happened yet. Otherwise Prometheus would miss their first increase.
 fn export_zero_counters() {
     counter!("rivven_alarms_total").increment(0);
     counter!("rivven_damage_found_total").increment(0);
@@ -340,13 +345,16 @@ fn export_gossip(swim: &Swim, counters: &mut CounterExporter<'_>) {
     for (state, count) in counts_by_state {
         gauge!("rivven_members", "state" => state.to_string()).set(count_as_f64(count));
     }
+    // Lifeguard's local health multiplier: 0 is healthy.
     gauge!("rivven_member_health").set(f64::from(swim.health()));
     gauge!("rivven_gossip_backlog").set(count_as_f64(swim.backlog()));
     let swim::Stats { sent, sent_bytes, received, foreign, forged, flooding, misdirected, .. } = swim.stats();
     counters.export(&counter!("rivven_gossip_datagrams_sent_total"), *sent);
     counters.export(&counter!("rivven_gossip_sent_bytes_total"), *sent_bytes);
+    // The former name of the same metric.
     counters.export(&counter!("rivven_gossip_bytes_sent_total"), *sent_bytes);
-    counters.export(&counter!("rivven_gossip_datagrams_received_total"), received.iter().sum());
+    let received_of_all_kinds = received.iter().sum();
+    counters.export(&counter!("rivven_gossip_datagrams_received_total"), received_of_all_kinds);
     let malformed = swim.stats().malformed.values().sum();
     let refused_counts = [
         ("malformed", malformed),
@@ -367,12 +375,14 @@ fn export_gossip(swim: &Swim, counters: &mut CounterExporter<'_>) {
 }
 
 fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
-    let led_replicas = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
+    let leader_replicas = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
     let mut leading_count = 0;
     let mut under_replicated_count = 0;
     let mut below_min_in_sync_count = 0;
     let racks = Racks::of(metadata);
-    for (id, view) in led_replicas.map(|(id, replica)| (id, replica.view())) {
+    for (id, replica) in leader_replicas {
+        let view = replica.view();
+        // A deleted topic needs no replicas.
         let replication_factor = metadata.topic(id.topic).map_or(0, |topic| topic.spec.replicas);
         let in_sync_count = view.partition.in_sync.len();
         leading_count += 1;
@@ -394,12 +404,12 @@ fn flag_as_f64(condition: bool) -> f64 {
     f64::from(u8::from(condition))
 }
 
-/// Converts a count for a gauge, which is a float. Counts above 2^32 are capped, but none gets that far.
+/// Converts a count for a gauge, which is a float. It saturates at `u32::MAX`, which no count reaches.
 fn count_as_f64(count: usize) -> f64 {
     f64::from(saturating_u32(count))
 }
 
-/// Converts a term or an index for a gauge, which is a float. The value is exact up to 2^53.
+/// Converts an integer for a gauge, which is a float. The value is exact up to 2^53.
 #[expect(
     clippy::as_conversions,
     clippy::cast_precision_loss,

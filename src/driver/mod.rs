@@ -116,7 +116,7 @@ pub use self::watch::{Leadership, Watched, Watcher, watched};
 ///
 /// 1. Open a [`Storage`], and call [`Storage::recover`].
 /// 2. Start the [`Node`] from the recovered state, at the current time of your [`Clock`]. Call [`Node::offload`], unless
-///    the state machine is to run on the driver's task.
+///    you want the state machine to run on the driver's task.
 /// 3. Call [`inbox`], and give the [`Handle`] to your [`Transport`].
 /// 4. Move the storage into a [`Disk`], usually with [`ThreadDisk::start`].
 /// 5. Pass the parts to [`Driver::new`], and await or spawn [`Driver::run`].
@@ -149,18 +149,11 @@ where
     ) -> Driver<S, C, T, D, O> {
         let node = NodeMachine::new(node);
         let workers = DiskWorkers::new(disk, node.id());
-        Driver {
-            event_loop: EventLoop::new(
-                Box::new(Observed::new(node, observer)),
-                clock,
-                transport,
-                workers,
-                inbox,
-            ),
-        }
+        let observed_node = Box::new(Observed::new(node, observer));
+        Driver { event_loop: EventLoop::new(observed_node, clock, transport, workers, inbox) }
     }
 
-    /// Adds the queue from [`Handle::separate_inputs`], which the driver reads before the queue of requests.
+    /// Adds the queue for peer traffic from [`Handle::separate_inputs`], which the driver reads before the queue of requests.
     #[must_use]
     pub fn with_inputs(mut self, inputs: mpsc::Receiver<Inbound>) -> Driver<S, C, T, D, O> {
         self.event_loop.inputs = inputs;

@@ -1,4 +1,4 @@
-//! A node with its observer. Only these two know the type of the state machine, so the event loop need not.
+//! A node with its observer. The trait [`ObservedNode`] hides the type of the state machine from the event loop.
 
 use super::audit::AuditLog;
 use super::idle_detector::IdleDetector;
@@ -12,23 +12,39 @@ use crate::node::{Config, Event, NodeInput, NodeJob, NodeMachine, NodeOutput, Re
 /// The methods of [`NodeMachine`] and [`Observer`] that the event loop calls.
 pub(crate) trait ObservedNode {
     fn config(&self) -> &Config;
+    /// Returns the access policy.
     fn policy(&self) -> &Policy;
     fn deadline(&self) -> Option<Instant>;
+    /// Returns whether the node rejects commands that grow its state, because its disk is full.
     fn accepts_only_deletions(&self) -> bool;
+    /// Passes each request timing since the last call to `report`, for the latency metrics.
     fn drain_timings(&mut self, report: &mut dyn FnMut(RequestTiming));
+    /// Shows an input to the observer and the idle detector, and passes it to the node.
     fn handle(&mut self, now: Instant, input: NodeInput, idle_detector: &mut IdleDetector);
     fn handle_timeout(&mut self, now: Instant);
+    /// Returns the node's next output, after showing it to the observer and the idle detector.
     fn poll(&mut self, now: Instant, idle_detector: &mut IdleDetector) -> Option<NodeOutput>;
+    /// Makes the caller responsible for scheduling the maintenance of the store.
     #[cfg(feature = "quic-base")]
     fn detach_maintenance(&mut self) -> crate::node::StoreMaintenance;
-    /// Ends the node, unless it has ended. Only `observe_stop` may follow.
-    fn finish(&mut self) -> Option<(StoreTask, Option<NodeJob>)>;
-    fn log(&self, event: &Event, audit: &AuditLog);
+    /// Consumes the node, or returns `None` if an earlier call has done so. Only `observe_stop` may follow.
+    fn finish(&mut self) -> Option<Teardown>;
+    fn log_event(&self, event: &Event, audit: &AuditLog);
+    /// Notifies the observer that the node's outputs are drained.
     fn observe_settled(&mut self, now: Instant);
     fn observe_panic(&mut self, now: Instant, message: &str);
     fn observe_stop(&mut self);
 }
 
+/// The blocking work that a finished node leaves to the workers.
+pub(crate) struct Teardown {
+    /// Closes the store.
+    pub(crate) close_task: StoreTask,
+    /// Drops the state machine, if it runs on another thread.
+    pub(crate) drop_job: Option<NodeJob>,
+}
+
+/// Panic message for a use of the node after [`ObservedNode::finish`].
 const EXPECT_RUNNING: &str = "the node has not ended";
 
 pub(crate) struct Observed<S, O> {
@@ -61,7 +77,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
     }
 
     fn policy(&self) -> &Policy {
-        let (_, policy) = self.node().policy();
+        let (_revision, policy) = self.node().policy();
         policy
     }
 
@@ -79,9 +95,10 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
 
     fn handle(&mut self, now: Instant, input: NodeInput, idle_detector: &mut IdleDetector) {
         let (node, observer) = self.node_and_observer();
-        if let Some(input) = input.observed() {
-            observer.input(now, input);
-            idle_detector.on_input(now, input, || node.indexes());
+        // Some inputs are hidden from observers, such as the result of a task that does not change the node.
+        if let Some(observable_input) = input.observed() {
+            observer.input(now, observable_input);
+            idle_detector.on_input(now, observable_input, || node.indexes());
         }
         node.handle(now, input);
     }
@@ -105,12 +122,14 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         self.node_mut().detach_maintenance()
     }
 
-    fn finish(&mut self) -> Option<(StoreTask, Option<NodeJob>)> {
-        self.node.take().map(NodeMachine::finish_in_background)
+    fn finish(&mut self) -> Option<Teardown> {
+        let (close_task, drop_job) = self.node.take()?.finish_in_background();
+        Some(Teardown { close_task, drop_job })
     }
 
-    fn log(&self, event: &Event, audit: &AuditLog) {
-        log::event(event, self.node().standing(), self.node().metadata(), audit);
+    fn log_event(&self, event: &Event, audit: &AuditLog) {
+        let soft_state = self.node().standing();
+        log::event(event, soft_state, self.node().metadata(), audit);
     }
 
     fn observe_settled(&mut self, now: Instant) {

@@ -1,4 +1,4 @@
-//! The trait of observers, and their combinations.
+//! The [`Observer`] trait, and its implementations for `()`, pairs and options.
 
 use crate::base::time::Instant;
 use crate::node::{Input, Node, Output};
@@ -18,7 +18,7 @@ pub trait Observer<S> {
     fn settled(&mut self, _now: Instant, _node: &Node<S>) {}
     /// Called after the node has panicked, with the panic message. The node receives no further inputs.
     fn panicked(&mut self, _now: Instant, _message: &str, _node: &Node<S>) {}
-    /// Called last, however the driver has ended.
+    /// Called last, when the driver has stopped for any reason.
     fn stopped(&mut self) {}
 }
 

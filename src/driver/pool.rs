@@ -1,7 +1,7 @@
 //! The threads that run background jobs.
 //!
 //! No job waits for another one: the pool grows whenever all of its threads are busy. The node bounds the number of jobs.
-//! One thread stays, so that jobs still run, one at a time, while the process cannot start another.
+//! One thread is permanent, so that jobs still run, one at a time, while the process cannot start more threads.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ use crate::base::primitives::{lock, unpoisoned};
 
 /// Time after which a thread without a job ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The idle timeout of the thread that stays.
+/// The idle timeout of the permanent thread.
 const NO_IDLE_TIMEOUT: Duration = Duration::MAX;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -30,6 +30,7 @@ struct Queue {
 #[derive(Default)]
 struct Shared {
     queue: Mutex<Queue>,
+    /// Wakes idle threads when a job is queued or the queue is closed.
     wakeup: Condvar,
 }
 
@@ -38,12 +39,12 @@ pub(super) struct Pool {
     shared: Arc<Shared>,
     /// Each thread holds a clone until it ends. Nothing is ever sent.
     exit_sender: mpsc::Sender<!>,
-    /// Closes when the pool is dropped and all threads have ended.
+    /// Closes when the pool is dropped and all threads have ended. [`Pool::stop`] takes it before it drops the pool.
     exit_receiver: Option<mpsc::Receiver<!>>,
 }
 
 impl Pool {
-    /// Starts the thread that stays.
+    /// Creates a pool with its permanent thread.
     pub(super) fn start() -> std::io::Result<Pool> {
         let (exit_sender, exit_receiver) = mpsc::channel(1);
         let pool = Pool { shared: Arc::default(), exit_sender, exit_receiver: Some(exit_receiver) };
@@ -51,16 +52,16 @@ impl Pool {
         Ok(pool)
     }
 
-    /// Runs a job on an idle thread, or on a new one. If that cannot be started, the job waits for a thread.
+    /// Runs a job on an idle thread, or on a new one. If no thread can be started, the job stays queued.
     ///
-    /// The job finds the current runtime and span there. It must not panic.
+    /// The job runs in the caller's tokio runtime and `tracing` span. It must not panic.
     pub(super) fn spawn(&self, job: impl FnOnce() + Send + 'static) {
         let job = Box::new(with_current_context(job));
         let mut queue = lock(&self.shared.queue);
         queue.jobs.push_back(job);
-        let has_idle_thread = queue.idle_thread_count >= queue.jobs.len();
+        let has_enough_idle_threads = queue.idle_thread_count >= queue.jobs.len();
         drop(queue);
-        if has_idle_thread {
+        if has_enough_idle_threads {
             self.shared.wakeup.notify_one();
         } else if let Err(error) = self.add_thread(IDLE_TIMEOUT) {
             tracing::warn!(%error, "cannot start a thread, so a background job waits; raise the limit (`ulimit -u`)");
@@ -83,13 +84,13 @@ impl Pool {
             }
             drop(exit_sender);
         };
-        // The state machine runs here if its own thread cannot start.
+        // The stack must suffice for the state machine, which runs in the pool if its own thread cannot start.
         std::thread::Builder::new().name("rivven job".to_owned()).stack_size(STACK_BYTES).spawn(work)?;
         Ok(())
     }
 }
 
-/// Waits for a job. Returns `None` if the thread is to end.
+/// Waits for a job. Returns `None` after the idle timeout, or if the queue is closed and empty.
 fn next_job(shared: &Shared, idle_timeout: Duration) -> Option<Job> {
     let mut queue = lock(&shared.queue);
     queue.idle_thread_count += 1;

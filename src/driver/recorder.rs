@@ -21,7 +21,7 @@ use crate::node::{Caller, Event, Halt, Input, Node, Output, Request, StateMachin
 
 /// Maximum number of recordings in a directory. The oldest ones are removed.
 const RECORDINGS_MAX: usize = 8;
-/// Minimum time between two recordings that are written because of an alarm.
+/// Minimum time between two recordings that are caused by an alarm, that is, by a peer's violation of the Raft protocol.
 const ALARM_RECORDING_INTERVAL: Duration = Duration::from_secs(600);
 /// File name extension of recordings.
 const EXTENSION: &str = ".flight";
@@ -33,8 +33,8 @@ pub struct Settings {
     pub folder: PathBuf,
     /// Approximate memory limit in bytes, for the recorded steps and for snapshots that only the recording still needs.
     ///
-    /// The ring also holds two images of the node. They are not counted, and share memory with the node for as long as
-    /// it holds the same data.
+    /// The ring also holds two copies of the node's state, from which a replay starts. They are not counted, and share
+    /// memory with the node until its data changes.
     pub bytes: usize,
     /// Whether user data is written as it is, or replaced by hashes.
     pub payloads: Payloads,
@@ -53,7 +53,7 @@ impl Settings {
 pub struct Written {
     /// Path of the file.
     pub path: PathBuf,
-    /// Number of recorded steps.
+    /// Number of recorded steps, such as inputs, timeouts and outputs.
     pub steps: usize,
     /// Length of the file in bytes.
     pub bytes: u64,
@@ -79,6 +79,12 @@ pub enum RecorderError {
 /// Sender for the result of a requested recording.
 type RecordingSender = oneshot::Sender<Result<Written, RecorderError>>;
 
+/// A recording that is due, and the callers that wait for it.
+struct PendingRecording {
+    reason: Reason,
+    waiters: Vec<RecordingSender>,
+}
+
 /// A cloneable handle that requests flight recordings from a [`Recorder`].
 #[derive(Clone)]
 pub struct Trigger {
@@ -86,14 +92,15 @@ pub struct Trigger {
     handle: Handle,
 }
 
+/// The state that a recorder shares with its triggers and with the thread that writes a recording.
 #[derive(Default)]
 struct RecordingRequests {
-    /// Whether `waiters` has requests. It is checked after each drain, so that the list is locked only when necessary.
+    /// Whether `waiters` may be non-empty. It saves the recorder from locking the list whenever the node has settled.
     has_waiters: AtomicBool,
     waiters: Mutex<Vec<RecordingSender>>,
     /// Whether a recording is being written. There is only one at a time.
     is_writing: AtomicBool,
-    /// Whether the recorder has ended.
+    /// Whether the recorder was dropped.
     is_closed: AtomicBool,
 }
 
@@ -148,29 +155,29 @@ impl Recorder {
     }
 
     fn on_alarm(&mut self, now: Instant, description: String) {
-        if self
-            .last_recorded_alarm_at
-            .is_none_or(|recorded_at| now.saturating_since(recorded_at) >= ALARM_RECORDING_INTERVAL)
+        if let Some(recorded_at) = self.last_recorded_alarm_at
+            && now.saturating_since(recorded_at) < ALARM_RECORDING_INTERVAL
         {
-            self.pending_alarm = Some(description);
-            self.last_recorded_alarm_at = Some(now);
+            return;
         }
+        self.pending_alarm = Some(description);
+        self.last_recorded_alarm_at = Some(now);
     }
 
-    /// Takes the reason and the waiting callers of the next recording. Returns `None` if none is due, or one is being written.
-    fn take_pending_recording(&mut self) -> Option<(Reason, Vec<RecordingSender>)> {
+    /// Takes the next recording to write. Returns `None` if none is due, or if another one is being written.
+    fn take_pending_recording(&mut self) -> Option<PendingRecording> {
         if self.requests.is_writing.load(Ordering::Acquire) {
             return None;
         }
         if let Some(description) = self.pending_alarm.take() {
-            return Some((Reason::Alarm(description), Vec::new()));
+            return Some(PendingRecording { reason: Reason::Alarm(description), waiters: Vec::new() });
         }
         let had_waiters = self.requests.has_waiters.swap(false, Ordering::Acquire);
         if !had_waiters {
             return None;
         }
         let waiters = core::mem::take(&mut *self.requests.lock_waiters());
-        Some((Reason::Asked, waiters))
+        Some(PendingRecording { reason: Reason::Asked, waiters })
     }
 
     /// Writes the recorded steps to a file on a separate thread.
@@ -195,15 +202,15 @@ impl Recorder {
         }
     }
 
-    /// Frees what the ring has discarded on another thread, so that the node does not wait for it.
+    /// Frees the data that the ring has discarded. It may hold a whole snapshot, so another thread does this.
     fn free_discarded(&mut self) {
         if let Some(discarded) = self.ring.take_discarded() {
-            // Without a thread, it is dropped here.
+            // If the thread cannot start, the data is dropped here with the closure.
             let _ = std::thread::Builder::new().name("rivven free".to_owned()).spawn(|| drop(discarded));
         }
     }
 
-    /// Writes the recorded steps to a file at once, because the node has stopped and may be in any state.
+    /// Writes the recorded steps to a file on the current thread, because the node has halted or panicked.
     fn write_final_recording(&mut self, reason: Reason) {
         if let Some(tape) = self.ring.take(reason) {
             let _ = save_and_log(&self.settings, tape);
@@ -240,7 +247,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
         self.free_discarded();
         if let Some(halt) = node.halted() {
             self.write_final_recording(Reason::Halted(describe_halt(halt.clone(), self.settings.payloads)));
-        } else if let Some((reason, waiters)) = self.take_pending_recording() {
+        } else if let Some(PendingRecording { reason, waiters }) = self.take_pending_recording() {
             self.write_in_background(reason, waiters);
             // The ring is empty now, and this starts the next recording.
             self.ring.settled(node);
@@ -248,8 +255,9 @@ impl<S: StateMachine> Observer<S> for Recorder {
     }
 
     fn panicked(&mut self, _now: Instant, message: &str, node: &Node<S>) {
-        // This records the results that the state machine returned before the panic.
+        // `said` records the values that the state machine returned before the panic.
         self.ring.said(node);
+        // A panic message of the state machine may quote user data.
         let may_include_message = !node.is_in_state_machine() || self.settings.payloads == Payloads::Whole;
         let message =
             if may_include_message { message } else { "in its state machine, whose message is omitted" };
@@ -259,16 +267,18 @@ impl<S: StateMachine> Observer<S> for Recorder {
 
 /// Describes a halt for a recording. The errors of a state machine and of its database may quote user data.
 fn describe_halt(mut halt: Halt, payloads: Payloads) -> String {
-    if payloads == Payloads::Hashed
-        && let Halt::StateMachineFailed(StateMachineFailure { message, .. })
-        | Halt::DatabaseFailed { reason: message } = &mut halt
+    if payloads != Payloads::Hashed {
+        return halt.to_string();
+    }
+    if let Halt::StateMachineFailed(StateMachineFailure { message, .. })
+    | Halt::DatabaseFailed { reason: message } = &mut halt
     {
         "its message is omitted".clone_into(message);
     }
     halt.to_string()
 }
 
-/// Writes the recorded steps to a file, and logs the result.
+/// Writes a tape, which has the steps that were taken from the ring, to a file, and logs the result.
 fn save_and_log(settings: &Settings, tape: Tape) -> Result<Written, RecorderError> {
     let reason = tape.reason().to_string();
     match save(&settings.folder, tape) {
@@ -297,37 +307,38 @@ fn save(directory: &Path, tape: Tape) -> io::Result<Written> {
 
     fs::create_dir_all(directory)?;
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    // The timestamp is zero-padded, so that it sorts as text.
     let name = format!("node{}-{:013}{EXTENSION}", tape.node(), since_epoch.as_millis());
     let path = directory.join(&name);
     let partial_path = directory.join(format!("{name}.partial"));
-    let write_file = || {
-        let open_result =
-            fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial_path);
-        let mut file = open_result?;
+    let write_file = || -> io::Result<Written> {
+        let mut file =
+            fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial_path)?;
         let mut chunks = tape.into_chunks();
         for chunk in &mut chunks {
             file.write_all(&chunk)?;
         }
         file.sync_all()?;
         fs::rename(&partial_path, &path)?;
-        Ok((chunks.steps(), file.metadata()?.len()))
+        Ok(Written { path, steps: chunks.steps(), bytes: file.metadata()?.len() })
     };
-    let (steps, bytes) = write_file().inspect_err(|_: &io::Error| {
+    let written = write_file().inspect_err(|_| {
         // A partial recording is useless, and takes space that may be scarce.
         let _ = fs::remove_file(&partial_path);
     })?;
-    let files = fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path()));
-    let mut recordings: Vec<PathBuf> = files.filter(|path| is_recording(path)).collect();
-    // Oldest first. The names alone do not sort that way, because they may have different node IDs. The new recording always
-    // comes last, even if the clock was set back.
+    let paths = fs::read_dir(directory)?.filter_map(Result::ok).map(|entry| entry.path());
+    let mut recordings: Vec<PathBuf> = paths.filter(|path| is_recording(path)).collect();
+    // Oldest first, by the timestamp that ends each name. The new recording comes last, even if the clock was set back.
     recordings.sort_by_cached_key(|recording| {
-        let is_new = *recording == path;
+        let is_new = *recording == written.path;
         let timestamp = recording.to_string_lossy().rsplit('-').next().map(str::to_owned);
         (is_new, timestamp)
     });
     let surplus_count = recordings.len().saturating_sub(RECORDINGS_MAX);
-    recordings.into_iter().take(surplus_count).try_for_each(fs::remove_file)?;
-    Ok(Written { path, steps, bytes })
+    for old_recording in recordings.into_iter().take(surplus_count) {
+        fs::remove_file(old_recording)?;
+    }
+    Ok(written)
 }
 
 fn is_recording(path: &Path) -> bool {

@@ -8,7 +8,7 @@
 //! # The idea
 //!
 //! The *primary* thread runs the tasks that are ready, so that a leader's appends are sent. Then it leaves the runtime,
-//! writes, and enters the runtime again with the result. If it is away for [`TAKEOVER_DELAY`], the *standby* thread runs the
+//! writes, and enters the runtime again with the result. If it blocks for [`TAKEOVER_DELAY`], the *standby* thread runs the
 //! tasks until it returns. Go's scheduler treats blocking system calls in the same way.
 //!
 //! ```text
@@ -19,7 +19,7 @@
 //! The standby thread wakes up once per `TAKEOVER_DELAY` while there are such writes, and not at all otherwise.
 //!
 //! The primary thread writes only if the node has served no reads, records or concurrent writes for 10 ms or four
-//! batches, and not after two consecutive syncs above 2 ms.
+//! batches (see `idle_detector`), and not after two consecutive syncs above 2 ms (see `storage_thread`).
 #![expect(clippy::disallowed_types, reason = "a thread is blocked in real time")]
 
 use core::cell::RefCell;
@@ -35,22 +35,23 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::base::primitives::{lock, unpoisoned};
 
-/// Time for which the primary thread may be away before the standby thread runs the tasks.
+/// Time for which the primary thread may block before the standby thread runs the tasks.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
-/// Number of tasks after which the runtime polls sockets and timers. Fewer tasks suffice to forward a request to the
-/// followers. Tokio's
-/// default of 61 delays heartbeats too much when each task has a megabyte of records to send.
+/// Number of task polls after which the runtime checks sockets and timers.
+///
+/// It is high enough to forward a request to the followers without a check in between. Tokio's default of 61 delays
+/// heartbeats too much when each task has a megabyte of records to send.
 const EVENT_INTERVAL: u32 = 16;
-/// Size of the primary thread's stack in bytes. It is that of a main thread.
+/// Size of the primary thread's stack in bytes. It equals that of a main thread.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
 
 /// Work that blocks, and that does not panic. It runs outside of the runtime.
 pub(super) type BlockingWork = Box<dyn FnOnce() -> DeliverResult>;
-/// Delivers the result of such work. It runs inside of the runtime, where waking a task needs no system call.
+/// Delivers the result of a [`BlockingWork`]. It runs inside of the runtime, where waking a task needs no system call.
 pub(super) type DeliverResult = Box<dyn FnOnce()>;
 
 thread_local! {
-    /// Wakes the loop of the primary thread. `None` on other threads, and while work is deferred.
+    /// Wakes the loop of the primary thread. `None` on other threads, and while deferred work is pending.
     static PRIMARY_WAKER: RefCell<Option<Waker>> = const { RefCell::new(None) };
     /// The work that the primary thread does next, outside of the runtime.
     static DEFERRED_WORK: RefCell<Option<BlockingWork>> = const { RefCell::new(None) };
@@ -92,12 +93,15 @@ pub fn run_dedicated<T: Send + 'static>(future: impl Future<Output = T> + Send +
         ));
     }
     let (sender, output_receiver) = mpsc::channel();
-    run_to_completion(Box::pin(async move { drop(sender.send(future.await)) }))?;
+    run_to_completion(Box::pin(async move {
+        let _ = sender.send(future.await);
+    }))?;
     output_receiver.try_recv().map_err(io::Error::other)
 }
 
-/// Lets the current thread do `work` after the tasks that are ready. Returns whether it will: only the primary thread may
-/// block, and only for one piece of work at a time.
+/// Schedules `work` on the current thread, after the tasks that are ready.
+///
+/// Returns `false` and drops the work if this is not the primary thread, or if other work is already deferred.
 pub(super) fn try_defer(work: BlockingWork) -> bool {
     let Some(primary_waker) = PRIMARY_WAKER.take() else { return false };
     DEFERRED_WORK.set(Some(work));
@@ -105,27 +109,30 @@ pub(super) fn try_defer(work: BlockingWork) -> bool {
     true
 }
 
+/// Runs the future on a new primary thread. The calling thread becomes the standby thread.
 fn run_to_completion(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     let runtime =
         Arc::new(Builder::new_current_thread().event_interval(EVENT_INTERVAL).enable_all().build()?);
     let coordinator = Arc::new(ThreadCoordinator::default());
     let task = runtime.spawn(future);
-    let shared = Arc::clone(&coordinator);
-    let (sender, result_receiver) = mpsc::channel();
+    let task_coordinator = Arc::clone(&coordinator);
+    let (result_sender, result_receiver) = mpsc::channel();
     runtime.spawn(async move {
-        let _ = sender.send(task.await);
-        shared.finish();
+        let _ = result_sender.send(task.await);
+        task_coordinator.finish();
     });
     let primary_runtime = Arc::clone(&runtime);
-    let shared = Arc::clone(&coordinator);
-    let primary = thread::Builder::new().name("rivven node".to_owned()).stack_size(STACK_BYTES);
-    let primary = primary.spawn(move || shared.run_primary(&primary_runtime))?;
+    let primary_coordinator = Arc::clone(&coordinator);
+    let primary_thread = thread::Builder::new()
+        .name("rivven node".to_owned())
+        .stack_size(STACK_BYTES)
+        .spawn(move || primary_coordinator.run_primary(&primary_runtime))?;
     coordinator.run_standby(&runtime);
     // The caller must not wait for a hung disk. The primary thread drops the runtime if it ever returns.
     if !lock(&coordinator.state).is_primary_blocked {
-        primary.join().unwrap_or_else(|payload| panic::resume_unwind(payload));
+        primary_thread.join().unwrap_or_else(|payload| panic::resume_unwind(payload));
     }
-    // The remaining tasks may be blocked in a DNS lookup.
+    // A plain drop would wait for blocking tasks, such as a DNS lookup.
     if let Some(runtime) = Arc::into_inner(runtime) {
         runtime.shutdown_background();
     }
@@ -135,17 +142,17 @@ fn run_to_completion(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Re
     }
 }
 
-/// What the two threads share.
+/// Decides whether the primary or the standby thread runs the tasks.
 #[derive(Default)]
 struct ThreadCoordinator {
     state: Mutex<State>,
-    /// Wakes the standby thread.
+    /// Wakes the standby thread while it waits outside of the runtime.
     standby_wakeup: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    /// Whether the primary thread is outside of the runtime.
+    /// Whether the primary thread has left the runtime to do blocking work.
     is_primary_blocked: bool,
     /// Time at which the primary thread last left the runtime. `None` while the standby thread sleeps without a timeout.
     last_blocked_at: Option<Instant>,
@@ -171,6 +178,7 @@ impl ThreadCoordinator {
                     return Poll::Ready(None);
                 }
                 let Some(work) = DEFERRED_WORK.take() else {
+                    // Both `finish` and `try_defer` must be able to wake this future.
                     state.primary_waker = Some(context.waker().clone());
                     PRIMARY_WAKER.set(state.primary_waker.clone());
                     return Poll::Pending;
@@ -207,32 +215,34 @@ impl ThreadCoordinator {
         }
     }
 
-    /// Waits until the primary thread has been away for too long. Returns `false` when the future has completed.
+    /// Waits until the primary thread has blocked for [`TAKEOVER_DELAY`]. Returns `false` when the future has completed.
     fn wait_for_takeover(&self) -> bool {
         let mut state = lock(&self.state);
         while !state.is_finished {
-            let remaining_delay = state
-                .last_blocked_at
-                .and_then(|last_blocked_at| TAKEOVER_DELAY.checked_sub(last_blocked_at.elapsed()));
-            state = match remaining_delay {
-                Some(remaining_delay) => {
-                    unpoisoned(self.standby_wakeup.wait_timeout(state, remaining_delay)).0
-                }
-                None if state.is_primary_blocked => return true,
-                // The primary thread has not blocked recently, so this one sleeps until it does.
-                None => {
-                    state.last_blocked_at = None;
-                    unpoisoned(self.standby_wakeup.wait(state))
-                }
-            };
+            let time_since_block = state.last_blocked_at.map(|blocked_at| blocked_at.elapsed());
+            if let Some(elapsed) = time_since_block
+                && elapsed <= TAKEOVER_DELAY
+            {
+                (state, _) = unpoisoned(self.standby_wakeup.wait_timeout(state, TAKEOVER_DELAY - elapsed));
+            } else if state.is_primary_blocked {
+                return true;
+            } else {
+                // The primary thread has not blocked recently, so the standby thread sleeps until it does.
+                state.last_blocked_at = None;
+                state = unpoisoned(self.standby_wakeup.wait(state));
+            }
         }
         false
     }
 
+    /// Makes both threads return, because the future has completed.
     fn finish(&self) {
         let mut state = lock(&self.state);
         state.is_finished = true;
-        for waker in state.standby_waker.take().into_iter().chain(state.primary_waker.take()) {
+        if let Some(waker) = state.standby_waker.take() {
+            waker.wake();
+        }
+        if let Some(waker) = state.primary_waker.take() {
             waker.wake();
         }
         self.standby_wakeup.notify_one();

@@ -1,4 +1,4 @@
-//! The workers of a QUIC node in production.
+//! The [`Workers`] of a QUIC node in production, which run on operating system threads.
 
 use tokio::sync::mpsc;
 
@@ -25,6 +25,7 @@ impl Operation for StoreTask {
 }
 
 impl ThreadWorkers {
+    /// Moves `storage` to its thread, which takes over the scheduling of the store's maintenance from `node`.
     pub(crate) fn start(
         storage: Box<dyn Storage>,
         node: &mut dyn ObservedNode,
@@ -33,16 +34,17 @@ impl ThreadWorkers {
         let maintenance = node.detach_maintenance();
         let failure_sender = result_sender.clone();
         let maintenance_step = Box::new(move |storage: &mut dyn Storage| {
-            maintenance.step(storage).unwrap_or_else(|failure| {
-                let _ = failure_sender.send(*failure);
-                false
-            })
+            match maintenance.step(storage) {
+                Ok(has_more_work) => has_more_work,
+                // The failure is an input that halts the node, so no more maintenance follows.
+                Err(failure) => {
+                    let _ = failure_sender.send(*failure);
+                    false
+                }
+            }
         });
-        Ok(ThreadWorkers {
-            threads: Threads::start(storage, result_sender.clone(), maintenance_step)?,
-            result_sender,
-            result_receiver,
-        })
+        let threads = Threads::start(storage, result_sender.clone(), maintenance_step)?;
+        Ok(ThreadWorkers { threads, result_sender, result_receiver })
     }
 }
 
@@ -54,7 +56,7 @@ impl Workers for ThreadWorkers {
     fn start_job(&mut self, job: NodeJob) {
         let result_sender = self.result_sender.clone();
         self.threads.start_job(job.uses_state_machine(), move |should_continue| {
-            drop(result_sender.send(job.run_while(should_continue)))
+            let _ = result_sender.send(job.run_while(should_continue));
         });
     }
 

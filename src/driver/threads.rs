@@ -1,4 +1,4 @@
-//! The threads of a node, apart from that of its task.
+//! The background threads of a node: one for the store, one for the state machine, and a pool for other jobs.
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -10,10 +10,11 @@ use crate::storage::Storage;
 
 /// The storage thread, whose operations are of type `T`, and the threads for jobs.
 pub(super) struct Threads<T: Operation> {
-    /// `None` once closed, like the pool.
+    /// `None` after [`Threads::close`].
     storage_thread: Option<RunningStorageThread<T>>,
-    /// Thread of the state machine, from its first job on.
+    /// The thread of the state machine. It is started by the first job that needs it.
     executor: Option<ExecutorThread>,
+    /// `None` after [`Threads::close`].
     pool: Option<Pool>,
 }
 
@@ -39,12 +40,14 @@ impl<T: Operation> Threads<T> {
     }
 
     pub(super) fn submit(&self, kind: OperationKind, operation: T) {
-        if let Some(storage_thread) = &self.storage_thread {
-            storage_thread.thread.submit(kind, operation);
+        if let Some(RunningStorageThread { thread, .. }) = &self.storage_thread {
+            thread.submit(kind, operation);
         }
     }
 
-    /// Starts a job. It may end early if its argument returns `false`.
+    /// Starts a job, unless the threads are closed.
+    ///
+    /// The job receives a `should_continue` callback, which returns `false` once its time slice is over.
     pub(super) fn start_job(
         &mut self,
         uses_state_machine: bool,
@@ -53,19 +56,23 @@ impl<T: Operation> Threads<T> {
         let Some(pool) = &self.pool else { return };
         if uses_state_machine {
             if self.executor.is_none() {
+                // If the thread cannot start, this job runs in the pool, and the next one tries again.
                 self.executor = ExecutorThread::start().ok();
             }
             if let Some(executor) = &self.executor {
-                return executor.run(Box::new(job));
+                executor.run(Box::new(job));
+                return;
             }
         }
         // A job in the pool delays no other one, so it may always continue.
-        pool.spawn(move || job(&mut || true));
+        let mut should_continue = || true;
+        pool.spawn(move || job(&mut should_continue));
     }
 
-    /// Waits for the operations of the store, and then for the jobs, which may have the state machine or a view of its database.
+    /// Waits for the operations of the store, and then for the jobs, which may hold the state machine or a view of its database.
     pub(super) async fn close(&mut self) {
         if let Some(RunningStorageThread { thread, exit_receiver }) = self.storage_thread.take() {
+            // This closes the queue, so the thread exits after its last operation.
             drop(thread);
             let _ = exit_receiver.await;
         }

@@ -31,6 +31,7 @@ pub struct Leadership {
     pub term: Term,
     /// ID of the leader in this term, if the node knows it.
     pub leader: Option<NodeId>,
+    /// The value of [`Leadership::fencing_token`].
     token: Option<Term>,
 }
 
@@ -80,6 +81,7 @@ pub fn watched() -> (Watcher, Watched) {
 
 impl Leadership {
     fn from_node<S: StateMachine>(node: &Node<S>) -> Leadership {
+        // A node has no Raft soft state before it is a member.
         let Some(SoftState { role, term, leader }) = node.standing() else { return Leadership::default() };
         let is_established_leader =
             role == Role::Leader && node.halted().is_none() && node.has_committed_in_its_term();
@@ -111,7 +113,7 @@ impl<S: StateMachine> Observer<S> for Watcher {
     }
 }
 
-/// A node that has stopped is not the leader and knows none, whatever its last state was.
+/// A node that has stopped is not the leader and knows no leader, whatever its last state was.
 impl Drop for Watcher {
     fn drop(&mut self) {
         self.leadership

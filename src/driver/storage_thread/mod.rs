@@ -1,11 +1,12 @@
 //! The storage thread, and the queue of its operations.
 //!
-//! The node has at most one batch in flight, but hundreds of reads can be queued, from consumers that start at the
+//! The node has at most one write batch in flight, but hundreds of reads can be queued, from consumers that start at the
 //! beginning of a log and from followers that are catching up. If a batch waited for all of them, the disk would appear
 //! to have stalled. The thread therefore alternates between writes and reads.
 //!
-//! The store lies beside the queue, and a thread takes both it and the next operation under one lock. So operations keep
-//! their order when the node's [runtime] performs a write in place of the storage thread.
+//! When the node is idle, the thread of its [runtime] may perform a write *inline*, in place of the storage thread. One
+//! mutex guards the store and the queue, and either thread takes the store together with the next operation. So the
+//! operations keep their order.
 #![expect(clippy::disallowed_types, reason = "a disk works in real time")]
 
 use core::time::Duration;
@@ -20,18 +21,17 @@ use crate::base::primitives::{lock, unpoisoned};
 use crate::node::IDLE_TIME as MAINTENANCE_DELAY;
 use crate::storage::Storage;
 
-/// Maximum duration of a write for which the node's own thread should block. For a longer write, the two thread wake-ups of a
-/// handover do not matter.
+/// Maximum duration of a write that is worth performing inline. A longer write dwarfs the two thread wake-ups that this saves.
 const FAST_WRITE_DURATION_MAX: Duration = Duration::from_millis(2);
 /// Number of consecutive writes above [`FAST_WRITE_DURATION_MAX`] after which a disk counts as slow.
-const SLOW_DISK_THRESHOLD: u32 = 2;
+const SLOW_DISK_WRITE_COUNT: u32 = 2;
 
-/// What the schedule needs to know about an operation.
+/// The kind of an operation, which decides when and on which thread it runs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum OperationKind {
     Read,
     Write,
-    /// A short write, during which the node will probably have nothing else to do.
+    /// A short write, during which the node will probably have nothing else to do. It may be performed inline.
     WriteWhileIdle,
     /// Closes the store. It waits for the queued reads, too.
     Close,
@@ -43,6 +43,7 @@ pub(crate) enum OperationKind {
 pub(super) trait Operation: Send + 'static {
     type Output: Send;
 
+    /// Performs the operation. Returns `None` if it has no result to send.
     fn run(self, storage: &mut dyn Storage) -> Option<Self::Output>;
 }
 
@@ -51,15 +52,20 @@ pub(super) type Maintenance = Box<dyn FnMut(&mut dyn Storage) -> bool + Send>;
 
 /// Operations that wait for the storage thread.
 struct Queue<T> {
-    /// All operations but reads, in order.
-    writes: VecDeque<(OperationKind, T)>,
+    /// All operations but reads, in order. The queue treats them all as writes.
+    writes: VecDeque<QueuedOperation<T>>,
     reads: VecDeque<QueuedRead<T>>,
     /// Number of operations that were ever added to `writes`.
     queued_write_count: u64,
     /// Number of operations that were ever taken from `writes`.
     taken_write_count: u64,
-    /// Whether the last operation was a write.
+    /// Whether the previous `pop` returned an operation from `writes`.
     last_was_write: bool,
+}
+
+struct QueuedOperation<T> {
+    kind: OperationKind,
+    operation: T,
 }
 
 struct QueuedRead<T> {
@@ -84,19 +90,21 @@ impl<T> Queue<T> {
             self.reads.push_back(QueuedRead { writes_before: self.queued_write_count, operation });
         } else {
             self.queued_write_count += 1;
-            self.writes.push_back((kind, operation));
+            self.writes.push_back(QueuedOperation { kind, operation });
         }
     }
 
     /// Takes the next operation, alternating between writes and reads.
-    fn pop(&mut self) -> Option<(OperationKind, T)> {
-        let prefers_read =
-            self.last_was_write || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Close);
+    fn pop(&mut self) -> Option<QueuedOperation<T>> {
+        // `Close` yields to all reads.
+        let has_write_before_close =
+            self.writes.front().is_some_and(|write| write.kind != OperationKind::Close);
+        let prefers_read = self.last_was_write || !has_write_before_close;
         self.last_was_write = false;
         if prefers_read
             && let Some(read) = self.reads.pop_front_if(|read| read.writes_before <= self.taken_write_count)
         {
-            return Some((OperationKind::Read, read.operation));
+            return Some(QueuedOperation { kind: OperationKind::Read, operation: read.operation });
         }
         let write = self.writes.pop_front()?;
         self.taken_write_count += 1;
@@ -107,16 +115,21 @@ impl<T> Queue<T> {
     fn len(&self) -> usize {
         self.writes.len() + self.reads.len()
     }
+
+    fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
 }
 
 /// Sends operations to a storage thread. When this is dropped, the thread completes them and drops the store.
-pub(super) struct StorageThread<T: Operation>(Arc<Shared<T>>);
+pub(super) struct StorageThread<T: Operation> {
+    shared: Arc<Shared<T>>,
+}
 
 struct Shared<T: Operation> {
     state: Mutex<State<T>>,
     /// Wakes the storage thread.
     wakeup: Condvar,
-    /// Receives the results of the operations.
     result_sender: mpsc::UnboundedSender<T::Output>,
 }
 
@@ -142,28 +155,28 @@ impl<T: Operation> StorageThread<T> {
             thread_shared.serve();
             drop(exit_sender);
         })?;
-        Ok((StorageThread(shared), exit_receiver))
+        Ok((StorageThread { shared }, exit_receiver))
     }
 
-    /// Queues an operation. The current thread performs a lone write if that thread may block and the disk is fast.
+    /// Queues an operation. A write of an idle node runs inline if the current thread may block and the disk is fast.
     pub(super) fn submit(&self, kind: OperationKind, operation: T) {
-        let mut state = self.0.state();
+        let mut state = self.shared.state();
         let may_write_inline = kind == OperationKind::WriteWhileIdle
-            && state.store.as_ref().is_some_and(|store| store.consecutive_slow_writes < SLOW_DISK_THRESHOLD);
+            && state.store.as_ref().is_some_and(MaintainedStore::is_fast);
         state.queue.push(kind, operation);
         drop(state);
-        let shared = Arc::clone(&self.0);
+        let shared = Arc::clone(&self.shared);
         let is_deferred = may_write_inline && runtime::try_defer(Box::new(move || shared.write_inline()));
         if !is_deferred {
-            self.0.wakeup.notify_one();
+            self.shared.wakeup.notify_one();
         }
     }
 }
 
 impl<T: Operation> Drop for StorageThread<T> {
     fn drop(&mut self) {
-        lock(&self.0.state).is_closed = true;
-        self.0.wakeup.notify_one();
+        self.shared.state().is_closed = true;
+        self.shared.wakeup.notify_one();
     }
 }
 
@@ -185,26 +198,30 @@ impl<T: Operation> Shared<T> {
         let mut state = self.state();
         loop {
             if state.is_closed
-                && state.queue.len() == 0
+                && state.queue.is_empty()
                 && let Some(store) = state.store.take()
             {
+                // Dropping the store may block, so the lock is released first.
                 drop(state);
-                return drop(store);
+                drop(store);
+                return;
             }
-            let timeout = match &state.store {
-                // The runtime's thread has the store.
+            let time_until_work = match &state.store {
+                // An inline write has the store. It causes maintenance, which is due no earlier than this.
                 None => MAINTENANCE_DELAY,
-                Some(_) if state.queue.len() > 0 => Duration::ZERO,
-                Some(store) => store
-                    .next_maintenance_at
-                    .map_or(Duration::MAX, |due_at| due_at.saturating_duration_since(Instant::now())),
+                Some(_) if !state.queue.is_empty() => Duration::ZERO,
+                Some(store) => match store.next_maintenance_at {
+                    Some(due_at) => due_at.saturating_duration_since(Instant::now()),
+                    // Sleep until woken.
+                    None => Duration::MAX,
+                },
             };
-            state = if timeout.is_zero() {
+            if time_until_work.is_zero() {
                 self.send_result(self.perform_next(state));
-                self.state()
+                state = self.state();
             } else {
-                unpoisoned(self.wakeup.wait_timeout(state, timeout)).0
-            };
+                (state, _) = unpoisoned(self.wakeup.wait_timeout(state, time_until_work));
+            }
         }
     }
 
@@ -212,7 +229,7 @@ impl<T: Operation> Shared<T> {
     fn write_inline(self: Arc<Shared<T>>) -> runtime::DeliverResult {
         let state = self.state();
         let is_only_operation = state.queue.len() == 1
-            && state.queue.writes.front().is_some_and(|(kind, _)| *kind == OperationKind::WriteWhileIdle);
+            && state.queue.writes.front().is_some_and(|write| write.kind == OperationKind::WriteWhileIdle);
         let had_no_maintenance =
             state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_none());
         let result = if is_only_operation {
@@ -226,9 +243,9 @@ impl<T: Operation> Shared<T> {
         // maintenance due.
         let has_new_maintenance = had_no_maintenance
             && state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_some());
-        let has_work = state.queue.len() > 0 || state.is_closed || has_new_maintenance;
+        let must_wake_storage_thread = !state.queue.is_empty() || state.is_closed || has_new_maintenance;
         drop(state);
-        if has_work {
+        if must_wake_storage_thread {
             self.wakeup.notify_one();
         }
         Box::new(move || self.send_result(result))
@@ -255,6 +272,7 @@ impl<T: Operation> Shared<T> {
     }
 }
 
+/// A store, with the schedule of its maintenance and its recent write latency.
 struct MaintainedStore {
     storage: Box<dyn Storage>,
     maintenance: Maintenance,
@@ -265,9 +283,13 @@ struct MaintainedStore {
 }
 
 impl MaintainedStore {
+    fn is_fast(&self) -> bool {
+        self.consecutive_slow_writes < SLOW_DISK_WRITE_COUNT
+    }
+
     /// Performs an operation, or a step of maintenance if there is none.
-    fn perform<T: Operation>(&mut self, operation: Option<(OperationKind, T)>) -> Option<T::Output> {
-        let Some((kind, operation)) = operation else {
+    fn perform<T: Operation>(&mut self, queued: Option<QueuedOperation<T>>) -> Option<T::Output> {
+        let Some(QueuedOperation { kind, operation }) = queued else {
             let has_more_maintenance = (self.maintenance)(&mut *self.storage);
             self.next_maintenance_at = has_more_maintenance.then(|| Instant::now() + MAINTENANCE_DELAY);
             return None;
@@ -282,7 +304,7 @@ impl MaintainedStore {
                 0
             };
         }
-        // Each operation postpones pending maintenance, and each but a read may cause some.
+        // Each operation postpones pending maintenance, and each operation but a read may cause new maintenance.
         if self.next_maintenance_at.is_some() || kind != OperationKind::Read {
             self.next_maintenance_at = Some(ended_at + MAINTENANCE_DELAY);
         }

@@ -148,7 +148,7 @@ fn read_waits_for_all_earlier_writes_and_no_later_one() {
         queue.push(kind, ());
     }
     let mut order = core::iter::from_fn(|| queue.pop());
-    assert_eq!(order.position(|(kind, ())| kind == OperationKind::Read), Some(2));
+    assert_eq!(order.position(|queued| queued.kind == OperationKind::Read), Some(2));
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn store_is_closed_after_all_reads() {
     for kind in kinds {
         queue.push(kind, ());
     }
-    assert!(core::iter::from_fn(|| queue.pop()).map(|(kind, ())| kind).eq(kinds));
+    assert!(core::iter::from_fn(|| queue.pop()).map(|queued| queued.kind).eq(kinds));
 }
 
 #[test]

@@ -10,24 +10,26 @@ use crate::application::state_machine::{DatabaseError, StateMachine};
 use crate::base::id::LogIndex;
 use crate::node::Durable;
 
-/// Approximate size of the rows in a part, in bytes.
+/// Approximate size of the rows in one `Database` frame of a backup, in bytes.
 const PART_BYTES: usize = 1024 * 1024;
 
-/// Checks that the database in `machine` has a state that the node could continue from alone, and reads all of its rows. Returns
-/// their size in bytes.
+/// Checks that a stopped node could recover alone from the database in `machine`, and reads all of its rows.
 ///
-/// Pass the state machine with which the node would start. Nothing is changed, except that a copy which has arrived
-/// completely is installed. If the node was catching up, the state is [older](crate::state_machine::Stored::last_index) than its log.
+/// Returns the size of the rows in bytes, or 0 if the state machine has no database.
+///
+/// Pass the state machine with which the node would start. Nothing is changed, except that a state transfer from the leader is
+/// installed if it had arrived completely. If the node was catching up, the database is
+/// [older](crate::state_machine::Stored::last_index) than its log.
 ///
 /// # Errors
 ///
-/// [`BackupError::Database`] if the database cannot be read, or has no such state.
+/// [`BackupError::Database`] if the database cannot be read, or the node could not recover from it.
 pub fn verify_database(durable: &Durable, machine: &mut dyn StateMachine) -> Result<u64, BackupError> {
     let Some(database) = open(durable, Some(machine))? else { return Ok(0) };
     Ok(database.measure_rows().map_err(DatabaseError::from)?)
 }
 
-/// Returns the database of a state machine, if it has one, positioned at the snapshot.
+/// Restores the node's snapshot into `machine`, and returns its checked database. Returns `None` for a state in memory.
 pub(super) fn open(
     durable: &Durable,
     machine: Option<&mut dyn StateMachine>,
@@ -42,7 +44,7 @@ pub(super) fn open(
     if durable.refers_to_database() { Err(BackupError::NeedsDatabase) } else { Ok(None) }
 }
 
-/// Restores the node's snapshot, and checks that the node could continue alone with the database.
+/// Restores the node's snapshot, and checks that the node could recover alone from the database.
 fn restore_and_check(
     durable: &Durable,
     machine: &mut dyn StateMachine,
@@ -50,13 +52,14 @@ fn restore_and_check(
 ) -> Result<(), BackupError> {
     database.check_directory()?;
     let last_index = durable.restore_snapshot(machine)?;
+    // The survivor of a forced recovery has no leader from which it could fetch state that its database lacks.
     match database.find_survivor_gap(last_index).map_err(DatabaseError::from)? {
         Some(gap) => Err(DatabaseError::Gap(gap).into()),
         None => Ok(()),
     }
 }
 
-/// Passes each part of a database to `write_part`. The node's log ends at `last_index`.
+/// Encodes the database in parts, and passes each to `write_part`. The node's Raft log ends at `last_index`.
 pub(super) fn export(
     database: &DatabaseHandle,
     last_index: LogIndex,

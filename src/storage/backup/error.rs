@@ -19,7 +19,7 @@ pub enum BackupError {
     /// The store cannot be read or written. Discard the incomplete backup or the incomplete restored store.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The data does not belong to a cluster member, or is inconsistent.
+    /// No node could start from the data, because it does not belong to a cluster member or is inconsistent.
     #[error(transparent)]
     Start(#[from] StartError),
     /// The file cannot be read or written.
@@ -72,7 +72,7 @@ pub enum BackupError {
     /// Some records cannot be read. Repair their replicas, or use [`OnGap::Continue`]. Discard the output.
     #[error("cannot back up {0}; to back up everything else, accept gaps (`--accept-gaps` in the CLI)")]
     Gap(Gap),
-    /// The state machine cannot continue from the backup, for this reason. Nothing was changed.
+    /// The state machine cannot load the backup. Nothing was changed.
     #[error("this binary cannot load the backup: {0}")]
     Unloadable(Box<StartError>),
 }
@@ -89,16 +89,19 @@ pub enum OnGap {
 }
 
 impl OnGap {
-    /// Adds a gap to the list, or fails with it. A gap that adjoins the last one extends it.
+    /// Adds a gap to the list, or fails with it. A bounded gap that adjoins the last one is merged into it.
     pub(crate) fn add_or_fail(self, gaps: &mut Vec<Gap>, gap: Gap) -> Result<(), BackupError> {
-        match self {
-            OnGap::Fail => return Err(BackupError::Gap(gap)),
-            OnGap::Continue => match gaps.last_mut() {
-                Some(last_gap) if gap.end.is_some() && last_gap.is_followed_by(&gap) => {
-                    last_gap.end = gap.end
-                }
-                Some(_) | None => gaps.push(gap),
-            },
+        if self == OnGap::Fail {
+            return Err(BackupError::Gap(gap));
+        }
+        let is_bounded = gap.end.is_some();
+        if is_bounded
+            && let Some(last_gap) = gaps.last_mut()
+            && last_gap.is_followed_by(&gap)
+        {
+            last_gap.end = gap.end;
+        } else {
+            gaps.push(gap);
         }
         Ok(())
     }
@@ -114,7 +117,7 @@ pub struct Gap {
     pub partition: PartitionId,
     /// Offset of the first missing record, or `None` if the whole partition is missing.
     pub first: Option<Offset>,
-    /// Offset at which the records continue, or `None` if all later ones are missing.
+    /// Offset after the last missing record, or `None` if all later records are missing.
     pub end: Option<Offset>,
     /// Why the records could not be read.
     pub reason: String,
@@ -154,9 +157,11 @@ impl fmt::Display for Gap {
         write!(f, "the records of {}/{}", self.topic, self.partition.number)?;
         match (self.first, self.end) {
             (Some(first), Some(end)) => {
-                write!(f, " at offsets {first} to {}", end.value().saturating_sub(1))?
+                let last = end.value().saturating_sub(1);
+                write!(f, " at offsets {first} to {last}")?
             }
             (Some(first), None) => write!(f, " from offset {first} on")?,
+            // The whole partition is missing.
             (None, _) => {}
         }
         write!(f, ": {}", self.reason)

@@ -1,8 +1,8 @@
 //! Backup files and restore directories, written so that an incomplete one is never mistaken for a complete one.
 //!
 //! A backup file is renamed into place only when it is durable. A directory contains a marker file from the
-//! beginning of a restore until one succeeds. Without it, a node would take the directory of a failed restore for a new
-//! one, and bootstrap an empty cluster with the certificates of the real one.
+//! beginning of a restore until one succeeds. Without the marker, a node would mistake the directory of a failed restore for
+//! a new directory, and bootstrap an empty cluster with the certificates of the real cluster.
 //!
 //! ```text
 //!   restore.begun      written first, removed last: no node starts here, and the next restore starts over
@@ -25,9 +25,12 @@ use crate::storage::{Owner, Storage, StorageError};
 
 /// Name of the marker file in a directory to which a backup is being restored.
 const RESTORE_MARKER: &str = "restore.begun";
-/// Files that an empty directory may contain: the lock of a node that has not started, the marker of `init` and `join`, and a
-/// directory of new file systems.
+/// Entries that do not prevent a restore: the directory's lock file, the marker that the `init` and `join` commands leave,
+/// and the directory that `mkfs` creates.
 const IGNORED_FILES: [&str; 3] = ["lock", "enrolled", "lost+found"];
+/// Prefix of the marker files that show that a damaged store is being quarantined, or has been.
+#[cfg(feature = "config-base")]
+const QUARANTINE_PREFIX: &str = "quarantine";
 /// Size of the write buffer, in bytes.
 const BUFFER_BYTES: usize = 1024 * 1024;
 
@@ -41,7 +44,7 @@ pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Res
     back_up_to(storage, owner, &folder, name)
 }
 
-/// Returns the directory and the name of a new backup. No other backup can use the name while the directory is open.
+/// Locks `path` for a new backup, and returns its directory and its file name. The returned folder holds the lock.
 pub(crate) fn lock_output(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
     let invalid_name_error = || io::Error::from(io::ErrorKind::InvalidFilename);
     let name = path.file_name().and_then(OsStr::to_str).ok_or_else(invalid_name_error)?;
@@ -49,7 +52,9 @@ pub(crate) fn lock_output(path: &Path) -> Result<(SystemFolder, &str), BackupErr
     if path.exists() {
         return Err(BackupError::Exists(path.display().to_string()));
     }
-    let Some(folder) = SystemFolder::of_others(directory).lock_file(&temporary_name(name))? else {
+    // Other programs may use the directory, so only the file is locked.
+    let unlocked_folder = SystemFolder::of_others(directory);
+    let Some(folder) = unlocked_folder.lock_file(&temporary_name(name))? else {
         return Err(BackupError::InProgress(path.display().to_string()));
     };
     Ok((folder, name))
@@ -99,7 +104,7 @@ fn write_backup_file(
     Ok(report.contents)
 }
 
-/// A new file for a backup. It gets its name only when it is durable, and is removed if it is dropped before.
+/// A new file for a backup. It gets its name only when it is durable, and is removed if it is dropped unfinished.
 pub struct BackupFile<F: Folder = SystemFolder> {
     folder: F,
     /// The final name. Until [`BackupFile::finish`], the file has a temporary one.
@@ -142,6 +147,7 @@ impl<F: Folder> BackupFile<F> {
         self.writer.flush()?;
         self.writer.get_mut().file.sync()?;
         self.folder.rename(&temporary_name(&self.name), &self.name)?;
+        // The first sync makes the rename durable, and the second the directory's own entry in its parent.
         self.folder.sync()?;
         self.folder.sync_name()
     }
@@ -159,7 +165,7 @@ impl<F: Folder> Write for BackupFile<F> {
 
 impl<F: Folder> Drop for BackupFile<F> {
     fn drop(&mut self) {
-        // If this fails, the leftover keeps its temporary name, and is never taken for a backup.
+        // After `finish`, there is nothing to remove. A leftover keeps its temporary name, and is never mistaken for a backup.
         let _ = self.folder.remove(&temporary_name(&self.name));
     }
 }
@@ -168,10 +174,9 @@ fn temporary_name(name: &str) -> String {
     format!("{name}.unfinished")
 }
 
-/// Writes to a file, from its beginning on.
+/// Adapts the positional writes of a file to [`Write`], starting at offset 0.
 struct FileWriter<B> {
     file: B,
-    /// Offset of the next write.
     write_offset: u64,
 }
 
@@ -197,12 +202,15 @@ impl<B: FileBytes> Write for FileWriter<B> {
 /// [`BackupError::NotEmpty`]. Nothing was changed.
 pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
     let names = folder.list().map_err(|error| folder_error(folder, &error))?;
-    let is_store_disposable = names.iter().any(|name| name == RESTORE_MARKER) || has_unused_store(folder);
-    let is_leftover = |name: &str| is_store_disposable && (name == RESTORE_MARKER || is_store_file(name));
-    match names.into_iter().find(|name| !IGNORED_FILES.contains(&name.as_str()) && !is_leftover(name)) {
-        None => Ok(()),
-        Some(name) => Err(BackupError::NotEmpty { place: folder.place(), name }),
+    let is_store_disposable = has_restore_marker(&names) || has_unused_store(folder);
+    for name in names {
+        let is_ignored = IGNORED_FILES.contains(&name.as_str());
+        let is_disposable = is_store_disposable && (name == RESTORE_MARKER || is_store_file(&name));
+        if !is_ignored && !is_disposable {
+            return Err(BackupError::NotEmpty { place: folder.place(), name });
+        }
     }
+    Ok(())
 }
 
 /// Checks that `folder` contains no incomplete restore.
@@ -212,8 +220,11 @@ pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
 /// [`StorageError::Unfinished`] if it does, and [`StorageError::Failed`] if the directory cannot be read.
 pub fn check_restored<F: Folder>(folder: &F) -> Result<(), StorageError> {
     let names = folder.list().map_err(|error| folder_error(folder, &error))?;
-    let is_unfinished = names.iter().any(|name| name == RESTORE_MARKER);
-    if is_unfinished { Err(StorageError::Unfinished { place: folder.place() }) } else { Ok(()) }
+    if has_restore_marker(&names) { Err(StorageError::Unfinished { place: folder.place() }) } else { Ok(()) }
+}
+
+fn has_restore_marker(names: &[String]) -> bool {
+    names.iter().any(|name| name == RESTORE_MARKER)
 }
 
 impl<R: Read> Backup<R> {
@@ -232,31 +243,32 @@ impl<R: Read> Backup<R> {
     ) -> Result<Contents, BackupError> {
         check_vacant(folder)?;
         discard_store_for_restore(folder)?;
-        let restore = || {
+        let restore_and_unmark = || {
             self.check_database()?;
             let contents = self.restore(&mut open_log(folder.share())?)?;
             remove_marker(folder).map_err(|error| folder_error(folder, &error))?;
             Ok(contents)
         };
-        let result = restore();
+        let result = restore_and_unmark();
         if result.is_err() {
-            // This frees the space of the partial data. If it fails, too, the first error says more.
+            // This frees the space of the partial data. If that fails too, the error of the restore is more useful.
             let _ = write_marker_and_remove_store(folder);
         }
         result
     }
 }
 
-/// Prevents a node from starting in `folder` until a restore succeeds, unless it has a node's data. Returns whether it did.
+/// Writes the restore marker, unless `folder` has a node's data. Returns whether it did.
 ///
-/// Unrelated files make a restore fail, but would not keep a node from bootstrapping a cluster, so they do not count.
+/// Unlike [`check_vacant`], this ignores unrelated files: they make the restore fail, but only the marker keeps a node from
+/// bootstrapping a cluster afterwards.
 #[cfg(feature = "config-base")]
 pub(crate) fn begin_restore<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     if has_node_data(folder)? {
         return Ok(false);
     }
     discard_store_for_restore(folder)?;
-    // The directory may be new, and the marker must survive a power loss with it.
+    // The directory may be new, so its entry in its parent must be durable, too.
     folder.sync_name().map_err(|error| folder_error(folder, &error))?;
     Ok(true)
 }
@@ -267,9 +279,8 @@ pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError>
     let names = folder.list().map_err(|error| folder_error(folder, &error))?;
     let is_store_unused = has_unused_store(folder);
     let is_node_data =
-        |name: &String| (is_store_file(name) && !is_store_unused) || name.starts_with("quarantine");
-    let is_restore_unfinished = names.iter().any(|name| name == RESTORE_MARKER);
-    Ok(!is_restore_unfinished && names.iter().any(is_node_data))
+        |name: &String| (is_store_file(name) && !is_store_unused) || name.starts_with(QUARANTINE_PREFIX);
+    Ok(!has_restore_marker(&names) && names.iter().any(is_node_data))
 }
 
 /// Removes the data and the marker of an incomplete restore. Returns whether there was one.
@@ -287,7 +298,7 @@ pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageErro
     }
 }
 
-/// Marks a directory as incompletely restored, and removes its store.
+/// Like [`write_marker_and_remove_store`], but the error names the directory.
 pub(crate) fn discard_store_for_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
     write_marker_and_remove_store(folder).map_err(|error| folder_error(folder, &error))
 }
@@ -299,9 +310,13 @@ fn write_marker_and_remove_store<F: Folder>(folder: &F) -> io::Result<()> {
     remove_store_files(folder)
 }
 
-/// Removes the files of an incomplete restore.
 fn remove_store_files<F: Folder>(folder: &F) -> io::Result<()> {
-    folder.list()?.iter().filter(|name| is_store_file(name)).try_for_each(|name| folder.remove(name))
+    for name in folder.list()? {
+        if is_store_file(&name) {
+            folder.remove(&name)?;
+        }
+    }
+    Ok(())
 }
 
 fn remove_marker<F: Folder>(folder: &F) -> io::Result<()> {

@@ -7,6 +7,8 @@
 //!   of a cluster:   OfCluster  Snapshot …  Entries …  Head  Database …  Part …  Copied  End
 //! ```
 //!
+//! The numbers are sizes in bytes, the capitalized names are the variants of [`BackupFrame`], and `…` marks repetition.
+//!
 //! The checksum of each frame also covers the previous frame, so a missing, repeated or reordered frame is detected.
 //! The last frame marks the end, so truncation is detected too.
 //!
@@ -32,7 +34,7 @@ use crate::storage::Owner;
 const MAGIC: [u8; 8] = *b"rivvenbk";
 /// Version of the first backup format, which every release can restore.
 pub const BACKUP_FORMAT: u32 = 1;
-/// Approximate size of the records in a part, in bytes.
+/// Approximate size of a [`BackupFrame::Part`], in bytes.
 const PART_BYTES: usize = 1024 * 1024;
 /// Approximate memory for a change without its records, in bytes.
 const CHANGE_OVERHEAD_BYTES: usize = 128;
@@ -58,20 +60,28 @@ impl Format {
         }
     }
 
-    /// Returns the value with which the checksums begin, so that they cover the format.
+    /// Returns the seed of the first checksum, so that the checksums cover the format number. It is 0 in the first format.
     fn checksum_seed(self) -> u64 {
         (self.number() - BACKUP_FORMAT).into()
     }
 }
 
-/// Identity and Raft state of the node.
+/// The header of a backup: the identity and the Raft state of the node from which it was taken.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Head {
     pub(crate) owner: Owner,
     pub(crate) snapshot: Snapshot,
     pub(crate) entries: Vec<Entry>,
     pub(crate) hard_state: HardState,
+    /// How the node bootstrapped or joined its cluster.
     pub(crate) standing: FormationState,
+}
+
+/// The result of [`Reader::read_head`].
+pub(super) struct DecodedHead {
+    pub(super) head: Head,
+    /// Whether the backup is of a running cluster, and not of one stopped node.
+    pub(super) is_cluster_backup: bool,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -79,9 +89,9 @@ pub(crate) enum BackupFrame {
     Head(Box<Head>),
     /// Changes that rebuild the logs of partitions.
     Part(Vec<Change>),
-    /// The end of the backup, with the number of parts before it.
+    /// The end of the backup, with the number of `Part` frames before it.
     End(u64),
-    /// A part of the database of a state on disk.
+    /// A chunk of the database of a state on disk.
     Database(Bytes),
     /// Begins the backup of a cluster. Its snapshot and its entries are not in the `Head`, but in frames before it.
     OfCluster,
@@ -98,9 +108,9 @@ pub(crate) struct Writer<W> {
     pub(crate) out: W,
     /// Checksum of the last frame, which seeds that of the next.
     checksum: u64,
-    /// Changes that are not written yet.
+    /// The changes for the next `Part` frame.
     pending_changes: Vec<Change>,
-    /// Approximate size of these changes.
+    /// Approximate size of `pending_changes`.
     pending_bytes: usize,
     /// Number of parts that were written.
     part_count: u64,
@@ -123,13 +133,14 @@ impl<W: Write> Writer<W> {
     }
 
     pub(crate) fn write_change(&mut self, change: Change) -> io::Result<()> {
-        let payload_bytes = appended_bytes(&change);
-        self.record_bytes += to_u64(payload_bytes);
-        self.pending_bytes += payload_bytes + CHANGE_OVERHEAD_BYTES;
+        let record_bytes = appended_bytes(&change);
+        self.record_bytes += to_u64(record_bytes);
+        self.pending_bytes += record_bytes + CHANGE_OVERHEAD_BYTES;
         self.pending_changes.push(change);
         if self.pending_bytes >= PART_BYTES { self.flush_part() } else { Ok(()) }
     }
 
+    /// Writes a frame, after the pending changes.
     pub(crate) fn write_frame(&mut self, frame: &BackupFrame) -> io::Result<()> {
         self.flush_part()?;
         let encoded_frame = codec::encode(frame);
@@ -141,6 +152,7 @@ impl<W: Write> Writer<W> {
     }
 
     pub(crate) fn finish(&mut self) -> io::Result<()> {
+        // The count must include the last part.
         self.flush_part()?;
         self.write_frame(&BackupFrame::End(self.part_count))?;
         self.out.flush()
@@ -150,6 +162,7 @@ impl<W: Write> Writer<W> {
         if self.pending_changes.is_empty() {
             return Ok(());
         }
+        // This empties `pending_changes`, so `write_frame` does not recurse further.
         let part = BackupFrame::Part(core::mem::take(&mut self.pending_changes));
         self.part_count += 1;
         self.pending_bytes = 0;
@@ -178,27 +191,30 @@ impl<R: Read> Reader<R> {
         if magic != MAGIC {
             return Err(BackupError::NoBackup);
         }
-        let format_number = u32::from_le_bytes(*number_bytes);
-        // The inverse of `Format::number`. An unknown number fails the round trip.
-        let format =
-            Format { has_database: format_number.is_multiple_of(2), is_interleaved: format_number > 2 };
-        if format.number() != format_number {
-            return Err(BackupError::Format { found: format_number });
-        }
+        let format = match u32::from_le_bytes(*number_bytes) {
+            BACKUP_FORMAT => Format { is_interleaved: false, has_database: false },
+            2 => Format { is_interleaved: false, has_database: true },
+            3 => Format { is_interleaved: true, has_database: false },
+            4 => Format { is_interleaved: true, has_database: true },
+            found => return Err(BackupError::Format { found }),
+        };
         Ok(Reader { input, checksum: format.checksum_seed(), format })
     }
 
-    /// Reads the head. Also returns whether the backup is of a cluster.
-    pub(super) fn read_head(&mut self) -> Result<(Head, bool), BackupError> {
+    /// Reads the head. In the backup of a cluster, it is completed with the snapshot and the entries that precede it.
+    pub(super) fn read_head(&mut self) -> Result<DecodedHead, BackupError> {
         let mut snapshot_state = Vec::new();
         let mut entries = Vec::new();
         let mut is_cluster_backup = false;
         loop {
             match self.read_frame()? {
-                BackupFrame::Head(head) if !is_cluster_backup => return Ok((*head, false)),
+                BackupFrame::Head(head) if !is_cluster_backup => {
+                    return Ok(DecodedHead { head: *head, is_cluster_backup });
+                }
                 BackupFrame::Head(head) => {
                     let snapshot = Snapshot { state: snapshot_state.into(), ..head.snapshot };
-                    return Ok((Head { snapshot, entries, ..*head }, true));
+                    let head = Head { snapshot, entries, ..*head };
+                    return Ok(DecodedHead { head, is_cluster_backup });
                 }
                 BackupFrame::OfCluster => is_cluster_backup = true,
                 BackupFrame::Snapshot(bytes) => snapshot_state.extend_from_slice(&bytes),
@@ -215,17 +231,18 @@ impl<R: Read> Reader<R> {
 
     pub(super) fn read_frame(&mut self) -> Result<BackupFrame, BackupError> {
         let truncated_error = |_| BackupError::Damaged("it is truncated".to_owned());
-        let mut length = [0; 8];
-        let mut stored_checksum = [0; 8];
-        self.input.read_exact(&mut length).map_err(truncated_error)?;
+        let mut length_field = [0; size_of::<u64>()];
+        let mut stored_checksum = [0; size_of::<u64>()];
+        self.input.read_exact(&mut length_field).map_err(truncated_error)?;
         self.input.read_exact(&mut stored_checksum).map_err(truncated_error)?;
-        let length = u64::from_le_bytes(length);
+        let length = u64::from_le_bytes(length_field);
         if length > FRAME_BYTES_MAX {
             return Err(BackupError::Damaged(format!("a piece has an impossible length of {length} bytes")));
         }
+        // The buffer grows as data arrives, so that a damaged length cannot cause a huge allocation.
         let mut encoded_frame = Vec::new();
         let read_bytes = self.input.by_ref().take(length).read_to_end(&mut encoded_frame)?;
-        if u64::try_from(read_bytes).ok() != Some(length) {
+        if to_u64(read_bytes) != length {
             return Err(BackupError::Damaged("it is truncated".to_owned()));
         }
         self.checksum = xxh3_64_with_seed(&encoded_frame, self.checksum);

@@ -14,10 +14,10 @@
 //! them (Raft §5.2: one vote per term). Instead, it starts as the only voter after a [forced
 //! recovery](crate::node::ForcedRecovery), as if all other members were permanently lost.
 //!
-//! It also does not continue at the index where the backup ends. Other nodes have used the subsequent indexes and terms
-//! for acknowledged entries, and so has this node if the same backup was restored before. The index and the term
-//! therefore jump to values, derived from the wall clock, that no log has reached. So does the node's boot number,
-//! which a backup does not contain.
+//! The restored node also does not continue at the index where the backup ends. Other nodes have used the subsequent
+//! indexes and terms for acknowledged entries, and so has this node if the same backup was restored before. The index and
+//! the term therefore jump to values that are derived from the wall clock, and that no log has reached. The node's boot
+//! number, which counts its starts and is not in the backup, jumps in the same way.
 
 mod database;
 mod error;

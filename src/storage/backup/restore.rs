@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use super::error::{BackupError, Gap};
-use super::format::{BackupFrame, Head, Reader, appended_bytes};
+use super::format::{BackupFrame, DecodedHead, Head, Reader, appended_bytes};
 use super::summary::Contents;
 use crate::application::state_machine::stored::{DatabaseHandle, STATE_IN_MEMORY_ERROR};
 use crate::application::state_machine::{RestoreError, Rules, StateMachine, Stored};
@@ -27,7 +27,7 @@ pub struct Backup<R> {
     reader: Reader<R>,
     /// The identity and the Raft state of the node from which the backup was taken.
     head: Head,
-    /// The node as which it is restored.
+    /// The identity of the restored node. For the backup of a cluster, it may differ from `head.owner`.
     owner: Owner,
     /// Whether the backup is of a running cluster, and not of one stopped node.
     is_cluster_backup: bool,
@@ -35,11 +35,11 @@ pub struct Backup<R> {
     wall_clock: WallSeconds,
     /// The database into which a state on disk is restored.
     database: Option<DatabaseHandle>,
-    /// The versions that this database supports, which the restore has yet to check against the backup.
+    /// The name and the supported versions of the database's state machine, which the restore has yet to check against the backup.
     ///
     /// `None` without a database, and after [`Backup::for_machine`], whose state machine has loaded the backup.
     unchecked_rules: Option<Rules>,
-    /// The snapshot that replaces the log, if the database imports a state in memory.
+    /// The snapshot that replaces the Raft log if the backup has a state in memory, and the database imports that state.
     imported_snapshot: Option<Snapshot>,
     /// The new ID if the restore creates an [independent](Backup::independent) cluster.
     new_cluster_id: Option<ClusterId>,
@@ -62,6 +62,7 @@ impl<R: Read> Backup<R> {
         Ok(Backup { owner: owner.clone(), ..self })
     }
 
+    /// Checks that the backup may be restored as `owner`.
     pub(crate) fn check_owner(&self, owner: &Owner) -> Result<(), BackupError> {
         let is_member_of_cluster_backup = || {
             self.is_cluster_backup
@@ -81,7 +82,7 @@ impl<R: Read> Backup<R> {
     /// [`BackupError`] if the input is not a readable backup. Nothing was changed.
     pub fn read(input: R) -> Result<Backup<R>, BackupError> {
         let mut reader = Reader::begin(input)?;
-        let (head, is_cluster_backup) = reader.read_head()?;
+        let DecodedHead { head, is_cluster_backup } = reader.read_head()?;
         Ok(Backup {
             reader,
             owner: head.owner.clone(),
@@ -95,13 +96,13 @@ impl<R: Read> Backup<R> {
         })
     }
 
-    /// Returns the node as which the backup is restored.
+    /// Returns the identity of the restored node.
     #[must_use]
     pub fn owner(&self) -> &Owner {
         &self.owner
     }
 
-    /// Returns the address at which the other members reached that node, if the backup has it.
+    /// Returns the address at which the other members reached the restored node, if the backup has it.
     #[must_use]
     pub fn address(&self) -> Option<PeerName> {
         self.durable().address_of(self.owner.node)
@@ -109,7 +110,7 @@ impl<R: Read> Backup<R> {
 
     /// Checks that the state machine with which the node will start can load the backup, and sets its database, if it has one.
     ///
-    /// Keep the state machine until the restore has ended, and open a new one for the node. One from
+    /// Keep the state machine until the restore has ended, and open a new one for the node. A state machine from
     /// [`Stored::open_with_import`] also accepts the backup of a state in memory.
     ///
     /// # Errors
@@ -133,11 +134,12 @@ impl<R: Read> Backup<R> {
         Backup { database: Some(stored.handle().clone()), unchecked_rules: Some(stored.rules()), ..self }
     }
 
-    /// Makes the restore create an independent cluster, as for a drill.
+    /// Makes the restore create an independent cluster, for example to rehearse a disaster recovery.
     ///
     /// See `docs/operate/backup.md#test-a-backup`.
     ///
-    /// Its ID is drawn from `seed`, which must be random. So it never stops the cluster of the backup, and is no peer of it.
+    /// The new cluster ID is drawn from `seed`, which must be random. With its own ID, the restored cluster neither stops nor
+    /// joins the cluster from which the backup was taken.
     #[must_use]
     pub fn independent(self, seed: Seed) -> Backup<R> {
         Backup { new_cluster_id: Some(random_cluster_id(seed)), ..self }
@@ -165,7 +167,7 @@ impl<R: Read> Backup<R> {
         Ok(())
     }
 
-    /// Checks that a backup of a state on disk has a database to go to.
+    /// Checks that a backup of a state on disk has a database to be restored into.
     ///
     /// # Errors
     ///
@@ -181,9 +183,10 @@ impl<R: Read> Backup<R> {
         if let Some(active_rules) = cluster_state.rules() {
             supported_rules.check(active_rules).map_err(unloadable_error)?;
         }
-        // A state machine can move its state into a database with a later version. Before its last version, a backup without
-        // a database may therefore be right.
-        if !has_database && cluster_state.version() >= *supported_rules.versions().end() {
+        // A later version of the state machine may move its state into a database. So a backup without a database is wrong only
+        // if the latest version is already active.
+        let latest_version = *supported_rules.versions().end();
+        if !has_database && cluster_state.version() >= latest_version {
             return Err(unloadable_error(RestoreError(STATE_IN_MEMORY_ERROR.to_owned())));
         }
         Ok(())
@@ -198,7 +201,7 @@ impl<R: Read> Backup<R> {
     /// Returns the forced recovery that a restore would perform, without changing anything.
     ///
     /// The backup of a cluster lists its gaps at its end, so all of its partitions count as complete here.
-    /// [`preview`](Self::preview) knows them.
+    /// [`preview`](Self::preview) takes the gaps into account.
     ///
     /// # Errors
     ///
@@ -215,14 +218,15 @@ impl<R: Read> Backup<R> {
     ///
     /// [`BackupError`] if the backup is damaged or incomplete, or was not taken from a cluster member.
     pub fn preview(mut self) -> Result<(ForcedRecovery, Vec<Gap>), BackupError> {
-        let (logs, copies) = self.read_remaining_frames(|_batch| Ok(()), |_database_part| Ok(()))?;
-        Ok((self.forced_recovery_with(copies)?, logs.gaps))
+        let logs = self.read_remaining_frames(|_batch| Ok(()), |_database_part| Ok(()))?;
+        Ok((self.forced_recovery_with(logs.copies)?, logs.gaps))
     }
 
-    /// Plans the forced recovery. `copies` says which partitions the backup of a cluster has; it is `None` for that of a node.
+    /// Plans the forced recovery. `copies` says which partitions the backup of a cluster has; it is `None` for a node's backup.
     fn forced_recovery_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
+        let source_node = self.head.owner.node;
         let mut recovery = self.durable().survive_from(
-            self.head.owner.node,
+            source_node,
             self.owner.node,
             self.wall_clock,
             (Origin::Restore, self.new_cluster_id),
@@ -242,14 +246,16 @@ impl<R: Read> Backup<R> {
         Durable { standing, snapshot: Some(snapshot), entries, hard_state, ..Durable::default() }
     }
 
-    /// Returns the formation state of the restored node. With another disk token, the node's replicas would count as lost.
+    /// Returns the restored node's record of how it bootstrapped or joined its cluster.
     fn formation_state(&self) -> Result<FormationState, StartError> {
-        let cluster = match self.head.standing.cluster() {
-            Some(cluster) if self.owner != self.head.owner => cluster.clone(),
-            Some(_) | None => return Ok(self.head.standing.clone()),
-        };
+        let source_state = &self.head.standing;
+        if self.owner == self.head.owner {
+            return Ok(source_state.clone());
+        }
+        let Some(cluster) = source_state.cluster() else { return Ok(source_state.clone()) };
+        // The token identifies a node's disk. It must match the metadata, or the node's replicas would count as lost.
         let token = self.durable().metadata()?.node(self.owner.node).map(|node_record| node_record.token);
-        Ok(FormationState::Joined { cluster, token: token.unwrap_or_default() })
+        Ok(FormationState::Joined { cluster: cluster.clone(), token: token.unwrap_or_default() })
     }
 
     /// Restores the backup into an empty storage. The node becomes the only voter of its cluster.
@@ -260,33 +266,37 @@ impl<R: Read> Backup<R> {
     ///
     /// [`BackupError`] if the backup is damaged or incomplete, or the storage fails.
     pub fn restore(mut self, storage: &mut impl Storage) -> Result<Contents, BackupError> {
-        // A backup from which no node can recover is rejected before anything is written.
+        // Planning the forced recovery rejects an unusable backup before anything is written.
         self.survivor()?;
         self.check_database()?;
+        // A storage must be recovered before its first write, even if it is empty.
         storage.recover()?;
         let database = self.database.clone();
         if !self.reader.format.has_database
             && let Some(database) = &database
         {
+            // No `Database` frames follow. The database starts over, and imports the backup's state if it was set up to.
             database.reset_and_import()?;
         }
         let mut restorer = database.map(|database| database.restorer());
         let durable = self.durable();
         let import_database_part = |part: &[u8]| {
             let restorer = restorer.as_mut().ok_or(BackupError::NeedsDatabase)?;
-            Ok(restorer.restore_part(part, |index| Ok(durable.version_at(index)?))?)
+            restorer.restore_part(part, |index| Ok(durable.version_at(index)?))?;
+            Ok(())
         };
-        let (logs, copies) =
-            self.read_remaining_frames(|batch| Ok(storage.write(batch)?), import_database_part)?;
+        let logs = self.read_remaining_frames(|batch| Ok(storage.write(batch)?), import_database_part)?;
         for gap in &logs.gaps {
             tracing::warn!("the backup lacks {gap}");
         }
-        let ForcedRecovery { batch, last: last_index, .. } = self.forced_recovery_with(copies)?;
+        let ForcedRecovery { batch, last: last_index, .. } = self.forced_recovery_with(logs.copies)?;
         if let Some(snapshot) = &batch.snapshot {
             storage.save(snapshot)?;
         }
-        let standing = Some(self.formation_state()?);
-        storage.write(&WriteBatch { id: WriteId::new(logs.part_count + 1), standing, ..batch })?;
+        let formation_state = self.formation_state()?;
+        // The parts have used the write IDs from 1 to their count.
+        let id = WriteId::new(logs.part_count + 1);
+        storage.write(&WriteBatch { id, standing: Some(formation_state), ..batch })?;
         Ok(Contents {
             owner: self.owner,
             last: last_index,
@@ -296,31 +306,29 @@ impl<R: Read> Backup<R> {
     }
 
     /// Reads to the end of the backup, and passes on its records and the parts of its database.
-    ///
-    /// For the backup of a cluster, it also returns which partitions the backup has.
     fn read_remaining_frames(
         &mut self,
         mut write_batch: impl FnMut(&WriteBatch) -> Result<(), BackupError>,
         mut import_database_part: impl FnMut(&[u8]) -> Result<(), BackupError>,
-    ) -> Result<(RestoredLogs, Option<Copies>), BackupError> {
-        let metadata = if self.is_cluster_backup { Some(self.durable().metadata()?) } else { None };
+    ) -> Result<RestoredLogs, BackupError> {
+        let cluster_metadata = if self.is_cluster_backup { Some(self.durable().metadata()?) } else { None };
         let mut logs = RestoredLogs::default();
-        let mut copies = None;
         loop {
-            match (self.reader.read_frame()?, &metadata) {
+            match (self.reader.read_frame()?, &cluster_metadata) {
                 (BackupFrame::Part(changes), _) => {
-                    write_batch(&logs.batch_for_part(changes, metadata.as_ref())?)?
+                    let batch = logs.add_part(changes, cluster_metadata.as_ref())?;
+                    write_batch(&batch)?;
                 }
                 (BackupFrame::Database(part), _) => import_database_part(&part)?,
                 (BackupFrame::Copied(copied_topics, gaps), Some(metadata)) => {
                     logs.gaps = gaps;
-                    copies = Some(logs.copies(&self.owner, metadata, &copied_topics));
+                    logs.copies = Some(logs.describe_copies(&self.owner, metadata, &copied_topics));
                 }
                 // The backup of a cluster must have a `Copied` frame, and no other backup may.
                 (BackupFrame::End(part_count), _)
-                    if part_count == logs.part_count && copies.is_some() == self.is_cluster_backup =>
+                    if part_count == logs.part_count && logs.copies.is_some() == self.is_cluster_backup =>
                 {
-                    return Ok((logs, copies));
+                    return Ok(logs);
                 }
                 (BackupFrame::End(_), _) => {
                     return Err(BackupError::Damaged("some of its parts are missing".to_owned()));
@@ -354,17 +362,21 @@ struct RestoredLogs {
     record_bytes: u64,
     /// The records that the backup of a cluster could not copy.
     gaps: Vec<Gap>,
+    /// Which partitions the backup of a cluster lacks, completely or in part. `None` until its `Copied` frame is read.
+    copies: Option<Copies>,
 }
 
 impl RestoredLogs {
-    /// Returns the write for a part. With `metadata`, it leaves out partitions that were created after the state was taken.
-    fn batch_for_part(
+    /// Accounts for the changes of a `Part` frame, and returns the batch that writes them.
+    fn add_part(
         &mut self,
         mut changes: Vec<Change>,
-        metadata: Option<&Metadata>,
+        cluster_metadata: Option<&Metadata>,
     ) -> Result<WriteBatch, BackupError> {
-        changes
-            .retain(|change| metadata.is_none_or(|metadata| metadata.partition(change.partition).is_some()));
+        if let Some(metadata) = cluster_metadata {
+            // Leave out partitions that were created after the state was exported.
+            changes.retain(|change| metadata.partition(change.partition).is_some());
+        }
         move_restart_to_first_batch(&mut changes);
         for change in &changes {
             self.advance_log_end(change)?;
@@ -377,27 +389,35 @@ impl RestoredLogs {
     /// Updates the end of the log that a change belongs to, and fails unless the change continues that log.
     ///
     /// A store would accept a log with a gap, and then refuse to open.
-    fn advance_log_end(&mut self, Change { partition, what }: &Change) -> Result<(), BackupError> {
-        let log_end = self.log_ends.remove(partition);
-        // `None` if the change does not continue the log.
-        let new_end = match what {
-            What::Remove => return Ok(()),
-            What::Restart(start) => Some(*start),
-            What::Append(batch) if log_end == Some(batch.first) && batch.count > 0 => {
-                batch.first.value().checked_add(batch.count.into()).map(Offset::new)
-            }
-            What::Trim(start) => log_end.filter(|log_end| start <= log_end),
-            What::Committed(_) => log_end,
-            What::Append(_) | What::Truncate(_) => None,
-        };
+    fn advance_log_end(&mut self, change: &Change) -> Result<(), BackupError> {
+        let partition = change.partition;
         let gap_error =
             || BackupError::Damaged(format!("the records of partition {partition} are not consecutive"));
-        self.log_ends.insert(*partition, new_end.ok_or_else(gap_error)?);
+        let old_end = self.log_ends.remove(&partition);
+        let new_end = match (&change.what, old_end) {
+            (What::Remove, _) => return Ok(()),
+            (What::Restart(start), _) => *start,
+            (What::Append(batch), Some(end)) if batch.first == end && batch.count > 0 => {
+                let batch_end = end.value().checked_add(batch.count.into()).ok_or_else(gap_error)?;
+                Offset::new(batch_end)
+            }
+            (What::Trim(start), Some(end)) if *start <= end => end,
+            (What::Committed(_), Some(end)) => end,
+            (What::Append(_) | What::Trim(_) | What::Committed(_) | What::Truncate(_), _) => {
+                return Err(gap_error());
+            }
+        };
+        self.log_ends.insert(partition, new_end);
         Ok(())
     }
 
-    /// Returns what the restored node has of the partitions of its cluster.
-    fn copies(&self, owner: &Owner, metadata: &Metadata, copied_topics: &BTreeSet<TopicId>) -> Copies {
+    /// Lists the topics and partitions of the cluster that the restored node lacks, completely or in part.
+    fn describe_copies(
+        &self,
+        owner: &Owner,
+        metadata: &Metadata,
+        copied_topics: &BTreeSet<TopicId>,
+    ) -> Copies {
         let partitions = metadata.all_partitions().map(|(partition, _)| partition);
         Copies {
             node: owner.node,
@@ -409,7 +429,9 @@ impl RestoredLogs {
     }
 }
 
-/// Lets a log begin with its first batch if that one is partly trimmed. Earlier releases may name only the start.
+/// Moves a leading `Restart` back to the first offset of the batch after it, if that batch is partly trimmed.
+///
+/// Earlier releases restarted the log at its start offset, which may lie inside its first batch.
 fn move_restart_to_first_batch(changes: &mut [Change]) {
     if let [
         Change { partition, what: What::Restart(start) },
@@ -417,8 +439,8 @@ fn move_restart_to_first_batch(changes: &mut [Change]) {
         ..,
     ] = changes
         && partition == batch_partition
-        && let Some(trimmed_count) = start.value().checked_sub(batch.first.value())
-        && trimmed_count < u64::from(batch.count)
+        && batch.first <= *start
+        && start.value() - batch.first.value() < u64::from(batch.count)
     {
         *start = batch.first;
     }

@@ -25,6 +25,10 @@ use crate::storage::backup::{OnGap, Report};
 
 /// Time for which a request is retried, and for which a partition may be unavailable.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of one attempt to read the metadata. It is shorter, so that an unresponsive node leaves time to ask the others.
+const METADATA_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(7500);
+/// Index of the random stream for backoffs. Each seed is used for only one stream.
+const BACKOFF_STREAM_INDEX: u64 = 0;
 
 /// Backs up a running cluster over your own transport, and blocks until that is done.
 ///
@@ -47,31 +51,32 @@ pub fn back_up_cluster(
     mut send: impl FnMut(&PeerName, Request, Duration) -> Result<Reply, Failure> + Send,
 ) -> Result<Report, OnlineBackupError> {
     let started_at = std::time::Instant::now();
-    run(
-        &BlockingClient {
-            cluster_name,
-            nodes: Mutex::new(nodes),
-            started_at,
-            send_request: Mutex::new(&mut send),
-        },
-        &mut out,
-        on_gap,
-    )
+    let client = BlockingClient {
+        cluster_name,
+        nodes: Mutex::new(nodes),
+        started_at,
+        send_request: Mutex::new(&mut send),
+    };
+    run_to_completion(&client, &mut out, on_gap)
 }
 
-fn run(
+/// Runs the asynchronous backup. The futures of a [`BlockingClient`] are always ready, so one poll completes it.
+fn run_to_completion(
     client: &BlockingClient<'_>,
     mut out: &mut (dyn Write + Send),
     on_gap: OnGap,
 ) -> Result<Report, OnlineBackupError> {
-    let polled = pin!(super::copy(client, &mut out, on_gap)).poll(&mut Context::from_waker(Waker::noop()));
-    let Poll::Ready(result) = polled else { unreachable!("every operation blocks until it is done") };
+    let poll = pin!(super::copy(client, &mut out, on_gap)).poll(&mut Context::from_waker(Waker::noop()));
+    let Poll::Ready(result) = poll else { unreachable!("every operation blocks until it is done") };
     out.flush()?;
     result
 }
 
 type SendRequest<'a> = &'a mut (dyn FnMut(&PeerName, Request, Duration) -> Result<Reply, Failure> + Send);
 
+/// A client whose operations block, and then return a future that is ready.
+///
+/// It is used by one thread, and has mutexes because every client must be `Sync`.
 struct BlockingClient<'a> {
     cluster_name: ClusterName,
     nodes: Mutex<Nodes>,
@@ -80,22 +85,28 @@ struct BlockingClient<'a> {
 }
 
 impl BlockingClient<'_> {
+    /// Reads the metadata and its log index from any node, with retries.
     fn read_metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
         let mut call = Call::new(&Request::Metadata, self.now() + REQUEST_TIMEOUT);
-        let mut backoff_rng = Seed::new(self.random_key()).stream("client backoff", 0);
+        let mut backoff_rng = Seed::new(self.random_key()).stream("client backoff", BACKOFF_STREAM_INDEX);
         loop {
             let address = call.begin(self.now(), &mut self.nodes())?;
-            // A silent node leaves time for the others.
-            let outcome = lock(&self.send_request)(&address, Request::Metadata, REQUEST_TIMEOUT / 4);
+            let outcome = self.send(&address, Request::Metadata, METADATA_ATTEMPT_TIMEOUT);
             match call.answered(self.now(), &address, outcome, &mut self.nodes()) {
-                Next::Done(reply) => {
-                    let reply = reply?;
+                Next::Done(result) => {
+                    let reply = result?;
                     return reply.metadata().ok_or_else(|| ClientError::unexpected(&reply));
                 }
+                // Retry without a backoff.
                 Next::AtOnce => {}
                 Next::Pause => std::thread::sleep(Call::pause(&mut backoff_rng)),
             }
         }
+    }
+
+    fn send(&self, address: &PeerName, request: Request, timeout: Duration) -> Result<Reply, Failure> {
+        let mut send_request = lock(&self.send_request);
+        send_request(address, request, timeout)
     }
 }
 
@@ -117,6 +128,7 @@ impl Cluster for BlockingClient<'_> {
     }
 
     fn random_key(&self) -> u64 {
+        // The standard library gives each hasher a random key, so the hash of any value is random.
         RandomState::new().hash_one(())
     }
 
@@ -131,7 +143,7 @@ impl Cluster for BlockingClient<'_> {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Reply, Failure>> {
-        Box::pin(ready(lock(&self.send_request)(address, request, timeout)))
+        Box::pin(ready(self.send(address, request, timeout)))
     }
 
     fn request<'a>(
@@ -139,9 +151,7 @@ impl Cluster for BlockingClient<'_> {
         address: &'a PeerName,
         request: Request,
     ) -> BoxFuture<'a, Result<Reply, ClientError>> {
-        Box::pin(ready(
-            lock(&self.send_request)(address, request, REQUEST_TIMEOUT).map_err(ClientError::from),
-        ))
+        Box::pin(ready(self.send(address, request, REQUEST_TIMEOUT).map_err(ClientError::from)))
     }
 
     fn metadata(&self) -> BoxFuture<'_, Result<(LogIndex, Metadata), ClientError>> {

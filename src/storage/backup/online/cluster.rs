@@ -1,4 +1,4 @@
-//! What a backup needs from a client.
+//! The client interface through which a backup reaches a running cluster.
 
 use core::pin::Pin;
 use core::time::Duration;
@@ -16,11 +16,11 @@ pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub(crate) trait Cluster: Sync {
     fn name(&self) -> ClusterName;
     fn now(&self) -> Instant;
-    /// Returns the timeout of a request.
+    /// Returns the time for which a request, or the copy of an unavailable partition, is retried.
     fn request_timeout(&self) -> Duration;
     /// Locks the client's list of the nodes that it may ask.
     fn nodes(&self) -> MutexGuard<'_, Nodes>;
-    /// Draws the key of an export.
+    /// Returns a random number, such as the key by which a node identifies this backup's export of its state.
     fn random_key(&self) -> u64;
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
     /// Sends a request to one node, once, and waits for the reply for at most `timeout`.
@@ -30,12 +30,12 @@ pub(crate) trait Cluster: Sync {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Reply, Failure>>;
-    /// Like `attempt` with the whole timeout, but also fails if the client is closed.
+    /// Like `attempt` with `request_timeout` as the timeout, but also fails if the client is closed.
     fn request<'a>(
         &'a self,
         address: &'a PeerName,
         request: Request,
     ) -> BoxFuture<'a, Result<Reply, ClientError>>;
-    /// Reads the metadata from any node, linearizably.
+    /// Reads the metadata from any node, linearizably. Returns it with the log index as of which it was read.
     fn metadata(&self) -> BoxFuture<'_, Result<(LogIndex, Metadata), ClientError>>;
 }

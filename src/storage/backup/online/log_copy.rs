@@ -1,11 +1,11 @@
-//! Copies the log of one partition, up to the end that its leader has when the copy begins.
+//! Copies the log of one partition, up to the log end offset that its leader has when the copy begins.
 //!
-//! That end covers records that only the leader has acknowledged, so the copy waits until they are committed. Each request names
-//! the leader epoch. In a new epoch, the copy continues only if its last batch is still in the log, which an unclean election can
-//! change. It also starts over if retention overtakes it, because a log cannot have a gap.
+//! The log may end with records that only the leader has acknowledged, so the copy waits until they are committed. Each request
+//! names the leader epoch. In a new epoch, the copy continues only if its last batch is still in the log, since an unclean election
+//! can truncate the log. It also starts over if retention deletes records that it has yet to copy, because a log cannot have a gap.
 //!
-//! A new leader reports no end while too few replicas are in sync. The copy then takes the records that are known to be
-//! committed, and stays incomplete until the leader reports one.
+//! A new leader reports no log end offset while too few replicas are in sync. The copy then takes the records that are known to
+//! be committed, and stays incomplete until the leader reports that offset.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -29,7 +29,7 @@ use crate::partition::replicas::io::{
 
 /// Time for which a read waits for records to be committed.
 const COMMIT_WAIT: Duration = Duration::from_millis(200);
-/// Maximum number of damaged records that one step skips. Each is probed, because the next one may be intact.
+/// Maximum number of damaged records that one step skips. Each offset is read separately, to find the first intact batch.
 const DAMAGE_PROBES_MAX: u64 = 1024;
 /// Time that the nodes get to repair the first damaged batch of a log.
 const REPAIR_WAIT: Duration = Duration::from_secs(3);
@@ -46,11 +46,11 @@ pub(crate) struct Replicas {
     pub(super) epoch: LeaderEpoch,
     pub(super) leader: PeerName,
     pub(super) followers: Vec<PeerName>,
-    /// Size of a read in bytes.
+    /// Maximum size of one read, in bytes.
     pub(super) read_bytes: u32,
 }
 
-/// The replicas of a partition, with the client that reaches them.
+/// Reads from the replicas of a partition.
 struct ReplicaReader<'a> {
     client: &'a dyn Cluster,
     replicas: Replicas,
@@ -58,36 +58,42 @@ struct ReplicaReader<'a> {
 
 /// A client that copies several logs at a time.
 pub(crate) trait Copier: Cluster {
-    /// Starts [`LogCopy::into_step`]. If possible, it continues while the backup waits for its output.
+    /// Starts [`LogCopy::into_step`]. If possible, the step runs in the background, so that a slow output does not stall it.
     fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>>;
 }
 
-/// A copy after a step, with the changes that the step adds to the log in the backup.
-pub(crate) type StepResult = (LogCopy, Result<Vec<What>, CopyError>);
+/// The result of [`LogCopy::into_step`].
+pub(crate) struct StepResult {
+    /// The copy after the step.
+    pub(super) copy: LogCopy,
+    /// The operations that the step adds to the partition's log in the backup.
+    pub(super) changes: Result<Vec<What>, CopyError>,
+}
 
 /// The result of a read.
 enum ReadOutcome {
-    /// At least one batch.
+    /// At least one intact batch.
     Batches(Vec<Batch>),
+    /// The offset is not in the log.
     OutOfRange,
     /// No replica that has answered can read the batch.
     Damaged,
 }
 
-/// The progress of a copy.
+/// The progress of the copy of one partition log.
 pub(crate) struct LogCopy {
     pub(super) partition: PartitionId,
     /// Offsets that are still to be copied, or `None` until the leader has reported the offsets of its log.
     remaining: Option<Range<Offset>>,
-    /// The leader epoch in which the copy is known to match the log. `None` makes the next step compare them.
+    /// The leader epoch in which the copy is known to match the log. `None` makes the next step check this again.
     verified_epoch: Option<LeaderEpoch>,
     /// Leader epoch of the last copied batch, or `None` if there is no batch to continue from.
     last_batch_epoch: Option<LeaderEpoch>,
-    /// The latest time among the copied batches.
+    /// The latest timestamp among the copied batches.
     pub(super) latest_batch_time: WallSeconds,
     /// Number of steps so far, including failed ones.
     pub(super) step_count: u64,
-    /// Offsets of damaged records. Batches without records stand for them.
+    /// Offsets of damaged records. The backup has placeholder batches without a payload in their place.
     pub(super) damaged_ranges: Vec<Range<Offset>>,
     /// Time of the first failed step since the last successful one.
     pub(super) failing_since: Option<Instant>,
@@ -107,7 +113,7 @@ impl LogCopy {
         }
     }
 
-    /// Returns the first offset that is not copied, unless the copy has not begun.
+    /// Returns the next offset to copy, or `None` if the copy has not begun.
     pub(super) fn next_offset(&self) -> Option<Offset> {
         self.remaining.as_ref().map(|remaining| remaining.start)
     }
@@ -116,10 +122,10 @@ impl LogCopy {
         self.remaining.as_ref().is_some_and(Range::is_empty)
     }
 
-    /// Makes progress, and returns the changes of the copy. After an error, the copy is unchanged or starts over.
+    /// Aligns the copy with the leader, or copies the next batches. After an error, the copy is unchanged or starts over.
     pub(crate) async fn into_step(mut self, client: &dyn Cluster, replicas: Replicas) -> StepResult {
         let changes = self.step(&ReplicaReader { client, replicas }).await;
-        (self, changes)
+        StepResult { copy: self, changes }
     }
 
     async fn step(&mut self, reader: &ReplicaReader<'_>) -> Result<Vec<What>, CopyError> {
@@ -128,7 +134,7 @@ impl LogCopy {
             Some(remaining) if self.verified_epoch == Some(reader.replicas.epoch) => remaining.clone(),
             _ => return self.align_with_leader(reader).await,
         };
-        // The leader may have begun to report an end.
+        // A new leader may know its log end offset by now.
         if remaining.end == UNKNOWN_END && reader.leader_offsets().await?.is_some() {
             return self.align_with_leader(reader).await;
         }
@@ -143,8 +149,10 @@ impl LogCopy {
         batches.retain(|batch| batch.first < remaining.end);
         let first_offset = batches.first().ok_or(CopyError::UnexpectedOffsets)?.first;
         let last_batch = batches.last().ok_or(CopyError::UnexpectedOffsets)?;
+        // Only the first batch of a log may begin before the requested offset, because it may be partly trimmed.
+        let begins_early = first_offset < remaining.start;
         let has_copied_batches = self.last_batch_epoch.is_some();
-        if first_offset < remaining.start && has_copied_batches {
+        if begins_early && has_copied_batches {
             // The batch overlaps records that were skipped as damaged, so the next step starts over.
             self.last_batch_epoch = None;
             self.verified_epoch = None;
@@ -154,31 +162,30 @@ impl LogCopy {
         self.remaining = Some(copied_end..remaining.end);
         self.last_batch_epoch = Some(last_batch.epoch);
         self.latest_batch_time = self.latest_batch_time.max(last_batch.time);
-        // The first batch of a log may be partly trimmed.
-        let is_trimmed = first_offset < remaining.start;
         // The three further changes are the restart, the trim and the high watermark.
         let mut changes = Vec::with_capacity(batches.len() + 3);
-        if is_trimmed {
+        if begins_early {
             changes.push(What::Restart(first_offset));
         }
         changes.extend(batches.into_iter().map(What::Append));
-        if is_trimmed {
+        if begins_early {
             changes.push(What::Trim(remaining.start));
         }
         changes.push(What::Committed(copied_end));
         Ok(changes)
     }
 
-    /// Finds the end of the copy, and starts it over unless the leader's log continues it.
+    /// Sets the offsets that remain to be copied. The copy starts over unless the leader's log still has its last batch.
     async fn align_with_leader(&mut self, reader: &ReplicaReader<'_>) -> Result<Vec<What>, CopyError> {
         let leader_offsets = match reader.leader_offsets().await? {
             Some(leader_offsets) => leader_offsets,
             None => reader.log_start().await?..UNKNOWN_END,
         };
-        let copy_end = self
-            .remaining
-            .as_ref()
-            .map_or(leader_offsets.end, |remaining| remaining.end.min(leader_offsets.end));
+        // The end never moves forward, so that the copy completes while producers keep appending.
+        let copy_end = match &self.remaining {
+            Some(remaining) => remaining.end.min(leader_offsets.end),
+            None => leader_offsets.end,
+        };
         let resume_offset = self.resume_offset(reader, &leader_offsets).await?;
         self.remaining = Some(resume_offset.unwrap_or(leader_offsets.start)..copy_end);
         self.verified_epoch = Some(reader.replicas.epoch);
@@ -198,12 +205,13 @@ impl LogCopy {
     ) -> Result<Option<Offset>, CopyError> {
         let Some(next_offset) = self.next_offset() else { return Ok(None) };
         let Some(last_batch_epoch) = self.last_batch_epoch else { return Ok(None) };
-        if next_offset <= leader_offsets.start || leader_offsets.end < next_offset {
+        let is_deleted_by_retention = next_offset <= leader_offsets.start;
+        let is_truncated = leader_offsets.end < next_offset;
+        if is_deleted_by_retention || is_truncated {
             return Ok(None);
         }
-        let ReadOutcome::Batches(batches) =
-            reader.read(Offset::new(next_offset.value() - 1), SINGLE_BATCH_BYTES).await?
-        else {
+        let last_copied_offset = Offset::new(next_offset.value() - 1);
+        let ReadOutcome::Batches(batches) = reader.read(last_copied_offset, SINGLE_BATCH_BYTES).await? else {
             return Ok(None);
         };
         let has_last_batch = batches
@@ -212,7 +220,7 @@ impl LogCopy {
         Ok(has_last_batch.then_some(next_offset))
     }
 
-    /// Searches for the end of the damaged records at the start of `remaining`. Returns the batch that stands for them.
+    /// Searches for the end of the damaged records at the start of `remaining`. Returns a placeholder batch for them.
     async fn skip_damage(
         &mut self,
         reader: &ReplicaReader<'_>,
@@ -223,6 +231,7 @@ impl LogCopy {
             None => Duration::ZERO,
         };
         // At the first damage in a log, the step fails and is retried for a while, so that the nodes can repair it.
+        // The wait must end well before the request timeout, at which the copy is given up.
         let is_first_damage = self.damaged_ranges.is_empty();
         if is_first_damage && failing_for < REPAIR_WAIT.min(reader.client.request_timeout() / 2) {
             return Err(CopyError::Damaged);
@@ -231,13 +240,17 @@ impl LogCopy {
         let probe_end = remaining.end.min(remaining.start.plus(DAMAGE_PROBES_MAX));
         // The epochs of a log must never decrease. So the placeholder gets the epoch of the batch before it, or else of the
         // batch after it. If neither is known and batches may follow beyond `probe_end`, only the lowest epoch is safe.
-        let mut epoch = if probe_end < remaining.end { INITIAL_LEADER_EPOCH } else { reader.replicas.epoch };
+        let mut fallback_epoch =
+            if probe_end < remaining.end { INITIAL_LEADER_EPOCH } else { reader.replicas.epoch };
         while damage_end < probe_end {
             match reader.read(damage_end, SINGLE_BATCH_BYTES).await? {
                 ReadOutcome::Damaged => damage_end = damage_end.next(),
                 ReadOutcome::Batches(batches) => {
-                    let intact_batch = batches.first().filter(|batch| batch.first == damage_end);
-                    epoch = intact_batch.ok_or(CopyError::RepairedDuringProbe)?.epoch;
+                    match batches.first() {
+                        Some(batch) if batch.first == damage_end => fallback_epoch = batch.epoch,
+                        // The batch includes an offset that was damaged in an earlier read.
+                        Some(_) | None => return Err(CopyError::RepairedDuringProbe),
+                    }
                     break;
                 }
                 ReadOutcome::OutOfRange => return Err(CopyError::OutOfRange),
@@ -247,14 +260,14 @@ impl LogCopy {
         let damage_start = adjacent_range.map_or(remaining.start, |range| range.start);
         self.damaged_ranges.push(damage_start..damage_end);
         let count = saturating_u32(damage_end.value() - remaining.start.value());
-        let epoch = self.last_batch_epoch.unwrap_or(epoch);
+        let epoch = self.last_batch_epoch.unwrap_or(fallback_epoch);
         let time = WallSeconds::UNKNOWN;
         Ok(Batch { first: remaining.start, epoch, count, stamp: None, time, records: Bytes::new() })
     }
 }
 
 impl ReplicaReader<'_> {
-    /// Returns the offsets of the leader's log, including uncommitted records. Returns `None` if a new leader reports none yet.
+    /// Returns the offsets of the leader's log, including uncommitted records. Returns `None` if a new leader cannot report them yet.
     async fn leader_offsets(&self) -> Result<Option<Range<Offset>>, CopyError> {
         match self.request(&self.replicas.leader, PartitionRequest::Offsets).await? {
             Ok(Answer::Offsets { start, end, .. }) => Ok(Some(start..end)),
@@ -288,9 +301,10 @@ impl ReplicaReader<'_> {
                 Err(error) => last_error = Some(error),
             }
         }
+        // A follower that could not be asked may have an intact copy, so its error takes precedence over the damage.
         match last_error {
             Some(error) => Err(error),
-            None => Ok(outcome),
+            None => Ok(ReadOutcome::Damaged),
         }
     }
 
@@ -300,15 +314,12 @@ impl ReplicaReader<'_> {
         from: Offset,
         bytes_max: u32,
     ) -> Result<ReadOutcome, CopyError> {
-        let consume = Consume {
-            from,
-            bytes: bytes_max,
-            wait: COMMIT_WAIT,
-            from_anybody: *address != self.replicas.leader,
-        };
+        let is_follower = *address != self.replicas.leader;
+        let consume = Consume { from, bytes: bytes_max, wait: COMMIT_WAIT, from_anybody: is_follower };
         match self.request(address, PartitionRequest::Consume(consume)).await? {
             Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => Err(CopyError::Uncommitted),
             Ok(Answer::Consumed { mut batches, .. }) => {
+                // `is_sound` verifies the checksum.
                 let intact_count =
                     batches.iter().take_while(|batch| records::is_sound(&batch.records)).count();
                 batches.truncate(intact_count);
@@ -334,6 +345,7 @@ impl ReplicaReader<'_> {
             ask: partition_request,
         };
         match self.client.request(address, request).await? {
+            // `Told` is the reply to `Ask`.
             Reply::Told(answer) => Ok(answer),
             Reply::Rejected(rejection) => Err(CopyError::Rejected(address.clone(), rejection)),
             _ => Err(self.unexpected_answer_error()),
@@ -346,6 +358,8 @@ impl ReplicaReader<'_> {
 }
 
 /// The reason why a step of a copy has failed. The copy may be retried.
+///
+/// The message ends that of a [`Gap`](crate::storage::backup::Gap), so "they" are the missing records.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
     #[error("the leader does not have the records")]
@@ -379,15 +393,13 @@ mod tests {
 
     use super::*;
     use crate::base::id::TopicId;
-    use crate::quic::client::tests::script::{
-        Cluster as Script, Told, address, batch, consumed, damaged, id, offsets,
-    };
+    use crate::quic::client::tests::script::{self, Told, address, batch, consumed, damaged, id, offsets};
 
     const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
 
     /// Runs one step against a leader without followers.
     async fn step(copy: &mut LogCopy, epoch: u64, answers: &[Told]) -> Result<Vec<What>, CopyError> {
-        let client = Script::default().answers(answers.to_vec()).client();
+        let client = script::Cluster::default().answers(answers.to_vec()).client();
         tokio::time::advance(REPAIR_WAIT).await;
         let epoch = LeaderEpoch::new(epoch);
         let leader = address(id(1));

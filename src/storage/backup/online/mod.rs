@@ -4,15 +4,15 @@
 //!   linearizable read ─► state: from one node, up to at least that index ─► records: from the leader of each partition
 //! ```
 //!
-//! The end of each partition is determined after the state was pinned. So every position that the state mentions, such as that of
-//! a consumer group, refers to records in the backup.
+//! The log end offset of each partition is read after the state. So every offset in the state, such as the committed offset of a
+//! consumer group, refers to records in the backup.
 //!
 //! | During the backup | Result |
 //! |---|---|
 //! | A leader changes, or the log is compacted. | The backup continues. |
 //! | The node that supplies the state fails before it has sent all of it. | A backup to a file starts over, twice at most. A backup to a stream fails. |
 //! | Retention deletes records before they are copied. | That partition begins at its new start. |
-//! | A topic is deleted before it is copied. | The command says so, and a restored cluster does not have the topic. |
+//! | A topic is deleted before it is copied. | The report lists it, and a restored cluster does not have the topic. |
 //! | A leader's copy of some records is damaged. | They are read from a follower. |
 //! | A partition has no leader, or cannot commit its last records, for `--timeout` (30 s). | The backup fails, unless you accept gaps. |
 //!
@@ -39,6 +39,7 @@ pub use self::error::OnlineBackupError;
 use self::output::Output;
 pub(crate) use self::output::Sink;
 
+/// Writes a backup of the cluster to `sink`.
 pub(crate) async fn copy(
     client: &dyn Copier,
     sink: &mut dyn Sink,
@@ -50,14 +51,18 @@ pub(crate) async fn copy(
     let last_index = export.source.last;
     let format = Format { has_database: export.source.has_database, is_interleaved: true };
     let mut output = Output { writer: Writer::begin(Vec::new(), format)?, sink };
-    let copy_result = export.copy(&owner, &mut output).await;
+    // The export is released even if its copy fails.
+    let state_result = export.copy(&owner, &mut output).await;
     export.release().await;
-    copy_result?;
-    let records::CopiedRecords { topics, partition_count, gaps } =
+    state_result?;
+    let records::CopiedRecords { topics: copied_topics, partition_count, gaps } =
         records::copy(client, last_index, on_gap, &mut output).await?;
-    let deleted = initial_metadata.topics().filter(|(id, _)| !topics.contains(id));
-    let deleted_topics = deleted.map(|(_, topic)| topic.spec.name.clone()).collect();
-    output.writer.write_frame(&BackupFrame::Copied(topics, gaps.clone()))?;
+    let deleted_topics = initial_metadata
+        .topics()
+        .filter(|(id, _)| !copied_topics.contains(id))
+        .map(|(_, topic)| topic.spec.name.clone())
+        .collect();
+    output.writer.write_frame(&BackupFrame::Copied(copied_topics, gaps.clone()))?;
     output.writer.finish()?;
     output.flush().await?;
     let contents = Contents {

@@ -12,7 +12,7 @@ use super::error::OnlineBackupError;
 use super::log_copy::{Copier, CopyError, LogCopy, Replicas, StepResult};
 use super::output::Output;
 use crate::base::first::take_first_ready;
-use crate::base::id::{LogIndex, PartitionId, TopicId};
+use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
 use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::WallSeconds;
@@ -20,9 +20,9 @@ use crate::partition::log::{Change, What};
 use crate::partition::metadata::Metadata;
 use crate::storage::backup::{BackupError, Gap, OnGap};
 
-/// Maximum number of reads in flight.
+/// Maximum number of partitions that are read at a time.
 const CONCURRENT_STEPS_MAX: usize = 8;
-/// Bytes that one read of every partition may span. A node must cache the positions of their batches.
+/// Total size of a round, which is one read of every partition. It bounds the batch positions that a node must cache.
 const ROUND_BYTES: u32 = 8 * 1024 * 1024;
 /// Minimum size of a read, in bytes.
 const READ_BYTES_MIN: u32 = 32 * 1024;
@@ -31,10 +31,11 @@ const READ_BYTES_MAX: u32 = 1024 * 1024;
 /// Minimum time between two fetches of the metadata.
 const METADATA_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What a backup has of the partitions.
+/// Summary of the records in a backup.
 pub(super) struct CopiedRecords {
     /// Topics that were not deleted before their records were copied.
     pub(super) topics: BTreeSet<TopicId>,
+    /// Number of partitions that the backup has, completely or in part.
     pub(super) partition_count: usize,
     pub(super) gaps: Vec<Gap>,
 }
@@ -47,16 +48,17 @@ struct Priority {
     partition: PartitionId,
 }
 
+/// Schedules the steps of all [`LogCopy`]s.
 struct RecordCopier<'a> {
     client: &'a dyn Copier,
     on_gap: OnGap,
     metadata: Metadata,
-    /// Size of one read.
+    /// Maximum size of one read.
     read_bytes: u32,
     /// Copies that can continue.
     ready_copies: SortedMap<Priority, LogCopy>,
     running_steps: Vec<BoxFuture<'a, io::Result<StepResult>>>,
-    /// Copies that wait for newer metadata.
+    /// Copies whose last step has failed. They are retried after the next refresh of the metadata.
     stalled_copies: Vec<LogCopy>,
     deleted_topics: BTreeSet<TopicId>,
     gaps: Vec<Gap>,
@@ -75,8 +77,8 @@ pub(super) async fn copy(
     let mut topics: BTreeSet<TopicId> = metadata.topics().map(|(id, _)| id).filter(is_in_backup).collect();
     let partitions: Vec<PartitionId> =
         metadata.all_partitions().map(|(id, _)| id).filter(|id| is_in_backup(&id.topic)).collect();
-    let read_bytes =
-        (ROUND_BYTES / saturating_u32(partitions.len().max(1))).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+    let reads_per_round = saturating_u32(partitions.len().max(1));
+    let read_bytes = (ROUND_BYTES / reads_per_round).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
     let mut copier = RecordCopier {
         client,
         on_gap,
@@ -88,7 +90,7 @@ pub(super) async fn copy(
         deleted_topics: BTreeSet::new(),
         gaps: Vec::new(),
     };
-    for partition in partitions.iter() {
+    for partition in &partitions {
         copier.enqueue(LogCopy::new(*partition));
     }
     copier.run(output).await?;
@@ -131,8 +133,9 @@ impl RecordCopier<'_> {
             if self.running_steps.is_empty() {
                 return Ok(());
             }
-            match take_first_ready(&mut self.running_steps).await? {
-                (copy, Ok(changes)) => {
+            let StepResult { copy, changes } = take_first_ready(&mut self.running_steps).await?;
+            match changes {
+                Ok(changes) => {
                     let partition = copy.partition;
                     self.on_step_succeeded(copy)?;
                     for change in changes {
@@ -140,7 +143,7 @@ impl RecordCopier<'_> {
                     }
                     output.flush().await?;
                 }
-                (copy, Err(error)) => self.retry_or_give_up(copy, &error)?,
+                Err(error) => self.retry_or_give_up(copy, &error)?,
             }
         }
     }
@@ -159,12 +162,12 @@ impl RecordCopier<'_> {
             self.deleted_topics.insert(copy.partition.topic);
             return Ok(());
         };
-        let address_of = |node: &_| Some(self.metadata.node(*node)?.address.clone());
-        let Some(leader) = state.leader.as_ref().and_then(address_of) else {
+        let address_of = |id: NodeId| self.metadata.node(id).map(|node| node.address.clone());
+        let Some(leader) = state.leader.and_then(address_of) else {
             return self.retry_or_give_up(copy, &CopyError::NoLeader);
         };
-        let followers =
-            state.in_sync.iter().filter(|node| Some(**node) != state.leader).filter_map(address_of).collect();
+        let follower_ids = state.in_sync.iter().copied().filter(|id| Some(*id) != state.leader);
+        let followers = follower_ids.filter_map(address_of).collect();
         let epoch = state.leader_epoch;
         let read_bytes = self.read_bytes;
         let replicas = Replicas { partition: copy.partition, epoch, leader, followers, read_bytes };
@@ -172,6 +175,7 @@ impl RecordCopier<'_> {
         Ok(())
     }
 
+    /// Queues the next step of a copy, unless the copy is complete or its damage fails the backup.
     fn on_step_succeeded(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
         copy.failing_since = None;
         let has_fatal_damage = self.on_gap == OnGap::Fail && !copy.damaged_ranges.is_empty();
@@ -182,7 +186,7 @@ impl RecordCopier<'_> {
         Ok(())
     }
 
-    /// Retries a copy with newer metadata, or gives it up after the client's timeout.
+    /// Retries a copy with newer metadata, or reports the rest of its log as a gap after the request timeout.
     fn retry_or_give_up(&mut self, mut copy: LogCopy, error: &CopyError) -> Result<(), BackupError> {
         let now = self.client.now();
         let failing_since = *copy.failing_since.get_or_insert(now);

@@ -1,4 +1,7 @@
 //! Reads the replicated state from the [export](crate::node::backup::data) of one node.
+//!
+//! An export is a pinned view of the node's snapshot, Raft log and database. It is sent as a sequence of [`StatePart`]s, each of
+//! which is split into numbered fragments.
 
 use core::time::Duration;
 
@@ -19,7 +22,7 @@ use crate::storage::backup::format::{BackupFrame, Head};
 
 /// Timeout of a short request, after which another node is tried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for which a read is retried. A node that restarts has lost the export anyway.
+/// Time for which a fragment is retried after a network error. It is short, because a node that restarts loses the export.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -29,7 +32,7 @@ pub(super) struct Export<'a> {
     address: PeerName,
     /// Random number by which the requests name this export.
     key: u64,
-    /// The Raft state of that node when the export began.
+    /// The Raft state of the exporting node when the export began.
     pub(super) source: Source,
 }
 
@@ -45,6 +48,7 @@ impl Export<'_> {
         // The last node that was too old to support backups.
         let mut outdated_address = None;
         let error = loop {
+            // A separate statement unlocks the list of nodes before the next `await`.
             let next_address = call.begin(client.now(), &mut client.nodes());
             let address = match next_address {
                 Ok(address) => address,
@@ -60,25 +64,27 @@ impl Export<'_> {
             let next_action = call.answered(client.now(), &address, outcome, &mut client.nodes());
             match next_action {
                 Next::Done(Ok(reply)) => {
-                    let source = match reply.exported() {
+                    let source_result = match reply.exported() {
                         Some((ExportResult::Opened, data)) => {
                             codec::decode(&data).map_err(|error| error.to_string())
                         }
                         other => Err(interruption_reason(other)),
                     };
-                    return match source {
+                    return match source_result {
                         Ok(source) => Ok(Export { client, address, key, source }),
                         Err(reason) => Err(OnlineBackupError::Interrupted { address, reason }),
                     };
                 }
                 Next::Done(Err(error)) => break error,
+                // Both kinds of retry get the same fixed delay.
                 Next::AtOnce | Next::Pause => client.sleep(RETRY_DELAY).await,
             }
         };
         let advice = "does not support backups over the network; upgrade it, or stop it and back up its data directory";
-        let may_be_due_to_version =
+        // If no node could serve the request, a node that was too old is the most useful explanation.
+        let found_no_usable_node =
             matches!(error, ClientError::Unavailable(_)) || error.denial() == Some(DenialKind::Untrusted);
-        if may_be_due_to_version && let Some(address) = outdated_address {
+        if found_no_usable_node && let Some(address) = outdated_address {
             return Err(ClientError::NotUpgraded(format!("{address} {advice}")).into());
         }
         Err(error.into())
@@ -86,9 +92,10 @@ impl Export<'_> {
 
     /// Copies the snapshot, the entries and the database.
     pub(super) async fn copy(&self, owner: &Owner, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
-        let Source { standing, snapshot: position, membership, term, last: last_index, .. } =
+        let Source { standing, snapshot: snapshot_position, membership, term, last: last_index, .. } =
             self.source.clone();
-        let snapshot = Snapshot { at: position, membership, state: Bytes::new() };
+        // The head has neither the snapshot's state nor the entries, which get frames of their own.
+        let snapshot = Snapshot { at: snapshot_position, membership, state: Bytes::new() };
         let hard_state = HardState { term, vote: None, commit: last_index };
         let head = Head { owner: owner.clone(), snapshot, entries: Vec::new(), hard_state, standing };
         // The head is written after the snapshot and the entries, and before the database.
@@ -126,7 +133,9 @@ impl Export<'_> {
             .await;
     }
 
-    /// Reads the next part, from the fragment with this number on. Returns `None` at the end.
+    /// Reads the fragments of the next part, and advances `next_fragment_number` past them.
+    ///
+    /// Returns `None` at the end of the export. The error is the reason for the interruption.
     async fn read_part(&self, next_fragment_number: &mut u64) -> Result<Option<StatePart>, String> {
         let mut part = Vec::new();
         loop {
@@ -148,10 +157,10 @@ impl Export<'_> {
     /// Requests one fragment, with retries. The error is the reason for the last failure.
     async fn read_fragment(&self, fragment_number: u64) -> Result<Reply, String> {
         // The first failure sets the deadline.
-        let mut deadline = None;
+        let mut retry_deadline = None;
         loop {
             let request = NodeRequest::Export(self.key, ExportRequest::Read(fragment_number)).into();
-            let (reason, timeout) = match self.client.request(&self.address, request).await {
+            let (reason, retry_timeout) = match self.client.request(&self.address, request).await {
                 // The node may still be reading for an earlier attempt.
                 Ok(Reply::Rejected(Rejection::Busy)) => {
                     (Rejection::Busy.to_string(), self.client.request_timeout())
@@ -161,7 +170,7 @@ impl Export<'_> {
                 Err(error) => (error.to_string(), RETRY_TIMEOUT),
             };
             let now = self.client.now();
-            let deadline = *deadline.get_or_insert(self.client.now() + timeout);
+            let deadline = *retry_deadline.get_or_insert(self.client.now() + retry_timeout);
             if now >= deadline {
                 return Err(reason);
             }
@@ -170,18 +179,18 @@ impl Export<'_> {
     }
 }
 
-/// Sends a request about an export. Returns `None` if the node runs an earlier version.
+/// Sends a request about an export. Returns `None` if the node's release does not support exports.
 async fn request_if_supported(
     client: &dyn Cluster,
     address: &PeerName,
     request: Request,
 ) -> Option<Result<Reply, Failure>> {
     let timeout = ATTEMPT_TIMEOUT.min(client.request_timeout());
-    // A node that reports no health would pass an unknown request to its state machine.
+    // A health request probes the release first: one too old to report its health would pass the export request to its state machine.
     match client.attempt(address, NodeRequest::Health.into(), timeout).await {
         Ok(reply @ Reply::Answer { .. }) if Health::of_reply(&reply).is_none() => return None,
         Ok(Reply::Answer { .. }) => {}
-        failure => return Some(failure),
+        rejection_or_failure => return Some(rejection_or_failure),
     }
     match client.attempt(address, request, timeout).await {
         Ok(reply @ Reply::Answer { .. }) if reply.exported().is_none() => None,
@@ -195,6 +204,7 @@ fn interruption_reason(answer: Option<(ExportResult, Bytes)>) -> String {
         Some((ExportResult::Failed, reason)) => {
             format!("its database could not be read: {}", String::from_utf8_lossy(&reason))
         }
+        // The node no longer has the export.
         Some(_) | None => "it has restarted, or the output was blocked for minutes".to_owned(),
     }
 }
