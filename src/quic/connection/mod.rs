@@ -1,7 +1,7 @@
 //! Shared by both ends of a connection: identification of the peer, reading of frames, and reasons for closing.
 //!
-//! All connections use quinn. Driving `quinn-proto` from the node's task would save little of the time of a write,
-//! which does not justify a second implementation of dialing, admission and certificate renewal.
+//! All connections use quinn's async API. Driving `quinn-proto` from the node's task would barely lower the latency of a
+//! write, and would need a second implementation of dialing, admission and certificate renewal.
 
 mod close_reason;
 pub(super) mod closing;
@@ -38,15 +38,20 @@ use crate::base::id::ClusterName;
 use crate::base::primitives::lock;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES};
 
-/// Number of bytes per stream that may be in memory without being counted by the quota.
+/// Size up to which a frame is read without a reservation in the memory quota. A larger frame is called long.
 const QUOTA_EXEMPT_BYTES_MAX: usize = 4 * 1024;
 
-/// ID of the reply with which a node announces that it reads no further request of a stream. No request has it.
+/// Request ID in the reply with which a node announces that it stops reading a stream. No real request has this ID.
 pub(super) const GOODBYE_ID: u64 = 0;
 
-/// The [codes](CloseReason::code) with which a node rejects a connection before it reads a request: those of `Nameless` and
-/// `Untrusted`, `OtherCluster`, `OwnIdentity`, `NotANode` and `TooManyClients`.
-const EARLY_REJECTION_CODES: [u32; 5] = [1, 2, 3, 4, 7];
+/// The [codes](CloseReason::code) with which a node rejects a connection before it reads a request.
+const EARLY_REJECTION_CODES: [u32; 5] = [
+    1, // `Nameless` and `Untrusted`
+    2, // `OtherCluster`
+    3, // `OwnIdentity`
+    4, // `NotANode`
+    7, // `TooManyClients`
+];
 
 /// Checks whether the node rejected the connection before it read a request.
 pub(super) fn was_rejected_before_request(error: &ConnectionError) -> bool {
@@ -54,11 +59,12 @@ pub(super) fn was_rejected_before_request(error: &ConnectionError) -> bool {
     EARLY_REJECTION_CODES.iter().any(|code| close.error_code == VarInt::from_u32(*code))
 }
 
-/// Checks whether the node rejected the connection because of the holder of our certificate, so that a retry is useless.
+/// Checks whether the node, after the handshake, rejected our certificate as untrusted or as naming no known role.
 pub(super) fn was_rejected_for_certificate(error: &ConnectionError) -> bool {
-    // The code does not depend on the text.
-    let code = CloseReason::Untrusted(String::new()).code();
-    matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(code))
+    let ConnectionError::ApplicationClosed(close) = error else { return false };
+    // The code of a close reason does not depend on its message, so an empty one will do.
+    let untrusted_code = CloseReason::Untrusted(String::new()).code();
+    close.error_code == VarInt::from_u32(untrusted_code)
 }
 
 /// Shortest and longest interval between two checks whether the node has completed the handshake.
@@ -69,6 +75,7 @@ const HANDSHAKE_POLL_MAX: Duration = Duration::from_millis(10);
 ///
 /// A TLS 1.3 client may send data before that, and the data would be lost if the node rejects the certificate.
 pub(super) async fn wait_until_accepted(connection: Connection) -> Result<Connection, ConnectionError> {
+    // quinn has no future for the server's HANDSHAKE_DONE frame, so poll the count of those received.
     while connection.stats().frame_rx.handshake_done == 0 {
         let interval = (connection.rtt() / 4).clamp(HANDSHAKE_POLL_MIN, HANDSHAKE_POLL_MAX);
         if let Ok(error) = timeout(interval, connection.closed()).await {
@@ -78,7 +85,7 @@ pub(super) async fn wait_until_accepted(connection: Connection) -> Result<Connec
     Ok(connection)
 }
 
-/// Returns the certificates of the peer, of which there is at least one.
+/// Returns the certificate chain of the peer. It is never empty, and starts with the peer's own certificate.
 fn peer_chain(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let peer_identity = connection.peer_identity().ok_or(IdentityError::Missing)?;
     match peer_identity.downcast::<Vec<CertificateDer<'static>>>() {
@@ -89,7 +96,8 @@ fn peer_chain(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, I
 
 /// Reads the identity from the peer's certificate, and checks that it belongs to `cluster`.
 pub(super) fn identify(connection: &Connection, cluster: &ClusterName) -> Result<Identity, CloseReason> {
-    let identity = Identity::of(&peer_chain(connection)?[0])?;
+    let chain = peer_chain(connection)?;
+    let identity = Identity::of(&chain[0])?;
     if identity.cluster != *cluster {
         let ours = cluster.to_string();
         let theirs = identity.to_string();
@@ -98,23 +106,27 @@ pub(super) fn identify(connection: &Connection, cluster: &ClusterName) -> Result
     Ok(identity)
 }
 
+/// A time that one task records and another reads. It is `None` until it is first recorded.
+type SharedInstant = Arc<Mutex<Option<Instant>>>;
+
 /// Reads frames from a stream in order.
 pub(super) struct FrameReader {
     stream: RecvStream,
     buffer: BytesMut,
     /// Maximum size of a frame's body in bytes.
     body_bytes_max: usize,
-    /// Maximum time for each chunk of a frame that has begun.
+    /// Maximum time for each chunk ([`CHUNK_BYTES`]) of a frame that has begun to arrive.
     chunk_timeout: Duration,
     /// Deadline for the current chunk; `None` until its first byte has arrived.
     chunk_deadline: Option<Instant>,
-    /// Memory reserved for a long frame; `None` if memory is not counted. It is reserved for the whole frame at once.
-    /// Otherwise many unfinished frames could wait for each other's memory.
+    /// Memory reserved for a long frame; `None` if this reader has no quota. The whole frame is reserved at once, because
+    /// partial reservations could deadlock.
     reservation: Option<Reservation>,
-    /// Size of the last frame in bytes.
+    /// Encoded size of the frame that was read last.
     last_frame_bytes: usize,
-    /// If set, the reader stores here when it last received bytes of an incomplete frame. The cell is `None` until then.
-    last_progress_at: Option<Arc<Mutex<Option<Instant>>>>,
+    /// A cell, shared with an observer, for the time at which bytes of an incomplete frame last arrived. `None` if there is
+    /// no observer.
+    last_progress_at: Option<SharedInstant>,
 }
 
 impl FrameReader {
@@ -131,8 +143,8 @@ impl FrameReader {
         }
     }
 
-    /// Records in `last_progress_at` when more of a long frame has arrived.
-    pub(super) fn with_progress(self, last_progress_at: Arc<Mutex<Option<Instant>>>) -> FrameReader {
+    /// Records in `last_progress_at` when more of an incomplete frame has arrived.
+    pub(super) fn with_progress(self, last_progress_at: SharedInstant) -> FrameReader {
         FrameReader { last_progress_at: Some(last_progress_at), ..self }
     }
 
@@ -141,12 +153,15 @@ impl FrameReader {
         FrameReader { reservation: Some(reservation), ..self }
     }
 
-    /// Returns the memory reserved for the last frame, and the frame's size in bytes; `None` if memory is not counted.
+    /// Takes the memory reserved for the last frame. Returns `None` if this reader has no quota.
     ///
     /// The reservation is empty for a frame of at most [`QUOTA_EXEMPT_BYTES_MAX`].
-    pub(super) fn take_last_reservation(&mut self) -> Option<(Reservation, usize)> {
-        let frame_bytes = self.last_frame_bytes;
-        self.reservation.as_mut().map(|reservation| (reservation.split_all(), frame_bytes))
+    pub(super) fn take_last_reservation(&mut self) -> Option<Reservation> {
+        self.reservation.as_mut().map(Reservation::split_all)
+    }
+
+    pub(super) fn last_frame_bytes(&self) -> usize {
+        self.last_frame_bytes
     }
 
     /// Waits for the next frame; returns `None` when the stream has ended or was reset.
@@ -166,7 +181,8 @@ impl FrameReader {
                     tracing::debug!(kind, "skipped a frame of unknown kind");
                 }
                 Decoded::Incomplete { missing: missing_bytes } => {
-                    if buffered_bytes + missing_bytes > self.body_bytes_max + HEADER_BYTES {
+                    let frame_bytes = buffered_bytes + missing_bytes;
+                    if frame_bytes > HEADER_BYTES + self.body_bytes_max {
                         return Err(CloseReason::TooLong(self.body_bytes_max));
                     }
                     let is_open = self.read_more(missing_bytes).await?;
@@ -178,18 +194,17 @@ impl FrameReader {
         }
     }
 
-    /// Updates the state after a frame was removed from a buffer of this length. Replaces an empty buffer, which
-    /// would keep the memory of its longest frame.
-    fn on_frame_removed(&mut self, buffered_bytes: usize) {
+    /// Updates the state after a frame was removed from the buffer, which had `previous_buffer_bytes` before.
+    fn on_frame_removed(&mut self, previous_buffer_bytes: usize) {
         self.chunk_deadline = None;
-        self.last_frame_bytes = buffered_bytes - self.buffer.len();
-        if self.buffer.is_empty() && buffered_bytes > CHUNK_BYTES {
+        self.last_frame_bytes = previous_buffer_bytes - self.buffer.len();
+        // An empty buffer would keep the capacity of its longest frame.
+        if self.buffer.is_empty() && previous_buffer_bytes > CHUNK_BYTES {
             self.buffer = BytesMut::new();
         }
     }
 
-    /// Waits for memory for the whole frame, and for some of its missing bytes. Returns `false` if the stream has
-    /// ended.
+    /// Reserves memory for the whole frame, and reads more of it. Returns `false` if the stream has ended.
     async fn read_more(&mut self, missing_bytes: usize) -> Result<bool, CloseReason> {
         let frame_bytes = self.buffer.len() + missing_bytes;
         if frame_bytes > QUOTA_EXEMPT_BYTES_MAX
@@ -200,6 +215,7 @@ impl FrameReader {
             grow_result.map_err(|_| CloseReason::NoRoom(self.chunk_timeout))?;
         }
         let read_bytes_max = if self.reservation.is_some() {
+            // Read no more than is reserved or exempt from the quota.
             missing_bytes.clamp(QUOTA_EXEMPT_BYTES_MAX, CHUNK_BYTES)
         } else {
             CHUNK_BYTES
@@ -228,7 +244,7 @@ impl FrameReader {
     }
 }
 
-/// Describes why a connection failed, in terms of the certificates on both sides.
+/// Describes why a connection failed, and whose certificate is at fault. In the messages, "its" means the peer's.
 pub(super) fn describe_failure(error: &ConnectionError, cluster: &ClusterName) -> String {
     let text = error.to_string();
     // If the peer closed the connection, it rejected our certificate; otherwise we rejected the peer's.
@@ -236,9 +252,9 @@ pub(super) fn describe_failure(error: &ConnectionError, cluster: &ClusterName) -
     let certificate_owner = if is_closed_by_peer { "our" } else { "its" };
     match RejectionCause::of(error) {
         RejectionCause::OtherAuthority => {
-            let verifying_side = if is_closed_by_peer { "its" } else { "ours" };
+            let trusted_ca_owner = if is_closed_by_peer { "its" } else { "ours" };
             format!(
-                "{certificate_owner} certificate was issued by another authority than {verifying_side} ({text}); nodes in different processes need certificates from the same CA: create them with `init` and `join`, or with `certs`"
+                "{certificate_owner} certificate was issued by another authority than {trusted_ca_owner} ({text}); nodes in different processes need certificates from the same CA: create them with `init` and `join`, or with `certs`"
             )
         }
         RejectionCause::OtherName if is_closed_by_peer => format!(

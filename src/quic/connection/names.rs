@@ -8,9 +8,9 @@
 //!
 //! # The idea
 //!
-//! A lookup belongs to no dial: it runs to its end, and all dials of the same name wait for it. If it takes long, or
-//! fails for any reason but that the name does not exist, they use the addresses of the last answer. These may be out
-//! of date. A peer shows its identity in its certificate, and nodes and clients dial again if it is not the expected one.
+//! A lookup runs to completion in a task of its own, and all dials of the same name wait for it. If it is slow, or fails
+//! for any reason except that the name does not exist, the dials use the addresses of the last answer. Stale addresses are
+//! safe: a peer's certificate shows its identity, and nodes and clients dial again if they have reached the wrong peer.
 
 use core::time::Duration;
 use std::io;
@@ -55,7 +55,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Result of a lookup. All dials that wait for it get a copy.
 type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
-/// The names that an endpoint has looked up.
+/// Publishes the result of a lookup. It holds `None` until the lookup has ended.
+type LookupSignal = Signal<Option<LookupResult>>;
+
+/// The DNS cache of an endpoint.
 pub(in crate::quic) struct NameCache {
     resolver: Arc<dyn Resolver>,
     entries: Mutex<SortedMap<PeerName, CacheEntry>>,
@@ -65,14 +68,13 @@ pub(in crate::quic) struct NameCache {
 struct CacheEntry {
     /// Addresses in the last answer that had any.
     addresses: Vec<SocketAddr>,
-    /// The signal of the lookup in progress, if there is one. It holds `None` until that lookup has ended.
-    pending_result: Option<Signal<Option<LookupResult>>>,
+    /// The signal of the lookup in progress, if there is one.
+    pending_lookup: Option<LookupSignal>,
 }
 
 /// A lookup in progress.
 struct Lookup {
-    /// `None` until the lookup has ended.
-    result: Signal<Option<LookupResult>>,
+    result_signal: LookupSignal,
     /// Addresses in the last answer that had any.
     cached_addresses: Vec<SocketAddr>,
 }
@@ -89,17 +91,18 @@ impl NameCache {
         NameCache { resolver, entries: Mutex::default() }
     }
 
-    /// Returns the current addresses of a name, or those of the last answer if there is none in time.
+    /// Returns the current addresses of a name, or the cached ones if the lookup is slow or fails.
     ///
     /// # Errors
     ///
-    /// The reason, if the name was never resolved, and cannot be now.
+    /// Fails if the name does not exist, or if the lookup fails and no addresses are cached.
     pub(in crate::quic) async fn resolve(
         self: &Arc<Self>,
         name: &PeerName,
     ) -> Result<Resolved, Arc<io::Error>> {
-        let Lookup { result, cached_addresses } = self.start_or_join_lookup(name);
-        let completion = result.wait_for(|lookup_result| lookup_result);
+        let Lookup { result_signal, cached_addresses } = self.start_or_join_lookup(name);
+        // This completes when the signal holds `Some` result.
+        let completion = result_signal.wait_for(core::convert::identity);
         let lookup_result = if cached_addresses.is_empty() {
             completion.await
         } else {
@@ -117,42 +120,44 @@ impl NameCache {
         }
     }
 
-    /// Begins a lookup, or joins the one in progress.
     fn start_or_join_lookup(self: &Arc<Self>, name: &PeerName) -> Lookup {
         let mut entries = lock(&self.entries);
         let entry = entries.entry(name.clone()).or_default();
-        // If the resolver has panicked, the entry still has its signal, but with a result. A new lookup begins then.
-        if let Some(result_signal) = &entry.pending_result
+        // If the resolver has panicked, the entry keeps a signal that already holds an error. Such a lookup is not joined.
+        if let Some(result_signal) = &entry.pending_lookup
             && result_signal.get().is_none()
         {
-            return Lookup { result: result_signal.clone(), cached_addresses: entry.addresses.clone() };
+            return Lookup {
+                result_signal: result_signal.clone(),
+                cached_addresses: entry.addresses.clone(),
+            };
         }
         let result_signal = Signal::new(None);
         // Dropping the guard publishes its value, so the waiters get this error if the task ends early.
-        let mut result_guard =
-            result_signal.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
-        entry.pending_result = Some(result_signal.clone());
+        let cancellation_error = Arc::new(io::Error::other("the lookup was cancelled"));
+        let mut result_guard = result_signal.set_on_drop(Some(Err(cancellation_error)));
+        entry.pending_lookup = Some(result_signal.clone());
         let name_cache = Arc::clone(self);
         let query = self.resolver.resolve(name);
         let name = name.clone();
         let cached_addresses = entry.addresses.clone();
         drop(entries);
         spawn(async move {
-            let lookup_result = timeout(LOOKUP_TIMEOUT, query)
-                .await
-                .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
-                .map_err(Arc::new);
+            let lookup_result = match timeout(LOOKUP_TIMEOUT, query).await {
+                Ok(query_result) => query_result.map_err(Arc::new),
+                Err(_elapsed) => Err(Arc::new(io::ErrorKind::TimedOut.into())),
+            };
             name_cache.record_result(name, &lookup_result);
             result_guard.value = Some(lookup_result);
             drop(result_guard);
         });
-        Lookup { result: result_signal, cached_addresses }
+        Lookup { result_signal, cached_addresses }
     }
 
     fn record_result(&self, name: PeerName, lookup_result: &LookupResult) {
         let mut entries = lock(&self.entries);
         let entry = entries.entry(name).or_default();
-        entry.pending_result = None;
+        entry.pending_lookup = None;
         if let Ok(addresses) = lookup_result
             && !addresses.is_empty()
         {

@@ -1,11 +1,10 @@
 //! Fair sharing of a limited resource: client connections, requests in progress, and the memory for requests and
 //! answers.
 //!
-//! No holder gets more than remains free: a holder that already has a share gets more only if its new share does not
-//! exceed the rest that is free afterwards (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory
-//! packet switches", 1998, with α = 1). So a single holder gets half of the resource, the next one half of the rest,
-//! and so on. A holder without a share gets whatever is free. No shares have to be configured, and none are left
-//! unused.
+//! A holder's *share* is the amount that it has reserved. A share may grow only if it then does not exceed the amount that
+//! stays free (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998, with α = 1).
+//! So a single holder gets half of the resource, the next one half of the rest, and so on. A holder without a share may
+//! take all that is free. No shares have to be configured, and an idle holder ties up nothing.
 
 use core::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
@@ -17,19 +16,19 @@ use crate::base::primitives::{lock, saturating_u32};
 use crate::base::sorted_map::SortedMap;
 use crate::node::Caller;
 
-/// Maximum surplus that a reservation keeps when it shrinks. Releasing it would take the lock of the quota.
+/// Maximum surplus, in the unit of the quota, that a reservation keeps when it shrinks. This saves taking the quota's lock.
 const SURPLUS_MAX: usize = 1024;
 /// Selects the /64 network of an IPv6 address.
 const IPV6_NETWORK_MASK: u128 = u128::MAX << 64;
 
-/// Key of a holder: all callers with the same rights and the same address share one quota.
+/// The owner of a share. All callers with the same role and the same address count as one holder.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(in crate::quic) struct QuotaHolder {
     pub(in crate::quic) caller: Caller,
     address: IpAddr,
 }
 
-/// Returns the key for a caller at this address. The owner of one IPv6 address usually has 2⁶⁴ of them, so the whole
+/// Returns the holder for a caller at this address. The owner of one IPv6 address usually has 2⁶⁴ of them, so the whole
 /// /64 network counts as one.
 pub(in crate::quic) fn quota_holder_of(caller: Caller, address: IpAddr) -> QuotaHolder {
     let address = match address.to_canonical() {
@@ -88,14 +87,18 @@ impl Quota {
 }
 
 impl QuotaUsage {
-    /// Checks whether this holder may reserve `amount` more, in a quota of this size.
+    /// Checks whether `holder` may reserve `amount` more of a quota with this `capacity`.
     fn may_reserve(&self, capacity: usize, holder: QuotaHolder, amount: usize) -> bool {
-        let Some(free_afterwards) = (capacity - self.total_used).checked_sub(amount) else { return false };
-        // While at most half of the quota is used, no share can exceed the free rest.
+        let free = capacity - self.total_used;
+        if amount > free {
+            return false;
+        }
+        let free_afterwards = free - amount;
+        // Fast path: while at most half of the quota is used, no share can exceed the free amount.
         if self.total_used + amount <= free_afterwards {
             return true;
         }
-        let share = self.shares.get(&holder).copied().unwrap_or_default();
+        let share = self.shares.get(&holder).copied().unwrap_or(0);
         // A holder without a share gets whatever is free.
         share == 0 || share.saturating_add(amount) <= free_afterwards
     }
@@ -117,12 +120,9 @@ impl QuotaUsage {
 
     /// Grants pending reservations that now fit, and wakes their tasks. Skips those that were cancelled.
     fn grant_waiters(&mut self, capacity: usize) {
-        let candidates: Vec<_> = self
-            .waiters
-            .iter()
-            .map(|(waiter_id, waiter)| (*waiter_id, waiter.holder, waiter.amount))
-            .collect();
-        for (waiter_id, holder, amount) in candidates {
+        let waiter_ids: Vec<u64> = self.waiters.keys().copied().collect();
+        for waiter_id in waiter_ids {
+            let Some(&Waiter { holder, amount, .. }) = self.waiters.get(&waiter_id) else { continue };
             if !self.may_reserve(capacity, holder, amount) {
                 continue;
             }
@@ -152,6 +152,7 @@ impl Drop for PendingReservation<'_> {
             return;
         }
         let mut usage = lock(&self.quota.usage);
+        // `grant_waiters` removes a waiter when it grants the reservation.
         let was_granted = usage.waiters.remove(&self.waiter_id).is_none();
         if was_granted {
             // The reservation was granted while the waiting task was being cancelled.
@@ -177,10 +178,10 @@ impl Reservation {
 
     /// Waits until at least `amount` is reserved. Cancelling the wait reserves nothing.
     pub(in crate::quic) async fn grow_to(&mut self, amount: usize) {
-        let extra_amount = amount.saturating_sub(self.amount);
-        if extra_amount == 0 {
+        if amount <= self.amount {
             return;
         }
+        let extra_amount = amount - self.amount;
         if self.try_grow(extra_amount) {
             return;
         }
@@ -202,6 +203,7 @@ impl Reservation {
                 is_handed_over: false,
             }
         };
+        // This cannot fail: while `pending` exists, its waiter is removed only with a grant.
         let _ = (&mut pending.grant_receiver).await;
         pending.is_handed_over = true;
         drop(pending);
@@ -227,7 +229,7 @@ impl Reservation {
         }
     }
 
-    /// Moves a part of this reservation into a separate one.
+    /// Moves up to `amount` of this reservation into a separate one.
     fn split(&mut self, amount: usize) -> Reservation {
         let amount = amount.min(self.amount);
         self.amount -= amount;

@@ -16,7 +16,7 @@ const PROTOCOL_VERSION: u64 = 70;
 const CERTIFICATE_REQUIRED: u64 = 116;
 const NO_APPLICATION_PROTOCOL: u64 = 120;
 
-/// Reason why a connection is rejected.
+/// Reason why a connection is rejected. The variants are described as the rejecting side sees them.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(in crate::quic) enum RejectionCause {
     /// The peer sent no certificate.
@@ -37,11 +37,11 @@ pub(in crate::quic) enum RejectionCause {
     InvalidData,
     /// The peer began a frame and did not finish it in time.
     Stalled,
-    /// The peer does not read its answers.
+    /// The peer does not read the responses to its requests.
     Unread,
     /// The limit on connections or on memory is reached.
     LimitReached,
-    /// Many handshakes are in progress: the peer has to prove that it owns its address, or got no turn in time.
+    /// Many handshakes are in progress: the peer must first validate its address with a Retry, or has waited too long.
     TooManyHandshakes,
     /// Too many connections from the peer's address failed recently.
     TooManyFailures,
@@ -50,7 +50,6 @@ pub(in crate::quic) enum RejectionCause {
 }
 
 impl RejectionCause {
-    /// All reasons.
     pub(in crate::quic) const ALL: [RejectionCause; 14] = [
         RejectionCause::NoCertificate,
         RejectionCause::Expired,
@@ -68,7 +67,7 @@ impl RejectionCause {
         RejectionCause::Untrusted,
     ];
 
-    /// Returns the value of the metric label `reason`.
+    /// Returns the value of the metric label `reason`. The values are released, so some differ from the variants' names.
     pub(in crate::quic) fn metric_label(self) -> &'static str {
         match self {
             RejectionCause::NoCertificate => "no_certificate",
@@ -88,6 +87,7 @@ impl RejectionCause {
         }
     }
 
+    /// Checks whether a certificate was missing or has failed verification. A later revocation or expiry does not count.
     pub(in crate::quic) fn is_certificate_error(self) -> bool {
         matches!(
             self,
@@ -110,17 +110,18 @@ impl RejectionCause {
             | ConnectionError::LocallyClosed
             | ConnectionError::CidsExhausted => return RejectionCause::HandshakeFailed,
         };
-        let tls_alert = code.checked_sub(TLS_ALERT_BASE);
+        if code < TLS_ALERT_BASE {
+            return RejectionCause::HandshakeFailed;
+        }
+        let tls_alert = code - TLS_ALERT_BASE;
         match tls_alert {
-            Some(CERTIFICATE_REQUIRED) => RejectionCause::NoCertificate,
-            Some(CERTIFICATE_EXPIRED) => RejectionCause::Expired,
-            // If another authority has the same name, the certificate's signature does not match its key, which
-            // causes the alert `decrypt_error`.
-            Some(UNKNOWN_CA | DECRYPT_ERROR) => RejectionCause::OtherAuthority,
-            Some(BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_UNKNOWN) => {
-                RejectionCause::OtherName
-            }
-            Some(PROTOCOL_VERSION | NO_APPLICATION_PROTOCOL) => RejectionCause::OtherProtocol,
+            CERTIFICATE_REQUIRED => RejectionCause::NoCertificate,
+            CERTIFICATE_EXPIRED => RejectionCause::Expired,
+            // If the issuer only has the same name as a trusted CA, the certificate's signature does not verify with the
+            // trusted CA's key. That causes the alert `decrypt_error`.
+            UNKNOWN_CA | DECRYPT_ERROR => RejectionCause::OtherAuthority,
+            BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_UNKNOWN => RejectionCause::OtherName,
+            PROTOCOL_VERSION | NO_APPLICATION_PROTOCOL => RejectionCause::OtherProtocol,
             _ => RejectionCause::HandshakeFailed,
         }
     }

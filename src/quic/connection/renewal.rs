@@ -1,8 +1,7 @@
 //! Replaces certificates while a node or a client runs.
 //!
-//! New connections use the new certificates, on both sides, and [replace](super::rotation) the established ones.
-//! TLS sessions of gossip that could have been resumed are discarded, because resuming a session
-//! does not check the certificate again.
+//! New connections, dialed or accepted, use the new certificates, and [replace](super::rotation) the established ones.
+//! The stored TLS sessions of gossip are discarded, because resuming a session does not check the certificate again.
 
 use core::time::Duration;
 use std::path::{Path, PathBuf};
@@ -26,17 +25,17 @@ use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 #[derive(Clone, Default)]
 pub struct CertificateReloader {
     endpoints: Arc<EndpointList>,
-    /// For a node, the endpoints of its client. They are renewed, too, but the client's own reloader adds and releases them.
+    /// The endpoints of a node's built-in client. This reloader renews them, but the client's reloader owns the list.
     client_endpoints: Arc<OnceLock<Arc<EndpointList>>>,
-    /// The files that [`follow`](Self::follow) polls. The reference is dead unless that future runs.
+    /// The files that [`follow`](Self::follow) polls. The reference can be upgraded only while `follow` runs.
     watched_files: Arc<Mutex<Weak<AsyncMutex<WatchedFiles>>>>,
-    /// Why the last attempt to load the watched files has failed. `None` if it has not.
+    /// Why the last attempt to load the watched files has failed. `None` after a success.
     last_error: Arc<Mutex<Option<String>>>,
 }
 
 /// Maximum time for which a client whose certificate was refused waits for its files to be read again.
 const RELOAD_NOW_TIMEOUT: Duration = Duration::from_secs(1);
-/// Delay before unusable files are read a second time. A certificate and its key are replaced one after the other.
+/// Delay before invalid files are read again. The first read may have come between the updates of a certificate and its key.
 const REREAD_DELAY: Duration = Duration::from_millis(100);
 
 /// Files that are reloaded when they change.
@@ -44,7 +43,7 @@ struct WatchedFiles {
     files: CredentialFiles,
     /// The credentials that are in use.
     current_credentials: Credentials,
-    /// Time at which the last complete reading began.
+    /// Start time of the last reload that has finished.
     last_read_began_at: Instant,
 }
 
@@ -71,7 +70,7 @@ pub enum RenewalError {
         /// Holder of the current certificate.
         expected: Box<Identity>,
     },
-    /// The new certificate has another name, to which the open sessions would not belong.
+    /// The new certificate has a different [`Principal`], which would not own the client's open sessions.
     #[error(
         "the new certificate is for {found}, but this is {expected}: use a certificate with the same name, or restart"
     )]
@@ -111,14 +110,33 @@ impl CredentialFiles {
     }
 }
 
-/// Reads the credentials on a thread of its own. Returns `None` if the system cannot start one.
+/// Reads the credentials on a new thread. Returns `None` if the system cannot start one.
 ///
-/// A runtime waits for its blocking tasks when it is dropped, and would never end if the files cannot be read.
+/// `spawn_blocking` would not do: a runtime waits for such tasks when it is dropped, which is forever if a read hangs.
 async fn read_on_thread(files: CredentialFiles) -> Option<Result<Credentials, CredentialsError>> {
     let (sender, receiver) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("rivven certificates".to_owned());
-    thread.spawn(move || _ = sender.send(files.read())).ok()?;
+    let thread_builder = std::thread::Builder::new().name("rivven certificates".to_owned());
+    let read_and_send = move || {
+        let _ = sender.send(files.read());
+    };
+    thread_builder.spawn(read_and_send).ok()?;
     receiver.await.ok()
+}
+
+/// Checks that `credentials` have the identity and the principal of the endpoint's current certificate.
+fn check_same_holder(endpoint: &ReloadableEndpoint, credentials: &Credentials) -> Result<(), RenewalError> {
+    if credentials.identity() != endpoint.identity() {
+        return Err(RenewalError::OtherIdentity {
+            found: Box::new(credentials.identity().clone()),
+            expected: Box::new(endpoint.identity().clone()),
+        });
+    }
+    let found = credentials.sender().principal;
+    let expected = endpoint.principal();
+    if found != expected {
+        return Err(RenewalError::OtherName { found: Box::new(found), expected: Box::new(expected) });
+    }
+    Ok(())
 }
 
 impl CertificateReloader {
@@ -132,38 +150,30 @@ impl CertificateReloader {
     pub fn renew(&self, credentials: &Credentials) -> Result<(), RenewalError> {
         let mut own_endpoints = lock(&self.endpoints);
         let mut client_endpoints = self.client_endpoints.get().map(|endpoints| lock(endpoints));
-        let mut endpoints: Vec<_> = own_endpoints.iter_mut().collect();
+        let mut all_endpoints: Vec<_> = own_endpoints.iter_mut().collect();
         if let Some(client_endpoints) = &mut client_endpoints {
-            endpoints.extend(client_endpoints.iter_mut());
+            all_endpoints.extend(client_endpoints.iter_mut());
         }
-        for endpoint in &endpoints {
-            let found = credentials.identity();
-            let expected = endpoint.identity().clone();
-            if *found != expected {
-                let found = Box::new(found.clone());
-                let expected = Box::new(expected);
-                return Err(RenewalError::OtherIdentity { found, expected });
-            }
-            let found = credentials.sender().principal;
-            let expected = endpoint.principal();
-            if found != expected {
-                return Err(RenewalError::OtherName { found: found.into(), expected: expected.into() });
-            }
+        for endpoint in &all_endpoints {
+            check_same_holder(endpoint, credentials)?;
         }
-        for endpoint in &mut endpoints {
+        for endpoint in &mut all_endpoints {
             endpoint.renew(credentials)?;
         }
         metrics::counter!("rivven_certificates_renewed_total").increment(1);
         Ok(())
     }
 
-    /// Sets the gauge of the node's certificate.
+    /// Publishes the expiry of the node's certificate as a metric.
     pub(in crate::quic) fn update_expiry_gauge(&self) {
-        lock(&self.endpoints).iter().for_each(ReloadableEndpoint::update_expiry_gauge);
+        for endpoint in lock(&self.endpoints).iter() {
+            endpoint.update_expiry_gauge();
+        }
     }
 
-    /// Adds the expiry of the certificate to the vitals, and why its files cannot be loaded.
+    /// Fills in the certificate's expiry and the last reload error in the node's health report.
     pub(in crate::quic) fn fill_vitals(&self, vitals: &mut Vitals) {
+        // All endpoints have the same credentials.
         vitals.certificate_expires =
             lock(&self.endpoints).first().and_then(|endpoint| endpoint.expiry_unix_secs);
         vitals.certificate_error = lock(&self.last_error).clone();
@@ -182,36 +192,39 @@ impl CertificateReloader {
         *lock(&self.watched_files) = Arc::downgrade(&watched_files);
         loop {
             sleep(interval).await;
-            self.reload(&mut *watched_files.lock().await).await;
+            let mut locked_files = watched_files.lock().await;
+            self.reload(&mut locked_files).await;
         }
     }
 
-    /// Reads the followed files at once. A certificate may be revoked a moment after it was replaced.
+    /// Reloads the watched files without waiting for the next poll. Does nothing unless [`follow`](Self::follow) runs.
+    ///
+    /// A client calls this when a node refuses its certificate, which may have been replaced and then revoked.
     pub(in crate::quic) async fn reload_now(&self) {
         let Some(watched_files) = lock(&self.watched_files).upgrade() else { return };
         let started_at = Instant::now();
         let reload = async {
-            let mut watched_files = watched_files.lock().await;
-            let was_read_meanwhile = watched_files.last_read_began_at > started_at;
+            let mut locked_files = watched_files.lock().await;
+            let was_read_meanwhile = locked_files.last_read_began_at > started_at;
             if !was_read_meanwhile {
-                self.reload(&mut watched_files).await;
+                self.reload(&mut locked_files).await;
             }
         };
         let _ = timeout(RELOAD_NOW_TIMEOUT, reload).await;
     }
 
-    /// Loads the files, tries once more after a new failure, and reports the result.
+    /// Reloads the files, and reports the result in the log and the metrics. The first of a series of failures is retried.
     async fn reload(&self, watched_files: &mut WatchedFiles) {
         let started_at = Instant::now();
         let mut load_result = self.read_and_renew(watched_files).await;
-        let last_error = lock(&self.last_error).clone();
-        if load_result.is_err() && last_error.is_none() {
+        let previous_error = lock(&self.last_error).clone();
+        if load_result.is_err() && previous_error.is_none() {
             sleep(REREAD_DELAY).await;
             load_result = self.read_and_renew(watched_files).await;
         }
         let error = load_result.err().map(|error| error.to_string());
         metrics::gauge!("rivven_certificates_invalid").set(u8::from(error.is_some()));
-        if error != last_error
+        if error != previous_error
             && let Some(error) = &error
         {
             tracing::error!("cannot load the new certificates, so the old ones stay in use: {error}");
@@ -236,14 +249,14 @@ impl CertificateReloader {
     }
 
     pub(in crate::quic) fn add_endpoint(&self, endpoint: ReloadableEndpoint) {
-        // Prometheus would miss the first renewal if the counter appeared with it.
+        // Register the counter at 0. Prometheus would miss the first renewal if the counter started at 1.
         metrics::counter!("rivven_certificates_renewed_total").increment(0);
         lock(&self.endpoints).push(endpoint);
     }
 
-    /// Makes this reloader also renew the endpoints of `other`, which is the reloader of the node's client.
-    pub(in crate::quic) fn include_client(&self, other: &CertificateReloader) {
-        self.client_endpoints.get_or_init(|| Arc::clone(&other.endpoints));
+    /// Makes this reloader also renew the endpoints of the node's built-in client.
+    pub(in crate::quic) fn include_client(&self, client_reloader: &CertificateReloader) {
+        self.client_endpoints.get_or_init(|| Arc::clone(&client_reloader.endpoints));
     }
 
     /// Releases the endpoints, which are about to be closed.

@@ -1,22 +1,23 @@
 //! The timeouts of an endpoint's connections. Those of a node grow with its election timeout.
 //!
-//! QUIC uses the shorter idle timeout of the two ends. A client keeps the default, because it fails over only when its
-//! connection ends. So a link has the shorter timeout of its two nodes, and a client notices a crash as early with any node.
+//! QUIC uses the shorter of the two ends' idle timeouts. So a link, which is a connection between two nodes, has the shorter
+//! timeout of these nodes. A client always keeps the default idle timeout: it fails over only when its connection ends, so it
+//! has to notice a crash early, whatever the node's election timeout is.
 
 use core::time::Duration;
 
-/// Default of the maximum time for connecting, after the name was resolved.
+/// Default time limit for connecting, after the name was resolved.
 ///
-/// A longer dial starts new attempts at this interval. QUIC doubles its backoff, so the earlier ones would be late to find a node
-/// that has restarted.
+/// A dial with a longer limit starts new attempts at this interval. QUIC doubles its retransmission delay, so the earlier
+/// attempts would be slow to find a node that has restarted.
 pub(in crate::quic) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Idle time after which a connection is considered lost, unless [`Timeouts`] lengthens it.
+/// Default idle time after which a connection is considered lost.
 pub(in crate::quic) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between keep-alive packets on an idle connection.
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest election timeout that leaves the defaults unchanged.
+/// Election timeout above which a node's timeouts begin to grow. Up to it, they equal [`Timeouts::DEFAULT`].
 const SCALING_ELECTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// Election timeout from which the timeouts grow no further.
+/// Election timeout above which a node's timeouts grow no further.
 const SCALING_ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -36,7 +37,7 @@ impl Timeouts {
         silence: KEEP_ALIVE_INTERVAL.saturating_mul(3),
     };
 
-    /// Returns the timeouts of a node with this upper bound of the election timeout.
+    /// Returns the timeouts of a node. `election_timeout` is the upper end of its range of randomized election timeouts.
     pub(in crate::quic) fn for_node(election_timeout: Duration) -> Timeouts {
         let election_timeout =
             election_timeout.clamp(SCALING_ELECTION_TIMEOUT_MIN, SCALING_ELECTION_TIMEOUT_MAX);
@@ -47,9 +48,10 @@ impl Timeouts {
         }
     }
 
-    /// Returns the timeouts of a client with this timeout for a request.
+    /// Returns the timeouts of a client. Its dial may take as long as a request, within the range that applies to nodes.
     pub(in crate::quic) fn for_client(request_timeout: Duration) -> Timeouts {
-        let handshake = request_timeout.clamp(DIAL_TIMEOUT, SCALING_ELECTION_TIMEOUT_MAX * 2);
+        let handshake_max = Timeouts::for_node(SCALING_ELECTION_TIMEOUT_MAX).handshake;
+        let handshake = request_timeout.clamp(DIAL_TIMEOUT, handshake_max);
         Timeouts { handshake, ..Timeouts::DEFAULT }
     }
 }

@@ -1,7 +1,7 @@
 //! Checks the certificates of open connections again: when they expire, when the CAs change, and after a revocation.
 //!
-//! TLS checks a certificate only during the handshake, and keep-alives hold a connection open indefinitely. It also
-//! ignores the dates of a trusted CA.
+//! TLS checks a certificate only during the handshake, and keep-alives hold a connection open indefinitely. TLS also
+//! ignores the validity period of a trusted CA.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ use crate::quic::tls::identity::holder_of;
 
 /// Maximum time between two readings of the wall clock, which may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Expiry of a chain in which no date can be read.
+/// Expiry, in seconds since the Unix epoch, that is assumed if no certificate has a readable date.
 const NEVER_EXPIRES: u64 = u64::MAX;
 /// Revision of the authorities with which an endpoint was opened.
 const INITIAL_REVISION: u64 = 0;
@@ -79,18 +79,17 @@ impl TrustStore {
         self.change_notify.notify_waiters();
     }
 
-    /// Checks the peer of a connection whose handshake has just ended.
+    /// Checks that the peer of a new connection is trusted, and returns a handle that keeps checking it.
     pub(in crate::quic) fn admit(
         self: &Arc<TrustStore>,
         connection: &Connection,
     ) -> Result<TrustedPeer, CloseReason> {
         let chain = peer_chain(connection)?;
-        let (_, sender) = holder_of(&chain[0])?;
+        let (_identity, sender) = holder_of(&chain[0])?;
         let authorities = Arc::clone(&lock(&self.state).authorities);
-        let valid_until_unix_secs =
-            chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(NEVER_EXPIRES);
-        // The handshake may have used any earlier authorities. So assume the initial ones: if they have changed since, the
-        // check below verifies the chain again.
+        let valid_until_unix_secs = earliest_expiry(&chain).min(earliest_expiry(&authorities));
+        // The handshake may have used any earlier revision of the authorities, so assume the oldest. `revalidate` then
+        // verifies the chain again if the authorities have ever changed.
         let mut peer = TrustedPeer {
             trust: Arc::clone(self),
             chain,
@@ -103,10 +102,15 @@ impl TrustStore {
     }
 }
 
-/// Returns the name and the ID in the certificate of a peer, whether it is trusted or not.
+/// Returns when the first of these certificates expires, in seconds since the Unix epoch.
+fn earliest_expiry(certificates: &[CertificateDer<'_>]) -> u64 {
+    certificates.iter().filter_map(expiry).min().unwrap_or(NEVER_EXPIRES)
+}
+
+/// Returns the principal and the certificate ID of a peer, whether it is trusted or not.
 pub(in crate::quic) fn sender_of(connection: &Connection) -> Option<Sender> {
     let chain = peer_chain(connection).ok()?;
-    let (_, sender) = holder_of(&chain[0]).ok()?;
+    let (_identity, sender) = holder_of(&chain[0]).ok()?;
     Some(sender)
 }
 
@@ -114,35 +118,39 @@ pub(in crate::quic) fn sender_of(connection: &Connection) -> Option<Sender> {
 pub(in crate::quic) struct TrustedPeer {
     trust: Arc<TrustStore>,
     chain: Vec<CertificateDer<'static>>,
+    /// The principal and the certificate ID of the peer.
     pub(in crate::quic) sender: Sender,
     /// Revision of the authorities with which the chain was verified.
     verified_revision: u64,
-    /// Last second since the Unix epoch for which that verification holds.
+    /// Last second (inclusive) before a certificate of the chain or a CA expires, and the chain is verified again.
     valid_until_unix_secs: u64,
 }
 
 impl TrustedPeer {
-    /// Returns when the first certificate of the peer's chain expires, in seconds since the Unix epoch.
+    /// Returns the earliest expiry in the peer's chain, in seconds since the Unix epoch.
     pub(in crate::quic) fn expires(&self) -> u64 {
-        self.chain.iter().filter_map(expiry).min().unwrap_or(NEVER_EXPIRES)
+        earliest_expiry(&self.chain)
     }
 
     /// Waits until the peer is no longer trusted. This is cancel safe.
     pub(in crate::quic) async fn wait_until_untrusted(&mut self) -> CloseReason {
         let trust = Arc::clone(&self.trust);
         loop {
-            let change = trust.change_notify.notified();
-            match self.revalidate() {
-                Ok(time_to_expiry) => _ = timeout(time_to_expiry.min(CLOCK_CHECK_INTERVAL), change).await,
+            let trust_changed = trust.change_notify.notified();
+            let time_to_expiry = match self.revalidate() {
+                Ok(time_to_expiry) => time_to_expiry,
                 Err(reason) => return CloseReason::NoLongerTrusted(reason),
-            }
+            };
+            // A change and a timeout both lead to the next check.
+            let _ = timeout(time_to_expiry.min(CLOCK_CHECK_INTERVAL), trust_changed).await;
         }
     }
 
     /// Returns the time until the next certificate expires, or the reason why the peer is not trusted.
     fn revalidate(&mut self) -> Result<Duration, String> {
         let state = lock(&self.trust.state);
-        // Whether a revoked name applies to a peer node is left to the local node, which knows the members.
+        // A revocation names a principal or a certificate. Only the local node can decide whether a revoked principal
+        // applies to a peer node, because it knows the members.
         let is_node = matches!(self.sender.principal.role(), Caller::Node(_));
         let should_check_name = !is_node;
         state
@@ -157,16 +165,18 @@ impl TrustedPeer {
             verify_client_chain(&self.trust.crypto, &authorities, &self.chain, now).map_err(|error| {
                 format!("the certificate of {} is not accepted: {error}", self.sender.principal)
             })?;
-            let expiries = self.chain.iter().chain(&*authorities).filter_map(expiry);
-            self.valid_until_unix_secs =
-                expiries.filter(|expires| *expires >= now.as_secs()).min().unwrap_or(NEVER_EXPIRES);
+            let certificates = self.chain.iter().chain(authorities.iter());
+            let future_expiries = certificates.filter_map(expiry).filter(|expires| *expires >= now.as_secs());
+            self.valid_until_unix_secs = future_expiries.min().unwrap_or(NEVER_EXPIRES);
             self.verified_revision = revision;
         }
-        Ok(Duration::from_secs(self.valid_until_unix_secs.saturating_sub(now.as_secs()).saturating_add(1)))
+        let secs_until_last_valid = self.valid_until_unix_secs.saturating_sub(now.as_secs());
+        // The certificate expires only when its last valid second has passed.
+        Ok(Duration::from_secs(secs_until_last_valid.saturating_add(1)))
     }
 }
 
-/// Verifies a certificate of a client or a node against those authorities that have not expired.
+/// Verifies a chain as that of a TLS client, which a dialling node is, too. Expired authorities are ignored.
 pub(super) fn verify_client_chain(
     crypto: &Arc<CryptoProvider>,
     authorities: &[CertificateDer<'static>],
@@ -186,6 +196,8 @@ pub(super) fn verify_client_chain(
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(crypto))
         .build()
         .map_err(|error| error.to_string())?;
-    verifier.verify_client_cert(&chain[0], &chain[1..], now).map_err(|error| error.to_string())?;
+    let end_entity = &chain[0];
+    let intermediates = &chain[1..];
+    verifier.verify_client_cert(end_entity, intermediates, now).map_err(|error| error.to_string())?;
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! The UDP socket under quinn. It makes fewer system calls than quinn's own:
 //!
-//! * A receive call that does not fill its buffers has emptied the socket, so no second call has to find that out.
-//! * The reactor watches for room in the send buffer only while that is full. Otherwise each sent datagram wakes it.
+//! * A receive call that does not fill its buffers has emptied the socket, so no second call has to run into `WouldBlock`.
+//! * tokio's reactor watches for writability only while the send buffer is full. Otherwise each sent datagram would wake
+//!   the reactor.
 
 use core::fmt;
 use core::pin::Pin;
@@ -19,9 +20,11 @@ use crate::base::primitives::lock;
 
 #[derive(Debug)]
 pub(super) struct TokioUdpSocket {
+    /// The socket, which is registered with the reactor only for reading.
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// While the send buffer is full, a duplicate of the socket that is registered for writing.
+    /// A duplicate of the socket's descriptor that is registered for writing. It exists only while the send buffer is full,
+    /// and makes each [`Poller`] wait.
     writable_duplicate: Mutex<Option<Arc<AsyncFd<UdpSocket>>>>,
 }
 
@@ -35,18 +38,18 @@ impl TokioUdpSocket {
         })
     }
 
-    /// Makes the senders wait until the send buffer has room.
+    /// Creates the duplicate on which the pollers wait until the send buffer has room.
     fn register_for_writable(&self) -> io::Result<()> {
         let mut writable_duplicate = lock(&self.writable_duplicate);
         if writable_duplicate.is_none() {
-            *writable_duplicate =
-                Some(Arc::new(register(self.socket.get_ref().try_clone()?, Interest::WRITABLE)?));
+            let duplicate = self.socket.get_ref().try_clone()?;
+            *writable_duplicate = Some(Arc::new(register(duplicate, Interest::WRITABLE)?));
         }
         Ok(())
     }
 }
 
-// `expect` would warn with earlier versions of tokio.
+// Only recent versions of tokio deprecate `with_interest`. With earlier ones, an `expect` attribute would be unfulfilled.
 #[allow(deprecated, reason = "it is unsound only for a type that does not own its descriptor")]
 fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     AsyncFd::with_interest(socket, interest)
@@ -62,9 +65,9 @@ impl AsyncUdpSocket for TokioUdpSocket {
         if let Err(error) = &result
             && error.kind() == io::ErrorKind::WouldBlock
         {
-            let pause_result = self.register_for_writable();
-            if pause_result.is_err() {
-                // Without a free descriptor, the datagram is dropped as by a full queue in the network.
+            let registration = self.register_for_writable();
+            if registration.is_err() {
+                // No file descriptor is free, so the sender cannot wait. Drop the datagram, as a congested network would.
                 return Ok(());
             }
         }
@@ -79,10 +82,16 @@ impl AsyncUdpSocket for TokioUdpSocket {
     ) -> Poll<io::Result<usize>> {
         loop {
             let mut readiness = ready!(self.socket.poll_read_ready(context))?;
+            let Ok(recv_result) =
+                readiness.try_io(|socket| self.state.recv(socket.get_ref().into(), buffers, meta))
+            else {
+                // The call would have blocked.
+                continue;
+            };
             // Like quinn, this ignores errors, which an ICMP message from any host can cause.
-            let received = readiness.try_io(|socket| self.state.recv(socket.get_ref().into(), buffers, meta));
-            if let Ok(Ok(datagram_count)) = received {
-                let is_drained = datagram_count < buffers.len().min(BATCH_SIZE);
+            if let Ok(datagram_count) = recv_result {
+                let batch_capacity = buffers.len().min(BATCH_SIZE);
+                let is_drained = datagram_count < batch_capacity;
                 if is_drained {
                     readiness.clear_ready();
                 }
@@ -121,16 +130,19 @@ impl UdpPoller for Poller {
         let wait = match writable_wait {
             Some(wait) => wait,
             None => {
-                let Some(socket_duplicate) = lock(&udp.writable_duplicate).clone() else {
+                let Some(duplicate) = lock(&udp.writable_duplicate).clone() else {
+                    // The send buffer is not full.
                     return Poll::Ready(Ok(()));
                 };
-                writable_wait
-                    .insert(Box::pin(async move { socket_duplicate.writable().await.map(|_ready_guard| ()) }))
+                writable_wait.insert(Box::pin(async move {
+                    let _ready_guard = duplicate.writable().await?;
+                    Ok(())
+                }))
             }
         };
         let result = ready!(wait.as_mut().poll(context));
-        // Other connections that wait hold the duplicate themselves.
         *writable_wait = None;
+        // Other pollers that still wait keep the duplicate alive through their own `Arc`.
         *lock(&udp.writable_duplicate) = None;
         Poll::Ready(result)
     }

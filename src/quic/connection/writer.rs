@@ -1,6 +1,6 @@
 //! Writes frames to a stream, so that a long frame does not hold up the other streams of its connection.
 //!
-//! All streams of a connection share its flow control window, and quinn gives free room to whichever writer runs first. So the
+//! All streams of a connection share its flow control window, and quinn gives the credit to whichever writer runs first. So the
 //! writers take turns, one chunk at a time. Priorities then decide which of the written chunks is sent first.
 
 use core::pin::pin;
@@ -17,21 +17,24 @@ use super::close_reason::CloseReason;
 /// Maximum number of bytes that are read or written at once. A timeout applies to each such chunk of a frame.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Priority of a client's streams of records. All other requests and replies overtake them.
+/// Priority of a client's streams of records. It is below quinn's default of 0, so all other streams are sent first.
 pub(in crate::quic) const BULK_PRIORITY: i32 = -1;
 
 /// Length in bytes at which a batch of short frames is written. Each stream keeps a buffer of up to twice this size.
 pub(in crate::quic) const BATCH_BYTES: usize = 4 * 1024;
 
-/// The queue in which the writers of one connection wait.
+/// The FIFO queue in which the writers of one connection wait for their turn.
 #[derive(Clone, Default)]
-pub(in crate::quic) struct WriterQueue(Arc<Mutex<()>>);
+pub(in crate::quic) struct WriterQueue {
+    /// tokio's mutex is fair, so it is granted in the order of arrival.
+    turn: Arc<Mutex<()>>,
+}
 
 /// The sending side of a stream.
 pub(in crate::quic) struct FrameWriter {
     pub(in crate::quic) stream: SendStream,
     writer_queue: WriterQueue,
-    /// Time within which the peer must make room for each chunk.
+    /// Time within which the peer must grant flow control credit for each chunk. `None` means no limit.
     chunk_timeout: Option<Duration>,
 }
 
@@ -49,7 +52,8 @@ impl FrameWriter {
         if frame.len() <= CHUNK_BYTES {
             return self.write_chunk(frame).await;
         }
-        // Without the copies, unacknowledged data would keep the whole frame in memory after its quota has stopped counting it.
+        // Each chunk is copied. An unacknowledged slice would keep the whole frame in memory after the frame's reservation in
+        // the memory quota is released.
         for chunk in frame.chunks(CHUNK_BYTES) {
             let is_open = self.write_chunk(Bytes::copy_from_slice(chunk)).await?;
             if !is_open {
@@ -61,6 +65,7 @@ impl FrameWriter {
 
     /// Writes a batch of encoded frames, and empties its buffer for the next batch. Returns `false` if the stream is closed.
     pub(in crate::quic) async fn write_batch(&mut self, batch: &mut Vec<u8>) -> Result<bool, CloseReason> {
+        // An oversized buffer is given away to free its memory. Any other is kept for the next batch.
         let is_buffer_oversized = batch.capacity() > 2 * BATCH_BYTES;
         let frames =
             if is_buffer_oversized { core::mem::take(batch).into() } else { Bytes::copy_from_slice(batch) };
@@ -70,10 +75,10 @@ impl FrameWriter {
 
     /// Waits for this writer's turn, and writes one chunk. Returns `false` if the stream is closed.
     async fn write_chunk(&mut self, chunk: Bytes) -> Result<bool, CloseReason> {
-        let _turn = self.writer_queue.0.lock().await;
+        let _turn = self.writer_queue.turn.lock().await;
         let mut write = pin!(self.stream.write_chunk(chunk));
         let Some(chunk_timeout) = self.chunk_timeout else { return Ok(write.await.is_ok()) };
-        // Most chunks are written at once, and need no timer.
+        // Poll the write once before starting a timer, because most chunks are written at once.
         tokio::select! {
             biased;
             result = &mut write => return Ok(result.is_ok()),

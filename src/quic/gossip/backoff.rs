@@ -1,10 +1,12 @@
 //! Backs off from an address at which another process has answered instead of the member that was dialed.
 //!
-//! Members contact a dead member for a day. If another cluster gets its address meanwhile, each attempt is a failed handshake
-//! in the metrics and the audit logs of both clusters. Attempts do not stop altogether, because the member itself may run there
-//! with a wrong certificate, which an operator will correct. Seeds have no backoff, so a wrong seed keeps being reported.
+//! Members keep dialing a dead member for a day. If another cluster gets its address meanwhile, each attempt is a failed
+//! handshake in the metrics and the audit logs of both clusters. Attempts do not stop altogether, because the process at the
+//! address may be the member itself with a wrong certificate, which an operator will correct. Seeds have no backoff, so a
+//! wrong seed keeps being reported.
 //!
-//! A member whose certificates were corrected resets its backoffs. It then dials the others, which ends theirs.
+//! A member whose certificates were corrected resets its backoffs and dials the other members. When it connects, they reset
+//! their backoffs for it.
 
 use core::time::Duration;
 use std::net::SocketAddr;
@@ -15,7 +17,7 @@ use crate::base::backoff::Backoff;
 use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 
-/// Length of a backoff. Each is four times as long as the one before.
+/// Shortest and longest backoff. Each backoff is four times as long as the one before.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(3600));
 /// Maximum number of members with a backoff. Beyond it, the one with the lowest ID is forgotten.
 const MEMBERS_MAX: usize = 4096;
@@ -23,7 +25,7 @@ const MEMBERS_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct DialBackoffs {
     backoffs: SortedMap<NodeId, MemberBackoff>,
-    /// How often this member's certificate and CAs had changed when the backoffs began.
+    /// Number of changes of this member's certificate and CAs, as of the last call of `reset_if_credentials_changed`.
     credential_change_count: u64,
 }
 
@@ -49,14 +51,15 @@ impl DialBackoffs {
 
     /// Records that another process has answered at the address of a member.
     pub(super) fn record_wrong_peer(&mut self, now: Instant, member: NodeId, address: SocketAddr) {
-        // Concurrent dials fail together.
+        // Concurrent dials fail together, and count as one failure.
         if self.is_backing_off(now, member, address) {
             return;
         }
-        let previous_duration =
-            self.backoff_of(member, address).map_or(Duration::ZERO, |backoff| backoff.duration);
-        // `after` doubles it once more.
-        let duration = BACKOFF.after(previous_duration * 2);
+        let duration = match self.backoff_of(member, address) {
+            // `after` doubles its argument, which makes a factor of four.
+            Some(previous) => BACKOFF.after(previous.duration * 2),
+            None => BACKOFF.min,
+        };
         self.backoffs.insert(member, MemberBackoff { address, started_at: now, duration });
         if self.backoffs.len() > MEMBERS_MAX {
             self.backoffs.pop_first();
@@ -68,7 +71,9 @@ impl DialBackoffs {
         self.backoffs.remove(&member);
     }
 
+    /// Returns the member's last backoff, elapsed or not, unless it was for another address.
     fn backoff_of(&self, member: NodeId, address: SocketAddr) -> Option<&MemberBackoff> {
-        self.backoffs.get(&member).filter(|backoff| backoff.address == address)
+        let backoff = self.backoffs.get(&member)?;
+        if backoff.address == address { Some(backoff) } else { None }
     }
 }

@@ -1,7 +1,7 @@
-//! Driver of a standalone SWIM member. It is a loop: receive, handle, drain, act, sleep.
+//! Driver of a standalone SWIM member: a loop that feeds inputs and timeouts to [`Swim`], and carries out its outputs.
 //!
-//! The driver is to [`Swim`] what the [node driver](crate::driver) is to a node, without a disk. No other code accesses
-//! the state machine. The application sends it a [`Command`], and other members an [`GossipInput`].
+//! It corresponds to the [node driver](crate::driver), without a disk. No other code accesses [`Swim`]. The application
+//! sends the driver a [`Command`], and the network sends it a [`GossipInput`].
 
 use core::time::Duration;
 
@@ -12,13 +12,13 @@ use tokio::time::{Instant as TokioInstant, sleep_until};
 use super::{Gossip, GossipInput, PendingAnswers};
 use crate::base::id::NodeId;
 use crate::base::machine::Machine as _;
-use crate::base::time::Instant;
+
 use crate::driver::Clock;
 use crate::swim::{Event, Input, Lifecycle, Member, Output, Stats, Swim};
 
 /// Maximum number of commands that wait. Beyond it, their senders wait.
 const COMMANDS_MAX: usize = 64;
-/// Maximum number of further inputs that are handled before their outputs are carried out.
+/// Maximum number of queued inputs that are handled after the first one, before the outputs are carried out.
 const BATCH_INPUTS_MAX: usize = 64;
 /// Interval at which the wall clock is read.
 const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub(in crate::quic) enum Command {
         member: NodeId,
         reply: oneshot::Sender<Vec<u8>>,
     },
-    /// Replaces the metadata of this member.
+    /// Replaces the metadata of this member, through [`Input::Describe`].
     SetMetadata(Vec<u8>),
     Leave,
 }
@@ -81,18 +81,24 @@ impl Driver {
         loop {
             self.drain_outputs();
             match self.swim.lifecycle() {
+                // The member has left the cluster.
                 Lifecycle::Gone => return,
-                Lifecycle::Fenced => return self.gossip.close(),
+                // Another process has taken over the member's ID.
+                Lifecycle::Fenced => {
+                    self.gossip.close();
+                    return;
+                }
                 Lifecycle::Idle
                 | Lifecycle::Joining
                 | Lifecycle::Active
                 | Lifecycle::Isolated
                 | Lifecycle::Leaving => {}
             }
-            let wake_at = match self.swim.deadline() {
-                Some(deadline) => self.clock.wake_at(deadline).min(next_wall_clock_read_at),
-                None => next_wall_clock_read_at,
-            };
+            let mut wake_at = next_wall_clock_read_at;
+            if let Some(swim_deadline) = self.swim.deadline() {
+                // `Clock::wake_at` converts the deadline to tokio's time.
+                wake_at = wake_at.min(self.clock.wake_at(swim_deadline));
+            }
             tokio::select! {
                 biased;
                 command = command_receiver.recv() => match command {
@@ -102,8 +108,7 @@ impl Driver {
                 Some(input) = input_receiver.recv() => {
                     self.handle_input(input);
                     for _ in 0..BATCH_INPUTS_MAX {
-                        // Stop at the next timer: if it fired late, the member would assume that its process had been
-                        // paused.
+                        // End the batch when a timer is due. SWIM takes a late timer for a pause of its process.
                         if self.swim.deadline().is_some_and(|deadline| deadline <= self.clock.now()) {
                             break;
                         }
@@ -124,13 +129,9 @@ impl Driver {
         }
     }
 
-    fn now(&self) -> Instant {
-        self.clock.now()
-    }
-
     fn handle_input(&mut self, gossip_input: GossipInput) {
         let input = self.pending_answers.convert_input(gossip_input);
-        self.swim.handle(self.now(), input);
+        self.swim.handle(self.clock.now(), input);
     }
 
     fn handle_command(&mut self, command: Command) {
@@ -138,8 +139,8 @@ impl Driver {
             Command::Members(reply) => _ = reply.send(self.swim.members().collect()),
             Command::Stats(reply) => _ = reply.send(self.swim.stats().clone()),
             Command::Metadata { member, reply } => _ = reply.send(self.swim.metadata(member).to_vec()),
-            Command::SetMetadata(metadata) => self.swim.handle(self.now(), Input::Describe(metadata)),
-            Command::Leave => self.swim.handle(self.now(), Input::Leave),
+            Command::SetMetadata(metadata) => self.swim.handle(self.clock.now(), Input::Describe(metadata)),
+            Command::Leave => self.swim.handle(self.clock.now(), Input::Leave),
         }
     }
 

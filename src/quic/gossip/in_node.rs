@@ -1,4 +1,4 @@
-//! Gossip of a Raft node over QUIC. It has its own endpoint, separate from that of the node's Raft connections.
+//! Gossip of a Raft node over QUIC. It does not share the endpoint of the node's Raft connections.
 //!
 //! One task passes the input from other members to the node's inbox. While the node is busy, a few thousand inputs
 //! wait. Beyond that, datagrams are dropped, as they would be on any network.
@@ -28,7 +28,8 @@ const INPUTS_MAX: usize = 4096;
 pub(in crate::quic) struct NodeGossip {
     gossip: Gossip,
     pending_answers: Arc<Mutex<PendingAnswers>>,
-    task: JoinHandle<()>,
+    forwarding_task: JoinHandle<()>,
+    /// Lets [`close`](Self::close) see when quinn has dropped the socket.
     socket: Weak<dyn AsyncUdpSocket>,
 }
 
@@ -44,20 +45,22 @@ impl NodeGossip {
         let role = EndpointRole::Gossip { resumed_sessions: Arc::default() };
         let (endpoint, reloadable) = endpoint::open(environment, credentials, &role)?;
         let (input_sender, input_receiver) = mpsc::channel(INPUTS_MAX);
-        let gossip = Gossip::start(endpoint, cluster, own_id, input_sender, None);
+        // A Raft node has no subscribers to SWIM events.
+        let event_sender = None;
+        let gossip = Gossip::start(endpoint, cluster, own_id, input_sender, event_sender);
         let pending_answers = Arc::new(Mutex::new(PendingAnswers::default()));
-        let task = spawn(forward_inputs(node_handle, input_receiver, Arc::clone(&pending_answers)));
-        Ok((
-            NodeGossip { gossip, pending_answers, task, socket: Arc::downgrade(&environment.socket) },
-            reloadable,
-        ))
+        let forwarding_task =
+            spawn(forward_inputs(node_handle, input_receiver, Arc::clone(&pending_answers)));
+        let socket = Arc::downgrade(&environment.socket);
+        Ok((NodeGossip { gossip, pending_answers, forwarding_task, socket }, reloadable))
     }
 
-    /// Carries out an output of the node.
+    /// Carries out an output of the node's SWIM protocol.
     pub(in crate::quic) fn handle_output(&self, output: Output) {
         self.gossip.handle_output(output, &mut lock(&self.pending_answers));
     }
 
+    /// Applies the revocations of the access policy to the gossip connections.
     pub(in crate::quic) fn set_policy(&self, policy: &Policy) {
         self.gossip.endpoint.trust.set_policy(policy);
     }
@@ -72,6 +75,7 @@ impl NodeGossip {
         self.close_connections();
         let endpoint = self.gossip.endpoint();
         let socket = self.socket.clone();
+        // The socket stays open as long as `self` holds its handle to the endpoint.
         drop(self);
         closing::release(endpoint, socket).await;
     }
@@ -80,7 +84,7 @@ impl NodeGossip {
 impl Drop for NodeGossip {
     fn drop(&mut self) {
         self.close_connections();
-        self.task.abort();
+        self.forwarding_task.abort();
     }
 }
 

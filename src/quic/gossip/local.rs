@@ -1,6 +1,6 @@
 //! Finds the address at which peers reach a socket that listens on a wildcard address.
 //!
-//! The operating system knows it: it selects the source address of each packet to a peer, and the peer can answer to
+//! It is the source address that the operating system selects for packets to a peer, since the peer can answer to
 //! that address. Connecting a UDP socket makes the system select the address without sending a packet.
 
 use std::io;
@@ -9,11 +9,11 @@ use std::sync::Mutex;
 
 use crate::base::primitives::lock;
 
-/// Listening address of a member, and the address of one of its peers.
+/// The local address of a member's socket. For a wildcard socket, it is inferred from the route to a peer.
 pub(super) struct LocalAddress {
     /// Address of the socket. `None` if the socket does not report it.
     listen_address: Option<SocketAddr>,
-    /// Address of the last known peer. A peer on this host counts only while no other is known.
+    /// Address of the peer that was recorded last. A loopback address never replaces a remote one.
     last_peer_address: Mutex<Option<SocketAddr>>,
 }
 
@@ -27,7 +27,7 @@ impl LocalAddress {
         self.listen_address == Some(address)
     }
 
-    /// Checks whether the socket can send to the family of this address.
+    /// Checks whether the socket can send to the IP family of `address`. A socket with an unknown address is assumed to.
     pub(super) fn supports_family_of(&self, address: SocketAddr) -> bool {
         let Some(listen_address) = self.listen_address else { return true };
         let is_dual_stack = listen_address.is_ipv6() && listen_address.ip().is_unspecified();
@@ -47,16 +47,17 @@ impl LocalAddress {
         is_wildcard_on_same_port && is_on_this_host(address)
     }
 
-    /// Records the address of a peer, or of a possible peer.
+    /// Records the address of a peer or a seed, whose route [`reachable_address`](Self::reachable_address) looks up.
     pub(super) fn record_peer(&self, address: SocketAddr) {
         let Some(listen_address) = self.listen_address else { return };
         let ip = address.ip().to_canonical();
         let is_this_member = ip.is_loopback() && address.port() == listen_address.port();
         let has_usable_family = listen_address.is_ipv6() || ip.is_ipv4();
-        let mut peer = lock(&self.last_peer_address);
-        let would_replace_remote = ip.is_loopback() && peer.is_some_and(|peer| !peer.ip().is_loopback());
+        let mut last_peer = lock(&self.last_peer_address);
+        let has_remote_peer = last_peer.is_some_and(|peer| !peer.ip().is_loopback());
+        let would_replace_remote = ip.is_loopback() && has_remote_peer;
         if has_usable_family && !is_this_member && !would_replace_remote {
-            *peer = Some(SocketAddr::new(ip, address.port()));
+            *last_peer = Some(SocketAddr::new(ip, address.port()));
         }
     }
 
@@ -66,13 +67,13 @@ impl LocalAddress {
         if !listen_address.ip().is_unspecified() {
             return Some(listen_address);
         }
-        let peer = (*lock(&self.last_peer_address))?;
-        let ip = source_ip_for(peer).ok()?;
+        let last_peer = *lock(&self.last_peer_address);
+        let ip = source_ip_for(last_peer?).ok()?;
         Some(SocketAddr::new(ip, listen_address.port()))
     }
 }
 
-/// Checks whether the IP address belongs to this host, which then also selects it as the source.
+/// Checks whether the IP address belongs to this host. Packets to such an address have it as their source, too.
 fn is_on_this_host(address: SocketAddr) -> bool {
     address.ip().is_loopback() || source_ip_for(address).is_ok_and(|source| source == address.ip())
 }
@@ -83,7 +84,8 @@ fn source_ip_for(peer: SocketAddr) -> io::Result<IpAddr> {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((wildcard, 0))?;
+    let any_port = 0;
+    let socket = UdpSocket::bind((wildcard, any_port))?;
     socket.connect(peer)?;
     Ok(socket.local_addr()?.ip())
 }

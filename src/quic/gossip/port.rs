@@ -1,7 +1,8 @@
 //! [`PortGuard`]: closes the socket of an endpoint synchronously.
 //!
-//! quinn's tasks share the socket, and drop it only some time after the endpoint was closed. So they get a proxy
-//! instead. Once the port is closed, the proxy discards what they send, and they end without it.
+//! quinn's tasks share the socket, and drop it only some time after the endpoint was closed. So the tasks get a
+//! proxy instead. Dropping the guard closes the socket and frees its port. The proxy then discards what the tasks send, and
+//! receives nothing.
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -16,10 +17,12 @@ use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 
 /// Owner of a socket. The socket is closed when this is dropped.
-pub(super) struct PortGuard(Arc<SocketProxy>);
+pub(super) struct PortGuard {
+    proxy: Arc<SocketProxy>,
+}
 
 impl PortGuard {
-    /// Takes over `socket`, and replaces it with a proxy. It must have no other owner.
+    /// Takes over `socket`, and replaces it with a proxy. The socket must have no other owner.
     pub(super) fn take_over(socket: &mut Arc<dyn AsyncUdpSocket>) -> io::Result<PortGuard> {
         let open_socket =
             OpenSocket { socket: Arc::clone(socket), pollers: SortedMap::new(), last_poller_id: 0 };
@@ -28,13 +31,14 @@ impl PortGuard {
             open_socket: Mutex::new(Some(open_socket)),
         });
         *socket = Arc::<SocketProxy>::clone(&proxy);
-        Ok(PortGuard(proxy))
+        Ok(PortGuard { proxy })
     }
 }
 
 impl Drop for PortGuard {
     fn drop(&mut self) {
-        let open_socket = lock(&self.0.open_socket).take();
+        // The socket is dropped only after the lock is released.
+        let open_socket = lock(&self.proxy.open_socket).take();
         drop(open_socket);
     }
 }
@@ -50,28 +54,32 @@ struct SocketProxy {
 #[derive(Debug)]
 struct OpenSocket {
     socket: Arc<dyn AsyncUdpSocket>,
-    /// The poller of each connection, by number. Each one holds the socket.
+    /// The socket's real pollers, by ID. They are kept here and not in the connections, because each holds the socket open.
     pollers: SortedMap<u64, Pin<Box<dyn UdpPoller>>>,
     last_poller_id: u64,
 }
 
 impl SocketProxy {
-    /// Calls `action` unless the port is closed.
+    /// Calls `action` and returns its result, or returns `None` if the port is closed.
     fn with_open_socket<T>(&self, action: impl FnOnce(&mut OpenSocket) -> T) -> Option<T> {
         lock(&self.open_socket).as_mut().map(action)
     }
 }
 
+/// Segments per send or receive call without segmentation offload, which is what a closed port reports.
+const SINGLE_SEGMENT: usize = 1;
+
+// A closed port discards what is sent, and never receives.
 impl AsyncUdpSocket for SocketProxy {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         let poller_id = self.with_open_socket(|open_socket| {
             open_socket.last_poller_id += 1;
-            open_socket
-                .pollers
-                .insert(open_socket.last_poller_id, Arc::clone(&open_socket.socket).create_io_poller());
-            open_socket.last_poller_id
+            let poller_id = open_socket.last_poller_id;
+            let real_poller = Arc::clone(&open_socket.socket).create_io_poller();
+            open_socket.pollers.insert(poller_id, real_poller);
+            poller_id
         });
-        Box::pin(Poller { proxy: self, poller_id })
+        Box::pin(PollerProxy { proxy: self, poller_id })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -93,11 +101,13 @@ impl AsyncUdpSocket for SocketProxy {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.with_open_socket(|open_socket| open_socket.socket.max_transmit_segments()).unwrap_or(1)
+        self.with_open_socket(|open_socket| open_socket.socket.max_transmit_segments())
+            .unwrap_or(SINGLE_SEGMENT)
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.with_open_socket(|open_socket| open_socket.socket.max_receive_segments()).unwrap_or(1)
+        self.with_open_socket(|open_socket| open_socket.socket.max_receive_segments())
+            .unwrap_or(SINGLE_SEGMENT)
     }
 
     fn may_fragment(&self) -> bool {
@@ -105,14 +115,15 @@ impl AsyncUdpSocket for SocketProxy {
     }
 }
 
+/// The poller that a connection gets. It forwards to the real one, without holding the socket open.
 #[derive(Debug)]
-struct Poller {
+struct PollerProxy {
     proxy: Arc<SocketProxy>,
-    /// Key of the socket's own poller. `None` if the port was already closed.
+    /// Key in [`OpenSocket::pollers`]. `None` if the port was already closed when this was created.
     poller_id: Option<u64>,
 }
 
-impl UdpPoller for Poller {
+impl UdpPoller for PollerProxy {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(poller_id) = self.poller_id
             && let Some(open_socket) = &mut *lock(&self.proxy.open_socket)
@@ -125,7 +136,7 @@ impl UdpPoller for Poller {
     }
 }
 
-impl Drop for Poller {
+impl Drop for PollerProxy {
     fn drop(&mut self) {
         if let Some(poller_id) = self.poller_id {
             self.proxy.with_open_socket(|open_socket| open_socket.pollers.remove(&poller_id));

@@ -1,7 +1,7 @@
 //! The configuration with which a node accepts one connection.
 //!
-//! TLS does not say whose certificate it has rejected. So each handshake gets a verifier of its own, which records the holder
-//! of an expired one for the audit log.
+//! rustls does not report whose certificate it has rejected. So each handshake gets a verifier of its own, which records the
+//! holder of an expired certificate for the audit log.
 
 use core::time::Duration;
 use std::sync::{Arc, OnceLock};
@@ -16,10 +16,12 @@ use crate::application::access::Sender;
 use crate::quic::tls::credentials::expiry;
 use crate::quic::tls::identity::holder_of;
 
-/// Receives the holder of a certificate that was valid until it expired. The peer has not proved that it has the key.
+/// Receives the holder (the principal and the certificate ID) of a certificate whose only fault is that it has expired.
+///
+/// The peer has not proved that it has the private key.
 pub(in crate::quic) type ExpiredHolderSlot = Arc<OnceLock<Sender>>;
 
-/// The configuration of incoming connections, with its parts.
+/// The configuration of incoming connections, and the TLS configuration and verifier inside it, which quinn does not expose.
 #[derive(Clone)]
 pub(in crate::quic) struct Acceptor {
     pub(super) quic_config: quinn::ServerConfig,
@@ -32,7 +34,9 @@ impl Acceptor {
         self.quic_config.clone()
     }
 
-    /// Returns the configuration for one handshake of a node, which resumes no sessions.
+    /// Returns the configuration for one handshake, whose verifier fills `expired_holder`. It issues no session tickets.
+    ///
+    /// Returns `None` if the crypto provider does not support TLS 1.3 with QUIC.
     pub(in crate::quic) fn for_handshake(
         mut self,
         expired_holder: ExpiredHolderSlot,
@@ -66,17 +70,18 @@ impl ClientCertVerifier for ExpiryRecorder {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verify = |time| self.verifier.verify_client_cert(end_entity, intermediates, time);
-        verify(now).inspect_err(|_| {
-            // A certificate that passes as of its last second was rejected only for its expiry.
-            if let Some(not_after) = expiry(end_entity)
-                && not_after < now.as_secs()
-                && verify(UnixTime::since_unix_epoch(Duration::from_secs(not_after))).is_ok()
-                && let Ok((_, sender)) = holder_of(end_entity)
-            {
-                self.expired_holder.get_or_init(|| sender);
-            }
-        })
+        let verify_at = |time| self.verifier.verify_client_cert(end_entity, intermediates, time);
+        let verdict = verify_at(now);
+        // A certificate that passes as of its last valid second was rejected only for its expiry.
+        if verdict.is_err()
+            && let Some(not_after_secs) = expiry(end_entity)
+            && not_after_secs < now.as_secs()
+            && verify_at(UnixTime::since_unix_epoch(Duration::from_secs(not_after_secs))).is_ok()
+            && let Ok((_identity, holder)) = holder_of(end_entity)
+        {
+            self.expired_holder.get_or_init(|| holder);
+        }
+        verdict
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -117,13 +122,13 @@ mod tests {
     #[test]
     fn holder_of_an_expired_certificate_is_noted_only_if_a_trusted_ca_issued_it() {
         let expires = Duration::from_secs(1 << 33);
-        let [end_entity, foreign] = ["demo"; 2].map(|name| {
+        let [trusted, foreign] = ["demo"; 2].map(|name| {
             let authority = Authority::generate(name).unwrap();
             let holder = "shop.client".parse().unwrap();
             authority.issue_named(holder, name.parse().unwrap(), std::time::UNIX_EPOCH + expires).unwrap()
         });
-        for (peer, noted) in [(&end_entity, Some(end_entity.sender())), (&foreign, None)] {
-            let root_store = super::super::root_store(&end_entity).unwrap();
+        for (peer, noted) in [(&trusted, Some(trusted.sender())), (&foreign, None)] {
+            let root_store = super::super::root_store(&trusted).unwrap();
             let verifier =
                 WebPkiClientVerifier::builder_with_provider(root_store, crypto_provider()).build().unwrap();
             let witness = ExpiryRecorder { verifier, expired_holder: Arc::default() };

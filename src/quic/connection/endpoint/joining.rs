@@ -1,8 +1,8 @@
 //! The connection of a joining node, which has no certificate yet and knows the CA only by its hash.
 //!
-//! It uses the regular port. Its first connection ID starts with a marker, by which the member selects another TLS
-//! configuration before the handshake. The regular configuration therefore still requires a certificate, and this one
-//! permits only the join request.
+//! The node connects to a member's regular port. Its first connection ID starts with a fixed prefix, by which the member
+//! selects the join configuration of TLS before the handshake. The regular configuration therefore still requires a
+//! certificate, and the join configuration permits only the join request.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -23,17 +23,16 @@ use super::{
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
 use crate::quic::connection::timeouts::Timeouts;
-use crate::quic::tls::credentials::is_self_signed;
-use crate::quic::tls::credentials::{Credentials, CredentialsError};
+use crate::quic::tls::credentials::{Credentials, CredentialsError, is_self_signed};
 use crate::quic::tls::identity::server_name;
 use crate::quic::tls::token::{JoinToken, authority_hash};
 
-/// The ALPN name of the protocol with a plain join request.
+/// ALPN name of the protocol in which the node sends only the join request.
 const JOIN_PROTOCOL: &[u8] = b"rivven-join/1";
-/// The protocol of the inspection before a join. Members of earlier releases select a join protocol instead.
-const INSPECTION_PROTOCOL: &[u8] = b"rivven-inspection/1";
-/// The protocol in which a proof for the leader follows the join request.
+/// ALPN name of the protocol in which a proof follows the join request: the token's signature, which the leader verifies.
 const JOIN_PROTOCOL_WITH_PROOF: &[u8] = b"rivven-join/2";
+/// ALPN name of an inspection, which is a dry run of a join. Members of earlier releases select a join protocol instead.
+const INSPECTION_PROTOCOL: &[u8] = b"rivven-inspection/1";
 /// Prefix of the first connection ID of a joining node.
 const JOIN_CID_PREFIX: &[u8; 8] = b"newcomer";
 /// Maximum length of a request to join, in bytes.
@@ -43,21 +42,20 @@ pub(in crate::quic) fn is_from_joining_node(incoming: &Incoming) -> bool {
     incoming.orig_dst_cid().starts_with(JOIN_CID_PREFIX)
 }
 
-/// Checks whether both sides have agreed on an inspection.
+/// Checks whether the handshake has selected [`INSPECTION_PROTOCOL`].
 pub(in crate::quic) fn is_inspection(connection: &quinn::Connection) -> bool {
     has_negotiated(connection, INSPECTION_PROTOCOL)
 }
 
-/// Checks whether both sides have agreed that the join request has a proof for the leader.
+/// Checks whether the handshake has selected [`JOIN_PROTOCOL_WITH_PROOF`].
 pub(in crate::quic) fn expects_join_proof(connection: &quinn::Connection) -> bool {
     has_negotiated(connection, JOIN_PROTOCOL_WITH_PROOF)
 }
 
 fn has_negotiated(connection: &quinn::Connection, protocol: &[u8]) -> bool {
-    let handshake_data = connection
-        .handshake_data()
-        .and_then(|handshake_data| handshake_data.downcast::<HandshakeData>().ok());
-    handshake_data.is_some_and(|handshake_data| handshake_data.protocol.as_deref() == Some(protocol))
+    let Some(untyped_data) = connection.handshake_data() else { return false };
+    let Ok(handshake_data) = untyped_data.downcast::<HandshakeData>() else { return false };
+    handshake_data.protocol.as_deref() == Some(protocol)
 }
 
 impl Endpoint {
@@ -77,13 +75,14 @@ impl Endpoint {
         self.tls_inputs().settings.crypto.secure_random.fill(bytes)
     }
 
-    /// Returns the hash of the authority above the certificate of this endpoint.
+    /// Returns the hash of a trusted CA to which this endpoint's certificate chains.
     ///
-    /// A root CA is preferred, so that a token with this hash outlives an intermediate CA.
+    /// A root CA is preferred, so that a join token that pins this hash outlives an intermediate CA.
     pub(in crate::quic) fn own_authority_hash(&self) -> Option<AuthorityHash> {
         let TlsInputs { settings, mut credentials } = self.tls_inputs();
         let mut candidates = core::mem::take(&mut credentials.authorities);
         let is_intermediate = |authority: &CertificateDer<'_>| !is_self_signed(authority);
+        // Root CAs come first, since `false` sorts before `true`.
         candidates.sort_by_key(is_intermediate);
         for authority in candidates {
             // Verify the chain with this candidate as the only trusted CA.
@@ -95,7 +94,9 @@ impl Endpoint {
         None
     }
 
-    /// Returns the configuration for a joining node. It sends the CA certificates with the certificate of the node.
+    /// Returns the configuration with which this member accepts a joining node, or `None` if TLS rejects the credentials.
+    ///
+    /// The member appends its CA certificates to its chain, because the joining node does not have them.
     pub(in crate::quic) fn config_for_joiner(&self) -> Option<Arc<quinn::ServerConfig>> {
         let TlsInputs { settings, credentials } = self.tls_inputs();
         let TlsSettings { crypto, wall_clock, entropy, .. } = settings;
@@ -107,7 +108,7 @@ impl Endpoint {
             .with_single_cert([chain, authorities].concat(), key)
             .ok()?;
         tls.alpn_protocols =
-            [INSPECTION_PROTOCOL, JOIN_PROTOCOL_WITH_PROOF, JOIN_PROTOCOL].map(Vec::from).into();
+            vec![INSPECTION_PROTOCOL.to_vec(), JOIN_PROTOCOL_WITH_PROOF.to_vec(), JOIN_PROTOCOL.to_vec()];
         tls.send_tls13_tickets = 0;
         let mut config =
             server_config_with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall_clock);
@@ -130,14 +131,22 @@ pub(in crate::quic) struct JoinEndpoint {
 
 /// Reason why a joining node could not connect.
 pub(in crate::quic) enum ConnectError {
-    /// The peer is not a node under the authority of the token.
+    /// The peer has no node certificate from the CA that the token pins.
     Untrusted(rustls::Error),
+    /// Any other failure. Contains its description.
     Failed(String),
+}
+
+impl ConnectError {
+    fn failed(error: impl core::fmt::Display) -> ConnectError {
+        ConnectError::Failed(error.to_string())
+    }
 }
 
 impl JoinEndpoint {
     pub(in crate::quic) fn open(environment: Environment, token: JoinToken) -> std::io::Result<JoinEndpoint> {
-        // Without credentials, there is no private key from which to derive the key of stateless resets.
+        // The key of stateless resets is normally derived from the private key. A joining node has no credentials, so any
+        // other random secret has to do.
         let reset_secret = derive_secrets(environment.entropy).rng_seed;
         let config = endpoint_config(&reset_secret, environment.entropy);
         let socket = Arc::clone(&environment.socket);
@@ -156,24 +165,24 @@ impl JoinEndpoint {
         address: SocketAddr,
         dial_number: u64,
     ) -> Result<quinn::Connection, ConnectError> {
-        let to_connect_error = |error: &dyn core::fmt::Display| ConnectError::Failed(error.to_string());
         let algorithms = self.environment.crypto.signature_verification_algorithms;
         let verifier = Arc::new(PinnedCaVerifier {
             pinned_hash: self.token.authority,
             algorithms,
             rejection: OnceLock::new(),
         });
-        let config =
-            self.config(Arc::clone(&verifier), dial_number).map_err(|error| to_connect_error(&error))?;
-        let connecting = self.quinn.connect_with(config, address, &server_name(&self.token.cluster));
-        let result = connecting.map_err(|error| to_connect_error(&error))?.await;
-        result.map_err(|error| match verifier.rejection.get() {
+        let config = self.client_config(Arc::clone(&verifier), dial_number).map_err(ConnectError::failed)?;
+        let connecting = self
+            .quinn
+            .connect_with(config, address, &server_name(&self.token.cluster))
+            .map_err(ConnectError::failed)?;
+        connecting.await.map_err(|error| match verifier.rejection.get() {
             Some(rejection) => ConnectError::Untrusted(rejection.clone()),
-            None => to_connect_error(&error),
+            None => ConnectError::failed(error),
         })
     }
 
-    fn config(
+    fn client_config(
         &self,
         verifier: Arc<PinnedCaVerifier>,
         dial_number: u64,
@@ -189,11 +198,11 @@ impl JoinEndpoint {
         if self.offers_inspection {
             tls.alpn_protocols.insert(0, INSPECTION_PROTOCOL.to_vec());
         }
-        let tls =
+        let quic_tls =
             QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
         let random_suffix = entropy.stream("newcomer", dial_number).draw().to_le_bytes();
         let connection_id = ConnectionId::new([*JOIN_CID_PREFIX, random_suffix].as_flattened());
-        let mut config = quinn::ClientConfig::new(Arc::new(tls));
+        let mut config = quinn::ClientConfig::new(Arc::new(quic_tls));
         config
             .transport_config(Arc::new(transport_config(&EndpointRole::Client, Timeouts::DEFAULT)))
             .initial_dst_cid_provider(Arc::new(move || connection_id));
@@ -201,12 +210,12 @@ impl JoinEndpoint {
     }
 }
 
-/// Verifies a node's certificate against the CA that the token pins. The node sends that CA in its chain.
+/// Verifies a member's certificate against the CA that the token pins. The member sends that CA in its chain.
 #[derive(Debug)]
 struct PinnedCaVerifier {
     pinned_hash: AuthorityHash,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Receives the reason if the node's certificate is rejected.
+    /// Receives the reason if the member's certificate is rejected.
     rejection: OnceLock<rustls::Error>,
 }
 
@@ -237,7 +246,10 @@ impl ServerCertVerifier for PinnedCaVerifier {
         };
         match verify() {
             Ok(()) => Ok(ServerCertVerified::assertion()),
-            Err(error) => Err(self.rejection.get_or_init(|| error).clone()),
+            Err(error) => {
+                let first_rejection = self.rejection.get_or_init(|| error);
+                Err(first_rejection.clone())
+            }
         }
     }
 

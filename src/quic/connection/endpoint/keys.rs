@@ -1,7 +1,7 @@
 //! The keys of an endpoint's stateless resets and address validation tokens.
 //!
-//! quinn implements its traits only for the keys of ring if any crate of the application enables that library. These
-//! types implement them for the library that this crate uses.
+//! If any crate of the application enables quinn's `ring` feature, quinn implements its key traits for `ring` and not for
+//! `aws-lc-rs`. The types here implement those traits for `crypto`, which is this crate's alias for either library.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -23,23 +23,25 @@ pub(super) struct Secrets {
 
 pub(super) fn derive_secrets(entropy: Seed) -> Secrets {
     let mut rng = entropy.stream("quic endpoint", 0);
-    let mut random_key = || {
+    let mut draw_secret = || {
         let mut bytes = [0; 32];
         rng.fill(&mut bytes);
         bytes
     };
-    let rng_seed = random_key();
-    let token_key = TokenKey(hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&random_key()));
+    let rng_seed = draw_secret();
+    let empty_salt = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]);
+    let token_key = TokenKey(empty_salt.extract(&draw_secret()));
     Secrets { rng_seed, token_key }
 }
 
 /// Returns a server configuration whose tokens take their key and their timestamps from the endpoint's environment.
 pub(super) fn server_config_with_tokens(
-    crypto: QuicServerConfig,
+    quic_tls: QuicServerConfig,
     entropy: Seed,
     wall_clock: Arc<dyn TimeProvider>,
 ) -> quinn::ServerConfig {
-    let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(derive_secrets(entropy).token_key));
+    let mut config =
+        quinn::ServerConfig::new(Arc::new(quic_tls), Arc::new(derive_secrets(entropy).token_key));
     let mut token_config = quinn::ValidationTokenConfig::default();
     // Send no NEW_TOKEN frames.
     token_config.sent(0);
@@ -47,14 +49,14 @@ pub(super) fn server_config_with_tokens(
     config
 }
 
-/// The clock by which retry tokens expire. By default, quinn reads that of the system, even in a simulation.
+/// The clock by which retry tokens expire. By default, quinn reads the system clock, even in a simulation.
 struct TokenClock(Arc<dyn TimeProvider>);
 
 impl quinn::TimeSource for TokenClock {
     #[expect(clippy::disallowed_types, reason = "quinn requires this type")]
     fn now(&self) -> std::time::SystemTime {
-        let unix_seconds = self.0.current_time().map_or(0, |now| now.as_secs());
-        std::time::UNIX_EPOCH + Duration::from_secs(unix_seconds)
+        let Some(now) = self.0.current_time() else { return std::time::UNIX_EPOCH };
+        std::time::UNIX_EPOCH + Duration::from_secs(now.as_secs())
     }
 }
 
@@ -62,11 +64,13 @@ impl quinn::TimeSource for TokenClock {
 pub(super) struct ResetKey(hmac::Key);
 
 impl ResetKey {
-    /// Derives the key from a private key alone. So a node that restarts with the same one can notify its peers at once
-    /// that their connections are lost.
-    pub(super) fn of(secret: &[u8]) -> ResetKey {
+    /// Derives the key from `secret`, which is normally the endpoint's private key.
+    ///
+    /// A node that restarts with the same private key can thus tell its peers at once that their connections are lost.
+    pub(super) fn derive(secret: &[u8]) -> ResetKey {
         let salt = hmac::Key::new(hmac::HMAC_SHA256, b"rivven-cluster stateless reset");
-        ResetKey(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&salt, secret).as_ref()))
+        let key_material = hmac::sign(&salt, secret);
+        ResetKey(hmac::Key::new(hmac::HMAC_SHA256, key_material.as_ref()))
     }
 }
 
@@ -88,8 +92,8 @@ impl HmacKey for ResetKey {
 pub(super) struct TokenKey(hkdf::Prk);
 
 impl HandshakeTokenKey for TokenKey {
-    fn aead_from_hkdf(&self, random: &[u8]) -> Box<dyn AeadKey> {
-        let info = [random];
+    fn aead_from_hkdf(&self, random_bytes: &[u8]) -> Box<dyn AeadKey> {
+        let info = [random_bytes];
         let key_material = self.0.expand(&info, &aead::AES_256_GCM).expect("HKDF can produce one key");
         Box::new(OneTimeKey(aead::LessSafeKey::new(key_material.into())))
     }
@@ -103,14 +107,16 @@ fn constant_nonce() -> aead::Nonce {
 }
 
 impl AeadKey for OneTimeKey {
-    fn seal(&self, token: &mut Vec<u8>, context: &[u8]) -> Result<(), CryptoError> {
+    fn seal(&self, token: &mut Vec<u8>, additional_data: &[u8]) -> Result<(), CryptoError> {
         self.0
-            .seal_in_place_append_tag(constant_nonce(), aead::Aad::from(context), token)
+            .seal_in_place_append_tag(constant_nonce(), aead::Aad::from(additional_data), token)
             .map_err(|_| CryptoError)
     }
 
-    fn open<'a>(&self, token: &'a mut [u8], context: &[u8]) -> Result<&'a mut [u8], CryptoError> {
-        self.0.open_in_place(constant_nonce(), aead::Aad::from(context), token).map_err(|_| CryptoError)
+    fn open<'a>(&self, token: &'a mut [u8], additional_data: &[u8]) -> Result<&'a mut [u8], CryptoError> {
+        self.0
+            .open_in_place(constant_nonce(), aead::Aad::from(additional_data), token)
+            .map_err(|_| CryptoError)
     }
 }
 

@@ -1,8 +1,8 @@
 //! A QUIC endpoint, and the environment below it that a simulation replaces.
 //!
 //! Endpoints use TLS 1.3 only, with certificates on both sides, and no 0-RTT, so that no data can be replayed. Nodes
-//! and clients keep their connections, so they get no session tickets. Members that gossip contact another member in
-//! each period, and resume their sessions.
+//! and clients keep their connections, so they get no session tickets. A gossip endpoint contacts another member in
+//! each SWIM protocol period, so it resumes TLS sessions.
 //!
 //! quinn draws random values from the operating system. Those that affect timing or packet sizes are derived from one
 //! seed instead, so that a simulation is reproducible.
@@ -38,7 +38,7 @@ use super::trust::{TrustStore, verify_client_chain};
 use super::udp::TokioUdpSocket;
 use crate::application::access::{Principal, Sender};
 use crate::base::primitives::{lock, saturating_u32};
-use crate::base::rng::{Seed, Stream};
+use crate::base::rng::{self, Seed};
 use crate::node::Caller;
 use crate::quic::signal::Signal;
 use crate::quic::tls::provider::crypto_provider;
@@ -74,10 +74,12 @@ const GOSSIP_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const DATAGRAM_RECEIVE_BYTES: usize = 256 * 1024;
 /// Maximum number of bytes in datagrams that wait to be sent. A probe that waits behind many others is useless.
 const DATAGRAM_SEND_BYTES: usize = 8 * 1024;
-/// Maximum number of open streams per member.
+/// Maximum number of request streams that a member may have open on one gossip connection.
 const GOSSIP_STREAMS_MAX: u32 = 8;
 /// Maximum number of bytes in flight on one gossip stream.
-const GOSSIP_WINDOW_BYTES: u32 = 1024 * 1024;
+const GOSSIP_STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+/// Maximum number of bytes in flight on one gossip connection.
+const GOSSIP_CONNECTION_WINDOW_BYTES: u32 = 2 * GOSSIP_STREAM_WINDOW_BYTES;
 /// Maximum number of stored TLS sessions with other members.
 const TLS_SESSIONS_MAX: usize = 1024;
 /// Number of session tickets per handshake. Each one allows two members to resume once before the next handshake.
@@ -88,12 +90,13 @@ const TICKETS_PER_HANDSHAKE: usize = 2;
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// Maximum number of bytes that a peer may have in flight on one stream.
 pub(in crate::quic) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// Maximum number of bytes that a peer may have in flight on one connection. No lane can take the share of another.
+/// Maximum number of bytes that a peer may have in flight on one connection. It covers a full stream window for each lane,
+/// so that no lane blocks another.
 pub(in crate::quic) const CONNECTION_WINDOW_BYTES: u32 = LANE_COUNT * STREAM_WINDOW_BYTES;
-/// Maximum number of bytes in flight per connection and direction, for a peer that is not known to be a node. It grows for
-/// a client with a long round-trip time that produces or consumes records.
+/// Initial limit on the bytes in flight per connection and direction, for a peer that is not known to be a node. The server
+/// widens the windows of a client that produces or consumes records over a path with a long round-trip time.
 pub(in crate::quic) const CLIENT_WINDOW_BYTES: u32 = 1024 * 1024;
-/// Maximum number of a peer's unidirectional streams: one for each lane.
+/// Number of [lanes](crate::node::Lane), the traffic classes between nodes. Each has a unidirectional stream of its own.
 const LANE_COUNT: u32 = 4;
 /// Maximum number of a peer's request streams. Incomplete frames wait in memory, so this also limits that memory.
 const REQUEST_STREAMS_MAX: u32 = 6;
@@ -131,8 +134,8 @@ pub struct Environment {
 /// lost when the buffer is full. With Linux's default of 208 KiB, a busy cluster loses heartbeats, and then its leader.
 const RECEIVE_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
-/// Number of packets after which an acknowledgement is sent at once. Until then it can wait for its maximum delay,
-/// and is usually sent along with an answer.
+/// Number of ack-eliciting packets beyond which an ACK is sent at once. Until then, the ACK may wait for `max_ack_delay`,
+/// and usually travels with a response.
 const ACK_THRESHOLD_PACKETS: VarInt = VarInt::from_u32(10);
 
 impl Environment {
@@ -156,7 +159,8 @@ impl Environment {
     ///
     /// Fails if no port is free, or if the system provides no entropy.
     pub fn for_client() -> io::Result<Environment> {
-        Self::system((Ipv6Addr::UNSPECIFIED, 0).into())
+        let any_port = 0;
+        Self::system((Ipv6Addr::UNSPECIFIED, any_port).into())
     }
 
     /// Replaces the DNS resolver.
@@ -199,7 +203,7 @@ pub fn system_entropy() -> io::Result<Seed> {
     Ok(Seed::new(u64::from_le_bytes(bytes)))
 }
 
-/// Everything except the credentials from which TLS is configured.
+/// The inputs of the TLS configurations, apart from the credentials.
 #[derive(Clone)]
 struct TlsSettings {
     crypto: Arc<CryptoProvider>,
@@ -211,22 +215,20 @@ struct TlsSettings {
     renewal_count: u64,
 }
 
-/// What the current TLS configurations of an endpoint were built from.
+/// All inputs from which an endpoint builds its TLS configurations.
 #[derive(Clone)]
 struct TlsInputs {
     settings: TlsSettings,
     credentials: Credentials,
 }
 
-/// A handle to an endpoint. All handles dial with the same credentials, also after these were replaced, and share the
-/// names that were looked up.
+/// A handle to an endpoint. All handles share one DNS cache, and dial with the same credentials, also after a renewal.
 ///
-/// In quinn 0.11, each handle has a client configuration of its own, and `set_default_client_config` replaces no other.
+/// A plain `quinn::Endpoint` would not: in quinn 0.11, `set_default_client_config` affects only the handle it is called on.
 #[derive(Clone)]
 pub(in crate::quic) struct Endpoint {
     quinn: quinn::Endpoint,
     client_config: Arc<Mutex<quinn::ClientConfig>>,
-    /// Cache of DNS lookups.
     name_cache: Arc<NameCache>,
     /// The current credentials and settings, from which further TLS configurations are built.
     tls_inputs: Arc<Mutex<TlsInputs>>,
@@ -234,7 +236,7 @@ pub(in crate::quic) struct Endpoint {
     pub(in crate::quic) trust: Arc<TrustStore>,
     /// Configuration for incoming connections. `None` for a client.
     acceptor: Arc<Mutex<Option<Acceptor>>>,
-    /// Number of times that the certificate was replaced. It grows after the configurations have changed.
+    /// Number of times that the certificate was replaced. It is incremented only once the new configurations are in place.
     pub(in crate::quic) certificate_generation: Signal<u64>,
 }
 
@@ -256,7 +258,7 @@ impl Endpoint {
         lock(&self.tls_inputs).settings.timeouts
     }
 
-    /// Returns the name and the ID of the current certificate.
+    /// Returns the principal and the certificate ID that peers see as the sender of this endpoint's requests.
     pub(in crate::quic) fn sender(&self) -> Sender {
         lock(&self.tls_inputs).credentials.sender()
     }
@@ -277,7 +279,7 @@ impl Endpoint {
     }
 }
 
-/// An endpoint whose credentials can be replaced. It holds a handle to the endpoint, but none to the socket.
+/// An endpoint whose credentials can be replaced.
 pub(in crate::quic) struct ReloadableEndpoint {
     endpoint: Endpoint,
     identity: Identity,
@@ -295,14 +297,14 @@ impl ReloadableEndpoint {
         self.endpoint.sender().principal
     }
 
-    /// Shows in the metrics how long a node can use its certificate.
+    /// Publishes the expiry of the certificate as a metric, if this is the endpoint of a node.
     pub(in crate::quic) fn update_expiry_gauge(&self) {
         if matches!(self.tls_settings.role, EndpointRole::Node)
-            && let Some(expires) = self.expiry_unix_secs
+            && let Some(expiry_unix_secs) = self.expiry_unix_secs
         {
-            // Exact until the year 2106.
-            let expires = f64::from(saturating_u32(expires));
-            metrics::gauge!("rivven_certificate_expires_timestamp_seconds").set(expires);
+            // A `u32` converts to `f64` without loss, and lasts until the year 2106.
+            let gauge_value = f64::from(saturating_u32(expiry_unix_secs));
+            metrics::gauge!("rivven_certificate_expires_timestamp_seconds").set(gauge_value);
         }
     }
 
@@ -320,7 +322,8 @@ impl ReloadableEndpoint {
             core::mem::replace(&mut lock(&self.endpoint.tls_inputs).credentials, credentials.clone());
         self.endpoint.trust.set_authorities(&credentials.authorities);
         if previous_credentials.chain != credentials.chain {
-            self.endpoint.certificate_generation.set(self.endpoint.certificate_generation.get() + 1);
+            let generation = &self.endpoint.certificate_generation;
+            generation.set(generation.get() + 1);
         }
         self.tls_settings = tls_settings;
         self.expiry_unix_secs = credentials.expires();
@@ -344,7 +347,7 @@ pub(in crate::quic) fn open(
     open_with_timeouts(environment, credentials, role, Timeouts::DEFAULT)
 }
 
-/// Works as [`open`], with other timeouts.
+/// Works as [`open`], with these timeouts instead of the default ones.
 pub(in crate::quic) fn open_with_timeouts(
     environment: &Environment,
     credentials: &Credentials,
@@ -359,7 +362,8 @@ pub(in crate::quic) fn open_with_timeouts(
         timeouts,
         renewal_count: 0,
     };
-    let mut config = endpoint_config(credentials.key.secret_der(), environment.entropy);
+    let reset_secret = credentials.key.secret_der();
+    let mut config = endpoint_config(reset_secret, environment.entropy);
     if !matches!(role, EndpointRole::Gossip { .. }) {
         config.max_udp_payload_size(UDP_PAYLOAD_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
@@ -413,8 +417,9 @@ pub enum EndpointError {
     Socket(#[from] io::Error),
 }
 
-/// Checks that peers with the same authorities would accept this certificate in every use: when they are dialled, and
-/// when they dial a node. It fails, for example, if only the authority's file was replaced.
+/// Checks that peers with the same CAs would accept this certificate from a TLS client and, for a node, from a TLS server.
+///
+/// It fails, for example, if the CA's file was replaced and the certificate was not.
 fn verify_credentials(
     crypto: &Arc<CryptoProvider>,
     wall_clock: &dyn TimeProvider,
@@ -422,6 +427,7 @@ fn verify_credentials(
 ) -> Result<(), CredentialsError> {
     let root_store = root_store(credentials)?;
     let chain = credentials.chain.clone();
+    // This fails if the private key does not belong to the certificate.
     CertifiedKey::from_der(chain, credentials.key.clone_key(), crypto).map_err(tls_error)?;
     let verifier_error =
         |error: rustls::server::VerifierBuilderError| CredentialsError::Tls(error.to_string());
@@ -430,19 +436,19 @@ fn verify_credentials(
         .ok_or_else(|| CredentialsError::Tls("the system has no time".to_owned()))?;
     let end_entity = &credentials.chain[0];
     let intermediates = &credentials.chain[1..];
-    // Every holder dials, and so presents the certificate as a TLS client. Only a node is also a server.
+    // Every endpoint dials, and so presents its certificate as a TLS client. Only a node is also a server.
     verify_client_chain(crypto, &credentials.authorities, &credentials.chain, now)
         .map_err(CredentialsError::Tls)?;
     let identity = credentials.identity();
     if matches!(identity.caller, Caller::Node(_)) {
         let server_verifier = WebPkiServerVerifier::builder_with_provider(root_store, Arc::clone(crypto));
         let server_verifier = server_verifier.build().map_err(verifier_error)?;
-        for name in identity.names() {
-            let name =
-                ServerName::try_from(name).map_err(|error| CredentialsError::Tls(error.to_string()))?;
-            let ocsp_response = &[];
+        for dns_name in identity.names() {
+            let server_name =
+                ServerName::try_from(dns_name).map_err(|error| CredentialsError::Tls(error.to_string()))?;
+            let no_ocsp_response = &[];
             server_verifier
-                .verify_server_cert(end_entity, intermediates, &name, ocsp_response, now)
+                .verify_server_cert(end_entity, intermediates, &server_name, no_ocsp_response, now)
                 .map_err(tls_error)?;
         }
     }
@@ -459,18 +465,19 @@ impl Credentials {
         verify_credentials(&crypto_provider(), &DefaultTimeProvider, self)
     }
 
-    /// Makes new credentials trust exactly the CAs that `others` trust, and verifies that those accept the certificate.
+    /// Replaces the trusted CAs with those of `others`, and verifies that these CAs accept the certificate.
     ///
-    /// If an intermediate CA has issued it, that CA's certificate joins the chain. CAs above the trusted ones leave it.
+    /// If an intermediate CA has issued the certificate, that CA is added to the chain. CAs above the trusted ones are
+    /// removed from the chain.
     ///
     /// # Errors
     ///
     /// Fails like [`verify`](Self::verify).
     pub fn trusted_by(mut self, others: &Credentials) -> Result<Credentials, CredentialsError> {
-        let issuers = core::mem::replace(&mut self.authorities, others.authorities.clone());
-        for issuer in issuers {
-            if !others.authorities.contains(&issuer) && !self.chain.contains(&issuer) {
-                self.chain.push(issuer);
+        let previous_authorities = core::mem::replace(&mut self.authorities, others.authorities.clone());
+        for authority in previous_authorities {
+            if !others.authorities.contains(&authority) && !self.chain.contains(&authority) {
+                self.chain.push(authority);
             }
         }
         self.trim_chain();
@@ -538,8 +545,9 @@ fn client_config(
         QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = quinn::ClientConfig::new(Arc::new(quic_tls));
     config.transport_config(Arc::new(transport_config(role, *timeouts)));
-    let connection_ids = Mutex::new(SeededConnectionIds(entropy.stream("quic initial ids", *renewal_count)));
-    config.initial_dst_cid_provider(Arc::new(move || lock(&connection_ids).generate_cid()));
+    let cid_generator =
+        Mutex::new(SeededCidGenerator { rng: entropy.stream("quic initial ids", *renewal_count) });
+    config.initial_dst_cid_provider(Arc::new(move || lock(&cid_generator).generate_cid()));
     Ok(config)
 }
 
@@ -562,20 +570,21 @@ fn transport_config(role: &EndpointRole, timeouts: Timeouts) -> quinn::Transport
         .send_window(u64::from(CONNECTION_WINDOW_BYTES))
         .max_concurrent_uni_streams(VarInt::from_u32(LANE_COUNT))
         .max_concurrent_bidi_streams(VarInt::from_u32(REQUEST_STREAMS_MAX))
+        // `None` disables datagrams, which only gossip uses.
         .datagram_receive_buffer_size(None);
     if matches!(role, EndpointRole::Gossip { .. }) {
+        let gossip_idle_timeout =
+            quinn::IdleTimeout::try_from(GOSSIP_IDLE_TIMEOUT).expect("half a minute fits");
         config
-            .max_idle_timeout(Some(
-                quinn::IdleTimeout::try_from(GOSSIP_IDLE_TIMEOUT).expect("half a minute fits"),
-            ))
+            .max_idle_timeout(Some(gossip_idle_timeout))
             .keep_alive_interval(None)
             .mtu_discovery_config(Some(quinn::MtuDiscoveryConfig::default()))
             .datagram_receive_buffer_size(Some(DATAGRAM_RECEIVE_BYTES))
             .datagram_send_buffer_size(DATAGRAM_SEND_BYTES)
             .max_concurrent_bidi_streams(VarInt::from_u32(GOSSIP_STREAMS_MAX))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
-            .stream_receive_window(VarInt::from_u32(GOSSIP_WINDOW_BYTES))
-            .receive_window(VarInt::from_u32(GOSSIP_WINDOW_BYTES * 2));
+            .stream_receive_window(VarInt::from_u32(GOSSIP_STREAM_WINDOW_BYTES))
+            .receive_window(VarInt::from_u32(GOSSIP_CONNECTION_WINDOW_BYTES));
     }
     config
 }
@@ -625,19 +634,21 @@ fn tls_error(error: rustls::Error) -> CredentialsError {
 
 /// Returns the configuration of an endpoint that takes all its randomness from `entropy`.
 fn endpoint_config(reset_secret: &[u8], entropy: Seed) -> quinn::EndpointConfig {
-    let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey::of(reset_secret)));
-    let connection_ids = entropy.stream("quic connection ids", 0);
+    let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey::derive(reset_secret)));
+    let cid_rng = entropy.stream("quic connection ids", 0);
     config.rng_seed(Some(derive_secrets(entropy).rng_seed)).grease_quic_bit(false);
-    config.cid_generator(move || Box::new(SeededConnectionIds(connection_ids.clone())));
+    config.cid_generator(move || Box::new(SeededCidGenerator { rng: cid_rng.clone() }));
     config
 }
 
 /// Generates connection IDs of fixed length from a seeded random stream.
-struct SeededConnectionIds(Stream);
+struct SeededCidGenerator {
+    rng: rng::Stream,
+}
 
-impl ConnectionIdGenerator for SeededConnectionIds {
+impl ConnectionIdGenerator for SeededCidGenerator {
     fn generate_cid(&mut self) -> ConnectionId {
-        ConnectionId::new(&self.0.draw().to_le_bytes())
+        ConnectionId::new(&self.rng.draw().to_le_bytes())
     }
 
     fn cid_len(&self) -> usize {
