@@ -43,7 +43,7 @@ impl Checkers {
         }
         // A call cannot rely on a removed node, or on the replicas there.
         self.service.faulty_nodes.extend(removed_nodes);
-        self.service.on_placement(self.replayed_log.metadata(), self.now);
+        self.service.update_topics(self.replayed_log.metadata(), self.now);
         if let Some(exemption) = self.service.exemption(&report.needs, began_at) {
             self.exempt(exemption);
             return;
@@ -77,7 +77,7 @@ impl Checkers {
         let needs_topic = !matches!(report.needs, Needs::Quorum | Needs::Node(_));
         let has_lost_session =
             self.service.ownerless_session_refused_at.is_some_and(|refused_at| began_at <= refused_at);
-        if self.service.was_suspended(began_at) {
+        if self.service.was_suspended_since(began_at) {
             Some(Exemption::AccessSuspended)
         } else if needs_topic && self.service.was_denied_by_slow_node(began_at) {
             Some(Exemption::OutdatedPolicy)

@@ -73,7 +73,7 @@ impl Checkers {
             return Err(format!("node {node} has not got its place among the members"));
         }
         for node in running_nodes {
-            if let Some(index) = self.applied_commands.first_gap(*node) {
+            if let Some(index) = self.applied_commands.first_unapplied_index(*node) {
                 return Err(format!("node {node} has not executed what others have, from {index} on"));
             }
         }
@@ -120,7 +120,7 @@ impl Checkers {
             return None;
         }
         let metadata = newest_metadata(&self.replayed_log, &self.metadata)?;
-        self.records.unsettled(metadata, running_nodes)
+        self.records.describe_unsettled(metadata, running_nodes)
     }
 
     /// Returns a number that changes while a reassignment copies records.
@@ -199,7 +199,7 @@ impl Checkers {
         let must_join = |node: &u64| {
             !is_member(*node)
                 || self.wiped_nodes.contains(node)
-                || self.applied_commands.has_executed_nothing(*node)
+                || self.applied_commands.has_applied_nothing(*node)
         };
         let joiners = (shape.initial_members() + 1..=shape.nodes).filter(must_join);
         let stranded: Vec<u64> = joiners.filter(knows_only_lost_peers).collect();

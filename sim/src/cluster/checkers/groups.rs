@@ -242,7 +242,7 @@ impl Groups {
                 "the group has not processed the record at {missing_offset} of {id}, which has lost others"
             ));
         }
-        let readable_offsets = records.readable(metadata, running_nodes, id)?;
+        let readable_offsets = records.readable_offsets(metadata, running_nodes, id)?;
         if self.begins_at_end && self.may_have_lost_commits {
             // Without its committed positions, the group may have skipped to the end again.
             return None;

@@ -10,7 +10,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use rivven_cluster::client::{RECIPE_PREFIX, Rule as Turn};
+use rivven_cluster::client::{RECIPE_PREFIX, Rule as GrantRule};
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Entry, Operation, Range, Transaction};
@@ -24,7 +24,7 @@ pub struct Tenure {
     /// Key prefix of the queue.
     pub queue: Bytes,
     /// The condition under which it could proceed: as an exclusive lock, a shared lock, a semaphore, and so on.
-    pub turn: Turn,
+    pub turn: GrantRule,
     /// Fencing token: the index at which its key was created.
     pub token: LogIndex,
     /// Log index by which it had proceeded: that of the state which let it proceed, or a higher one that the log had reached.
@@ -53,7 +53,7 @@ struct Departure {
 struct QueueEntry<'a> {
     key: &'a Bytes,
     /// Index at which it was deleted; `None` if it still exists.
-    deleted_at: Option<LogIndex>,
+    deletion_index: Option<LogIndex>,
 }
 
 /// End of the key of a participant that wants a shared lock.
@@ -62,26 +62,27 @@ const SHARED_KEY_SUFFIX: &[u8] = b"shared";
 /// Returns the entries of all queues, by their fencing tokens.
 fn queue_entries(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
     let mut entries = SortedMap::new();
-    for Change { at, key, before, after } in
+    for Change { at: index, key, before, after } in
         changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes()))
     {
         if let Some(entry) = after.as_ref().or(before.as_ref())
             && entry.session.is_some()
         {
-            entries.insert(entry.created, QueueEntry { key, deleted_at: after.is_none().then_some(*at) });
+            entries
+                .insert(entry.created, QueueEntry { key, deletion_index: after.is_none().then_some(*index) });
         }
     }
     entries
 }
 
 /// Checks whether a participant may proceed beside `other_count` others, of which `exclusive_count` are exclusive holders.
-fn admits(turn: Turn, other_count: usize, exclusive_count: usize) -> bool {
-    match turn {
-        Turn::First => other_count == 0,
-        Turn::Shared => exclusive_count == 0,
-        Turn::Permits(permits) => other_count < permits,
+fn admits(grant_rule: GrantRule, other_count: usize, exclusive_count: usize) -> bool {
+    match grant_rule {
+        GrantRule::First => other_count == 0,
+        GrantRule::Shared => exclusive_count == 0,
+        GrantRule::Permits(permits) => other_count < permits,
         // The enum is not exhaustive. Barriers are checked in `check_log_order`.
-        Turn::Participants(_) | Turn::Always | _ => true,
+        GrantRule::Participants(_) | GrantRule::Always | _ => true,
     }
 }
 
@@ -90,16 +91,16 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
     let queue = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue));
     let queue_at = |index: LogIndex| {
         queue().filter(move |(token, entry)| {
-            **token <= index && entry.deleted_at.is_none_or(|deleted_at| index < deleted_at)
+            **token <= index && entry.deletion_index.is_none_or(|deletion_index| index < deletion_index)
         })
     };
     // It may have proceeded only while its own entry was there.
     let own_entry = entries.get(&tenure.token);
-    let proceeded_at_latest = match own_entry.and_then(|entry| entry.deleted_at) {
-        Some(deleted_at) => LogIndex::new(deleted_at.value() - 1).min(tenure.since),
+    let grant_index_max = match own_entry.and_then(|entry| entry.deletion_index) {
+        Some(deletion_index) => LogIndex::new(deletion_index.value() - 1).min(tenure.since),
         None => tenure.since,
     };
-    let entries_ahead = || queue_at(proceeded_at_latest).filter(|(token, _)| **token < tenure.token);
+    let entries_ahead = || queue_at(grant_index_max).filter(|(token, _)| **token < tenure.token);
     let exclusive_count =
         entries_ahead().filter(|(_, entry)| !entry.key.ends_with(SHARED_KEY_SUFFIX)).count();
     if own_entry.is_none() || !admits(tenure.turn, entries_ahead().count(), exclusive_count) {
@@ -109,7 +110,7 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
             format!("by the log, {tenure:?} began behind the entries {tokens_ahead:?}"),
         );
     }
-    if let Turn::Participants(required_count) = tenure.turn {
+    if let GrantRule::Participants(required_count) = tenure.turn {
         let mut arrival_indexes =
             queue().map(|(token, _)| *token).filter(|token| (tenure.token..=tenure.since).contains(token));
         let was_full = arrival_indexes.any(|index| queue_at(index).count() >= required_count);
@@ -127,9 +128,9 @@ impl MutualExclusion {
     }
 
     /// Reads a transaction. One that scans and then deletes a range is how a participant leaves its queue.
-    pub fn on_transaction(&mut self, at: LogIndex, transaction: &Transaction) {
+    pub fn on_transaction(&mut self, index: LogIndex, transaction: &Transaction) {
         if let [Operation::Scan(_), Operation::Delete(range)] = &transaction.then[..] {
-            self.departures.push(Departure { keys: range.clone(), index: at });
+            self.departures.push(Departure { keys: range.clone(), index });
         }
     }
 
@@ -141,8 +142,8 @@ impl MutualExclusion {
     ) -> usize {
         let entries = queue_entries(changes);
         let deletion_indexes =
-            self.tenures.iter().filter_map(|tenure| entries.get(&tenure.token)?.deleted_at);
-        deletion_indexes.filter(|at| session_end_indexes.contains(at)).count()
+            self.tenures.iter().filter_map(|tenure| entries.get(&tenure.token)?.deletion_index);
+        deletion_indexes.filter(|index| session_end_indexes.contains(index)).count()
     }
 
     /// Checks all holders against the changes of the log, which was read up to `last_read_index`.
@@ -164,10 +165,10 @@ impl MutualExclusion {
         }
         for tenure in self.tenures.iter().filter(|tenure| tenure.since <= last_read_index) {
             check_log_order(tenure, &entries)?;
-            if let Err(overlap) = self.check_real_time(tenure)
+            if let Err(overlap_violation) = self.check_real_time(tenure)
                 && !try_excuse(Duration::from_nanos(tenure.from))
             {
-                return Err(overlap);
+                return Err(overlap_violation);
             }
         }
         Ok(())
@@ -186,9 +187,9 @@ impl MutualExclusion {
                 && (other.from..other.until).contains(&tenure.from)
         };
         let overlapping: Vec<&Tenure> = self.tenures.iter().filter(overlaps).collect();
-        let exclusive_count = overlapping.iter().filter(|other| other.turn != Turn::Shared).count();
-        let has_never_relied = tenure.from == tenure.until;
-        if has_never_relied || admits(tenure.turn, overlapping.len(), exclusive_count) {
+        let exclusive_count = overlapping.iter().filter(|other| other.turn != GrantRule::Shared).count();
+        let is_empty_tenure = tenure.from == tenure.until;
+        if is_empty_tenure || admits(tenure.turn, overlapping.len(), exclusive_count) {
             return Ok(());
         }
         broken(
@@ -224,19 +225,23 @@ mod tests {
     }
 
     /// Checks a participant with token 6, behind one that held its place from nanosecond 10 to 20 and lost it at index 8.
-    fn passes(first: Turn, (turn, since, from): (Turn, u64, u64), are_clocks_even: bool) -> bool {
+    fn passes(
+        first: GrantRule,
+        (grant_rule, since, from): (GrantRule, u64, u64),
+        are_clocks_even: bool,
+    ) -> bool {
         let mut checker = MutualExclusion::default();
-        for (turn, token, since, from) in [(turn, 6, since, from), (first, 4, 5, 10)] {
+        for (grant_rule, token, since, from) in [(grant_rule, 6, since, from), (first, 4, 5, 10)] {
             checker.record_tenure(Tenure {
                 queue: "rivven/q/".into(),
-                turn,
+                turn: grant_rule,
                 token: index(token),
                 since: index(since),
                 from,
                 until: from + 10,
             });
         }
-        let mode = if first == Turn::Shared { "shared" } else { "alone" };
+        let mode = if first == GrantRule::Shared { "shared" } else { "alone" };
         let changes = [change(4, mode, None), change(6, "shared", None), change(4, mode, Some(8))];
         assert_eq!(checker.count_handovers(&changes, &BTreeSet::from([index(8)])), 1);
         checker.check(&changes, index(9), &mut |_| !are_clocks_even).is_ok()
@@ -244,26 +249,29 @@ mod tests {
 
     #[test]
     fn overlapping_holders_of_a_lock_are_a_violation() {
-        assert!(passes(Turn::First, (Turn::First, 8, 20), true));
-        assert!(!passes(Turn::First, (Turn::First, 7, 20), true), "the first one still had the lock");
+        assert!(passes(GrantRule::First, (GrantRule::First, 8, 20), true));
         assert!(
-            !passes(Turn::First, (Turn::First, 8, 19), true),
+            !passes(GrantRule::First, (GrantRule::First, 7, 20), true),
+            "the first one still had the lock"
+        );
+        assert!(
+            !passes(GrantRule::First, (GrantRule::First, 8, 19), true),
             "the first one did not know that it had lost the lock"
         );
         assert!(
-            passes(Turn::First, (Turn::First, 8, 19), false),
+            passes(GrantRule::First, (GrantRule::First, 8, 19), false),
             "no lease can prevent that if clocks differ"
         );
     }
 
     #[test]
     fn each_rule_admits_only_what_its_recipe_promises() {
-        assert!(passes(Turn::Shared, (Turn::Shared, 7, 15), true));
-        assert!(!passes(Turn::First, (Turn::Shared, 7, 20), true));
-        assert!(passes(Turn::Always, (Turn::Permits(2), 7, 15), true));
-        assert!(!passes(Turn::Always, (Turn::Permits(1), 7, 20), true));
-        assert!(passes(Turn::Always, (Turn::Participants(2), 9, 30), true));
-        assert!(!passes(Turn::Always, (Turn::Participants(3), 9, 30), true));
+        assert!(passes(GrantRule::Shared, (GrantRule::Shared, 7, 15), true));
+        assert!(!passes(GrantRule::First, (GrantRule::Shared, 7, 20), true));
+        assert!(passes(GrantRule::Always, (GrantRule::Permits(2), 7, 15), true));
+        assert!(!passes(GrantRule::Always, (GrantRule::Permits(1), 7, 20), true));
+        assert!(passes(GrantRule::Always, (GrantRule::Participants(2), 9, 30), true));
+        assert!(!passes(GrantRule::Always, (GrantRule::Participants(3), 9, 30), true));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::cluster::observe::questions::answers;
 #[derive(Default)]
 pub struct OneCluster {
     /// Initial members of the first cluster.
-    initial_voters: Option<VoterSet>,
+    first_cluster_voters: Option<VoterSet>,
     /// Nodes whose bootstrap is durable.
     bootstrapped: BTreeSet<u64>,
     /// Nodes that are still writing their bootstrap. If that write is lost, the node bootstraps the same cluster again.
@@ -37,7 +37,7 @@ impl OneCluster {
     /// Records a batch that `node` writes. It may bootstrap a cluster.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         let Some(FormationState::Formed(initial_voters)) = &batch.standing else { return };
-        let first_cluster_voters = self.initial_voters.get_or_insert_with(|| initial_voters.clone());
+        let first_cluster_voters = self.first_cluster_voters.get_or_insert_with(|| initial_voters.clone());
         let is_sole_voter = initial_voters.voters().len() == 1;
         let bootstraps_again = is_sole_voter && self.bootstrapped.contains(&node);
         if first_cluster_voters != initial_voters || bootstraps_again {
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
     use rivven_cluster::id::{LogIndex, NodeId};
 
-    fn founds(initial_voters: &[u64]) -> WriteBatch {
+    fn bootstrap_batch(initial_voters: &[u64]) -> WriteBatch {
         let initial_voters = initial_voters.iter().copied().filter_map(NodeId::new).collect();
         let standing = VoterSet::new(initial_voters).map(FormationState::Formed);
         WriteBatch { standing, ..WriteBatch::default() }
@@ -112,12 +112,12 @@ mod tests {
     #[test]
     fn two_clusters_that_acknowledge_writes_are_a_violation() {
         let mut checker = OneCluster::default();
-        checker.on_write(1, &founds(&[1]));
-        checker.on_write(1, &founds(&[1]));
+        checker.on_write(1, &bootstrap_batch(&[1]));
+        checker.on_write(1, &bootstrap_batch(&[1]));
         assert!(!checker.is_foreign(1), "the first time its disk had not done it");
         checker.on_written(1);
         assert_eq!(checker.on_reply(1, &opened(), Duration::ZERO), Ok(()));
-        checker.on_write(1, &founds(&[1]));
+        checker.on_write(1, &bootstrap_batch(&[1]));
         assert!(checker.is_foreign(1), "it has founded twice");
         assert_eq!(checker.on_reply(1, &opened(), Duration::ZERO), Ok(()), "the first one is silent");
         assert!(checker.on_reply(2, &opened(), Duration::ZERO).is_err());
@@ -127,10 +127,10 @@ mod tests {
     fn founding_nodes_that_bootstrap_in_sequence_form_one_cluster() {
         let mut checker = OneCluster::default();
         for node in [1, 2, 2] {
-            checker.on_write(node, &founds(&[1, 2]));
+            checker.on_write(node, &bootstrap_batch(&[1, 2]));
             assert!(!checker.is_foreign(node));
         }
-        checker.on_write(3, &founds(&[3]));
+        checker.on_write(3, &bootstrap_batch(&[3]));
         assert!(checker.is_foreign(3));
     }
 }

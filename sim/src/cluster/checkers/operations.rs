@@ -10,26 +10,26 @@ use super::{Checkers, Exemption, Rule};
 
 impl Checkers {
     /// Checks the health that `node` reports.
-    pub fn check_readiness<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) {
-        let Some(id) = NodeId::new(node) else { return };
-        let Some(members) = machine.membership() else { return };
-        let Some(indexes) = machine.indexes() else { return };
+    pub fn check_readiness<S: StateMachine>(&mut self, node: u64, process: &Node<S>) {
+        let Some(node_id) = NodeId::new(node) else { return };
+        let Some(members) = process.membership() else { return };
+        let Some(indexes) = process.indexes() else { return };
         if self.one_cluster.is_foreign(node) {
             return;
         }
-        if machine.health().ready.is_err() {
+        if process.health().ready.is_err() {
             return;
         }
-        let log_verdict = self.readiness.check_log(id, indexes.applied, self.now);
+        let catch_up_verdict = self.readiness.check_caught_up(node_id, indexes.applied, self.now);
         self.record_unless_excused(
-            self.readiness.trusts_deposed_leader(id, self.now),
+            self.readiness.trusts_deposed_leader(node_id, self.now),
             Exemption::DeposedLeader,
-            log_verdict,
+            catch_up_verdict,
         );
-        let predecessors = self.procedures.predecessors(id);
+        let predecessors = self.procedures.predecessors(node_id);
         self.record_check(
             Rule::Readiness,
-            Readiness::check_role_and_replicas(id, members, machine.metadata(), predecessors),
+            Readiness::check_role_and_replicas(node_id, members, process.metadata(), predecessors),
         );
     }
 
@@ -46,10 +46,10 @@ impl Checkers {
         self.service.on_operator_stop(Some(node), self.replayed_log.metadata(), self.now);
     }
 
-    /// Records that an operator deletes the volume of a node. With `is_planned`, all nodes have just been ready.
-    pub fn on_operator_wipe(&mut self, node: u64, is_planned: bool) {
-        if is_planned && let Some(id) = NodeId::new(node) {
-            self.procedures.on_disk_wiped(id, self.now);
+    /// Records that an operator deletes the volume of a node. With `were_all_nodes_ready`, all nodes have just been ready.
+    pub fn on_operator_wipe(&mut self, node: u64, were_all_nodes_ready: bool) {
+        if were_all_nodes_ready && let Some(node_id) = NodeId::new(node) {
+            self.procedures.on_ready_node_wiped(node_id, self.now);
             self.records.forget_disk_losses();
         }
         self.on_disk_wiped(node);

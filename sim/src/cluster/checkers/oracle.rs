@@ -34,27 +34,33 @@ impl LatestCall {
 }
 
 /// Compares the history of the clients with the log.
-pub(super) fn check<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
+pub(super) fn check<A: Application>(
+    app: &A,
+    history: &History,
+    applied_commands: &StateMachineSafety,
+) -> Verdict {
     let latest_release = app.releases();
-    let mut machine = app.machine_of(latest_release);
+    let mut state_machine = app.machine_of(latest_release);
     // The version of the state machine's rules, which starts at 1.
     let mut version = 1;
     let mut executed_tickets = BTreeSet::new();
     let mut queries = answered_queries(history);
     // A query is not checked if a forced recovery has lost the state that it read.
-    queries.retain(|index, _| !commands.may_be_lost(*index));
-    for (_, queries) in queries.iter_mut().filter(|(index, _)| is_missing_in_database(commands, **index)) {
+    queries.retain(|index, _| !applied_commands.may_be_lost(*index));
+    for (_, queries) in
+        queries.iter_mut().filter(|(index, _)| is_missing_in_database(applied_commands, **index))
+    {
         queries.retain(|query| !reads_database(app, query));
     }
     // Precedes every real call.
     let mut latest_call = LatestCall { called_ns: 0, ticket: Ticket { client: 0, operation: 0 } };
     for Executed { index, command: ticketed_command, version: entry_version, .. } in
-        replay_order(app, commands)
+        replay_order(app, applied_commands)
     {
         let index = *index;
         // The queries at lower indexes have seen the state before this command.
         let later_queries = queries.split_off(&index);
-        check_queries(&machine, &queries, &mut latest_call)?;
+        check_queries(&state_machine, &queries, &mut latest_call)?;
         queries = later_queries;
         if is_modelled_transaction(ticketed_command) {
             // The coordination workload has keys and rules of its own.
@@ -65,11 +71,11 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
         if version != *entry_version {
             version = *entry_version;
             // Tells the state machine that its version was raised.
-            machine.raised(&context);
+            state_machine.raised(&context);
         }
         if has_key_value_store(app) && Ticket::unwrap(ticketed_command).is_none() {
             // A command of another workload has no ticket and is not in `history`, but may change what the clients see.
-            machine.apply_in(&context, ticketed_command);
+            state_machine.apply_in(&context, ticketed_command);
             continue;
         }
         let unexplained_entry = || {
@@ -85,37 +91,39 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
         if !was_sent || !is_first_execution {
             return unexplained_entry();
         }
-        let expected_answer = machine.apply_in(&context, command);
-        if !is_answer_to_lost_execution(operation, index, commands) {
+        let expected_answer = state_machine.apply_in(&context, command);
+        if !is_answer_to_lost_execution(operation, index, applied_commands) {
             check_answer(index, operation, &expected_answer, latest_call)?;
         }
         latest_call = latest_call.max(LatestCall::of(operation));
     }
-    check_queries(&machine, &queries, &mut latest_call)
+    check_queries(&state_machine, &queries, &mut latest_call)
 }
 
 /// Returns the commands that have led to the final state. That is the log, unless the cluster has continued with the
 /// database of a survivor that was ahead of its log or behind it.
 fn replay_order<'a>(
     app: &'a impl Application,
-    commands: &'a StateMachineSafety,
+    applied_commands: &'a StateMachineSafety,
 ) -> impl Iterator<Item = &'a Executed> {
-    let (log_continues_at, ahead_of_log) = match &commands.adopted_rows {
-        Some(rows) => (rows.log_continues_at, &rows.ahead_of_log[..]),
+    let (log_continues_at, ahead_of_log) = match &applied_commands.adopted_database {
+        Some(database) => (database.log_continues_at, &database.ahead_of_log[..]),
         None => (LogIndex::default(), &[][..]),
     };
-    let before_recovery = commands.in_order().filter(move |executed| {
-        let is_lost = || is_missing_in_database(commands, executed.index) && writes_database(app, executed);
+    let before_recovery = applied_commands.in_log_order().filter(move |executed| {
+        let is_lost =
+            || is_missing_in_database(applied_commands, executed.index) && writes_database(app, executed);
         executed.index < log_continues_at && !is_lost()
     });
     let only_in_database = ahead_of_log.iter().filter(move |executed| writes_database(app, executed));
-    let after_recovery = commands.in_order().filter(move |executed| executed.index >= log_continues_at);
+    let after_recovery =
+        applied_commands.in_log_order().filter(move |executed| executed.index >= log_continues_at);
     before_recovery.chain(only_in_database).chain(after_recovery)
 }
 
 /// Checks whether the cluster has continued with a database that lacks the command at this index.
-fn is_missing_in_database(commands: &StateMachineSafety, index: LogIndex) -> bool {
-    commands.adopted_rows.as_ref().is_some_and(|rows| rows.lacks(index))
+fn is_missing_in_database(applied_commands: &StateMachineSafety, index: LogIndex) -> bool {
+    applied_commands.adopted_database.as_ref().is_some_and(|database| database.lacks(index))
 }
 
 /// Checks whether a query is for the application's own state machine, and not for the key-value store beside it.
@@ -140,10 +148,10 @@ fn writes_database(app: &impl Application, executed: &Executed) -> bool {
 fn is_answer_to_lost_execution(
     operation: &Operation,
     index: LogIndex,
-    commands: &StateMachineSafety,
+    applied_commands: &StateMachineSafety,
 ) -> bool {
     let Outcome::Done { index: answered_index, .. } = &operation.outcome else { return false };
-    *answered_index != index && commands.may_be_lost(*answered_index)
+    *answered_index != index && applied_commands.may_be_lost(*answered_index)
 }
 
 /// Returns the answered queries, by the index at which each one was answered.
@@ -161,14 +169,19 @@ fn answered_queries(history: &History) -> SortedMap<LogIndex, Vec<&Operation>> {
 
 /// Checks queries against the present state of the state machine. Queries at the same index commute.
 fn check_queries<M: StateMachine>(
-    machine: &M,
+    state_machine: &M,
     queries: &SortedMap<LogIndex, Vec<&Operation>>,
     latest_call: &mut LatestCall,
 ) -> Verdict {
     for (index, queries) in queries {
         let latest_before_index = *latest_call;
         for operation in queries {
-            check_answer(*index, operation, &machine.query(operation.call.bytes()), latest_before_index)?;
+            check_answer(
+                *index,
+                operation,
+                &state_machine.query(operation.call.bytes()),
+                latest_before_index,
+            )?;
             *latest_call = (*latest_call).max(LatestCall::of(operation));
         }
     }
@@ -190,7 +203,7 @@ fn check_answer(
         );
         return broken(Rule::Oracle, description);
     }
-    if operation.returned_ns.is_some_and(|returned| returned < latest_call.called_ns) {
+    if operation.returned_ns.is_some_and(|returned_ns| returned_ns < latest_call.called_ns) {
         let description = format!(
             "{ticket:?} at index {index} was answered before {:?} was called, which stands before it",
             latest_call.ticket
@@ -222,7 +235,7 @@ mod tests {
     /// Checks a write and a read that were applied at the given indexes. The read returns the value that a read after
     /// the write finds.
     fn check(write_at: u64, write: (u64, u64), read_at: u64, read: (u64, u64)) -> Verdict {
-        let mut commands = StateMachineSafety::default();
+        let mut applied_commands = StateMachineSafety::default();
         let mut history = History::default();
         let mut map = KeyValue::default();
         map.apply(LogIndex::new(2), &put());
@@ -232,11 +245,11 @@ mod tests {
         executed.sort_by_key(|(index, ..)| *index);
         for (index, client, command, (called, returned), answer) in executed {
             let index = LogIndex::new(index);
-            commands.executes(1, index, ticket(client).wrap(&command), "").unwrap();
+            applied_commands.executes(1, index, ticket(client).wrap(&command), "").unwrap();
             history.call(ticket(client), Call::Command(command), called);
             history.end(ticket(client), returned, Outcome::Done { index, answer });
         }
-        super::check(&DefaultApp::new(&Shape::light(1)), &history, &commands)
+        super::check(&DefaultApp::new(&Shape::light(1)), &history, &applied_commands)
     }
 
     #[test]

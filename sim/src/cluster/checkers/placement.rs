@@ -12,30 +12,31 @@ pub(crate) fn misplacement(
     metadata: &Metadata,
     has_space: &dyn Fn(PartitionId, NodeId) -> bool,
 ) -> Option<String> {
-    metadata.all_partitions().find_map(|(id, record)| {
+    metadata.all_partitions().find_map(|(id, partition)| {
         let spec = &metadata.topic(id.topic)?.spec;
-        let is_settled = |node: &NodeId| record.in_sync.contains(node) && takes_replicas(metadata, *node);
-        if record.reassignment.is_some() || !record.replicas.iter().all(is_settled) {
+        let is_in_sync_and_staying =
+            |node: &NodeId| partition.in_sync.contains(node) && accepts_replicas(metadata, *node);
+        if partition.reassignment.is_some() || !partition.replicas.iter().all(is_in_sync_and_staying) {
             return None;
         }
         let candidates: Vec<NodeId> =
-            candidate_nodes(metadata, &record.replicas).filter(|node| has_space(id, *node)).collect();
-        let replica_count = record.replicas.len();
-        let factor = usize::from(spec.replicas);
+            candidate_nodes(metadata, &partition.replicas).filter(|node| has_space(id, *node)).collect();
+        let replica_count = partition.replicas.len();
+        let replication_factor = usize::from(spec.replicas);
         let can_grow =
             !candidates.is_empty() && replica_count + candidates.len() >= usize::from(spec.min_in_sync);
-        let description = if replica_count > factor {
+        let description = if replica_count > replication_factor {
             "has too many replicas"
-        } else if replica_count < factor && can_grow {
+        } else if replica_count < replication_factor && can_grow {
             "lacks a replica"
-        } else if replica_count == factor
-            && candidates.iter().any(|node| improves_spread(metadata, &record.replicas, *node))
+        } else if replica_count == replication_factor
+            && candidates.iter().any(|node| improves_spread(metadata, &partition.replicas, *node))
         {
             "could span more racks"
         } else {
             return None;
         };
-        Some(format!("partition {id} {description}, and nodes {candidates:?} have room: {record:?}"))
+        Some(format!("partition {id} {description}, and nodes {candidates:?} have room: {partition:?}"))
     })
 }
 
@@ -47,11 +48,13 @@ pub(super) fn could_span_more_racks(metadata: &Metadata, replicas: &[NodeId]) ->
 /// Returns the nodes that could take another replica of a partition with these replicas.
 fn candidate_nodes(metadata: &Metadata, replicas: &[NodeId]) -> impl Iterator<Item = NodeId> {
     let nodes = metadata.nodes().map(|(node, _)| node);
-    nodes.filter(|node| takes_replicas(metadata, *node) && !replicas.contains(node))
+    nodes.filter(|node| accepts_replicas(metadata, *node) && !replicas.contains(node))
 }
 
-fn takes_replicas(metadata: &Metadata, node: NodeId) -> bool {
-    metadata.node(node).is_some_and(|record| record.state == NodeState::Active && !record.is_draining)
+fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
+    metadata
+        .node(node)
+        .is_some_and(|registration| registration.state == NodeState::Active && !registration.is_draining)
 }
 
 /// Checks whether fewer pairs of replicas share a rack if `node` takes the place of one of them.

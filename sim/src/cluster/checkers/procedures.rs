@@ -26,15 +26,15 @@ pub struct Procedures {
     /// The nodes that each joining node replaces.
     predecessors: SortedMap<NodeId, Vec<NodeId>>,
     /// Time at which each replaced node was stopped while it was ready.
-    stopped_at: SortedMap<NodeId, Duration>,
+    wiped_at: SortedMap<NodeId, Duration>,
     /// Terms in which a leader that is being removed has chosen a successor that is being removed, too.
-    futile_transfers: BTreeSet<Term>,
+    futile_transfer_terms: BTreeSet<Term>,
 }
 
 impl Procedures {
     /// Records that a node is stopped for good while it is ready.
-    pub fn on_disk_wiped(&mut self, node: NodeId, now: Duration) {
-        self.stopped_at.insert(node, now);
+    pub fn on_ready_node_wiped(&mut self, node: NodeId, now: Duration) {
+        self.wiped_at.insert(node, now);
     }
 
     /// Records that a node has joined at the address of another one.
@@ -50,15 +50,15 @@ impl Procedures {
 
     /// Checks a leadership transfer between two nodes that are being removed. A leader may not know of the removal yet.
     pub fn check_futile_transfer(&mut self, term: Term) -> Verdict {
-        self.futile_transfers.insert(term);
-        if self.futile_transfers.len() < FUTILE_TRANSFERS_LIMIT {
+        self.futile_transfer_terms.insert(term);
+        if self.futile_transfer_terms.len() < FUTILE_TRANSFERS_LIMIT {
             return Ok(());
         }
         broken(
             Rule::Procedures,
             format!(
                 "the nodes to be removed hand over to each other in the terms {:?}",
-                self.futile_transfers
+                self.futile_transfer_terms
             ),
         )
     }
@@ -78,7 +78,7 @@ impl Procedures {
         }
         let required_silence =
             Duration::from_millis(to_u64(Knob::ReplacementMillis.or(REPLACEMENT_SILENCE_MILLIS)));
-        let mut demoted_nodes = self.stopped_at.extract_if(.., |node, _| !is_voter(node));
+        let mut demoted_nodes = self.wiped_at.extract_if(.., |node, _| !is_voter(node));
         match demoted_nodes.find(|(_, at)| now + LAST_CONTACT_AGE_MAX < *at + required_silence) {
             None => Ok(()),
             Some((node, at)) => broken(

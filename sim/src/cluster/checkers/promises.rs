@@ -14,7 +14,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Tolerance for the resolution of the clocks.
-const SLACK: Duration = Duration::from_millis(5);
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
 
 /// Remembers the last promise of each voter.
 #[derive(Default)]
@@ -26,8 +26,8 @@ pub struct Promises {
 struct Voter {
     promised_at: Option<Duration>,
     /// Context of the last read that the leader has asked it to confirm.
-    read_context: Bytes,
-    read_received_at: Duration,
+    last_read_context: Bytes,
+    last_read_received_at: Duration,
     /// Time of the first vote request of each term.
     vote_requested_at: SortedMap<Term, Duration>,
     /// Terms in which the candidate was chosen by a leadership transfer.
@@ -52,8 +52,8 @@ impl Promises {
             && !context.is_empty()
         {
             let voter = self.voters.entry(node).or_default();
-            voter.read_context = context.clone();
-            voter.read_received_at = now;
+            voter.last_read_context = context.clone();
+            voter.last_read_received_at = now;
         }
     }
 
@@ -68,19 +68,19 @@ impl Promises {
         let voter = self.voters.entry(node).or_default();
         if let Body::HeartbeatResponse { context, .. } = &message.body
             && !context.is_empty()
-            && *context == voter.read_context
+            && *context == voter.last_read_context
         {
-            voter.promised_at = Some(voter.read_received_at);
+            voter.promised_at = Some(voter.last_read_received_at);
         }
-        let (Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict)) = &message.body else {
+        let (Body::VoteResponse(response) | Body::PreVoteResponse(response)) = &message.body else {
             return Ok(());
         };
-        if !verdict.granted || voter.transfer_terms.contains(&message.term) {
+        if !response.granted || voter.transfer_terms.contains(&message.term) {
             return Ok(());
         }
         let Some(promised_at) = voter.promised_at else { return Ok(()) };
         let Some(requested_at) = voter.vote_requested_at.get(&message.term) else { return Ok(()) };
-        if promised_at < *requested_at && now + SLACK < promised_at + promise_duration {
+        if promised_at < *requested_at && now + CLOCK_TOLERANCE < promised_at + promise_duration {
             let description = format!(
                 "node {node} votes in term {} only {:?} after its promise",
                 message.term,

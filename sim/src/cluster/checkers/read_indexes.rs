@@ -13,21 +13,21 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct ReadIndexes {
     /// Commit index at the arrival of each read, by node and request.
-    reads: SortedMap<(u64, RequestId), LogIndex>,
+    commit_at_client_read: SortedMap<(u64, RequestId), LogIndex>,
     /// The same for the requests for a read index that followers send.
-    calls: SortedMap<CallId, LogIndex>,
+    commit_at_follower_request: SortedMap<CallId, LogIndex>,
 }
 
 impl ReadIndexes {
     /// Records that a process of `node` started. Its requests have new IDs.
     pub fn on_start(&mut self, node: u64) {
-        self.reads.retain(|(owner, _), _| *owner != node);
+        self.commit_at_client_read.retain(|(owner, _), _| *owner != node);
     }
 
     /// Records an input of `node`. `commit_index` is the highest commit index of any node.
     pub fn on_input(&mut self, node: u64, input: &Input, commit_index: LogIndex) {
         if let Input::Request { id, request: Request::Query { .. } | Request::Metadata, .. } = input {
-            self.reads.insert((node, *id), commit_index);
+            self.commit_at_client_read.insert((node, *id), commit_index);
         }
     }
 
@@ -36,14 +36,14 @@ impl ReadIndexes {
     pub fn on_output(&mut self, node: u64, output: &Output, commit_index: LogIndex) -> Verdict {
         let (commit_at_start, served_index, action) = match output {
             Output::Send { message: message @ Message::ReadIndex(call), .. } if !message.is_probe() => {
-                self.calls.entry(*call).or_insert(commit_index);
+                self.commit_at_follower_request.entry(*call).or_insert(commit_index);
                 return Ok(());
             }
             Output::Send { message: Message::ReadIndexAt { call, index }, .. } => {
-                (self.calls.get(call).copied(), *index, "grants the read index")
+                (self.commit_at_follower_request.get(call).copied(), *index, "grants the read index")
             }
             Output::Reply { id, reply: Reply::Answer { applied, .. } | Reply::Metadata { applied, .. } } => {
-                (self.reads.remove(&(node, *id)), Some(*applied), "answers a read at index")
+                (self.commit_at_client_read.remove(&(node, *id)), Some(*applied), "answers a read at index")
             }
             _ => return Ok(()),
         };

@@ -17,9 +17,9 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct ReadLeases {
     /// Time at which each node last heard from the leader of each term.
-    heard_at: SortedMap<(u64, Term), Duration>,
+    last_contact_at: SortedMap<(u64, Term), Duration>,
     /// Latest term in which each node has voted.
-    voted_term: SortedMap<u64, Term>,
+    last_vote_terms: SortedMap<u64, Term>,
     /// Terms whose leaders have asked a successor to campaign.
     transferred_terms: BTreeSet<Term>,
     /// Term and membership of each leader that held a lease at the end of its last step.
@@ -30,7 +30,7 @@ impl ReadLeases {
     /// Records a message that `node` receives.
     pub fn on_receive(&mut self, node: u64, message: &Message, now: Duration) {
         if matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. }) {
-            self.heard_at.insert((node, message.term), now);
+            self.last_contact_at.insert((node, message.term), now);
         }
     }
 
@@ -39,7 +39,7 @@ impl ReadLeases {
         if matches!(&message.body, Body::Vote(_))
             || matches!(&message.body, Body::VoteResponse(response) if response.granted)
         {
-            self.voted_term.insert(node, message.term);
+            self.last_vote_terms.insert(node, message.term);
         }
         if message.body == Body::TimeoutNow {
             self.transferred_terms.insert(message.term);
@@ -80,26 +80,30 @@ impl ReadLeases {
             }
         }
         // A node that has recently heard from its leader has promised not to vote for another one.
-        let is_bound_by_promise = |node: &NodeId| {
-            let has_heard = node.value() == leader
-                || self.heard_at.get(&(node.value(), term)).is_some_and(|heard_at| *heard_at >= heard_since);
-            has_heard && self.voted_term.get(&node.value()).is_none_or(|voted_term| *voted_term <= term)
+        let has_promised = |node: &NodeId| {
+            let has_recent_contact = node.value() == leader
+                || self
+                    .last_contact_at
+                    .get(&(node.value(), term))
+                    .is_some_and(|contact_at| *contact_at >= heard_since);
+            has_recent_contact
+                && self.last_vote_terms.get(&node.value()).is_none_or(|voted_term| *voted_term <= term)
         };
-        let bound_voters: BTreeSet<NodeId> = members.members().filter(is_bound_by_promise).collect();
-        if members.is_quorum(&bound_voters) {
+        let promising_nodes: BTreeSet<NodeId> = members.members().filter(has_promised).collect();
+        if members.is_quorum(&promising_nodes) {
             return Ok(());
         }
         broken(
             Rule::ReadLeases,
             format!(
-                "node {leader} holds a read lease in term {term}, to which only {bound_voters:?} are bound"
+                "node {leader} holds a read lease in term {term}, to which only {promising_nodes:?} are bound"
             ),
         )
     }
 }
 
 /// Checks the election of `node` against the nodes that have a lease at that moment, and the terms of these leases.
-pub fn check(node: u64, term: Term, leases: &[(u64, Term)]) -> Verdict {
+pub fn check_election(node: u64, term: Term, leases: &[(u64, Term)]) -> Verdict {
     match leases.iter().find(|(holder, lease_term)| *holder != node && *lease_term < term) {
         None => Ok(()),
         Some((holder, lease_term)) => {
@@ -119,7 +123,7 @@ mod tests {
     fn an_election_during_the_lease_of_another_leader_is_a_violation() {
         let check = |leases: &[(u64, u64)]| {
             let leases: Vec<_> = leases.iter().map(|(node, term)| (*node, Term::new(*term))).collect();
-            check(1, Term::new(5), &leases)
+            check_election(1, Term::new(5), &leases)
         };
         assert_eq!(check(&[]), Ok(()));
         assert_eq!(check(&[(1, 4)]), Ok(()), "it knows that its own lease has ended");

@@ -25,7 +25,7 @@ pub struct Readiness {
     /// Commit index of the cluster when the process of each node started.
     commit_at_start: SortedMap<u64, LogIndex>,
     /// Time at which each node last took a commit index from a deposed leader.
-    deposed_leader_at: SortedMap<u64, Duration>,
+    deposed_leader_contact_at: SortedMap<u64, Duration>,
 }
 
 impl Readiness {
@@ -44,16 +44,16 @@ impl Readiness {
 
     /// Records that `node` takes the commit index of a leader that has a successor. The node cannot know of the successor.
     pub fn record_deposed_leader(&mut self, node: u64, now: Duration) {
-        self.deposed_leader_at.insert(node, now);
+        self.deposed_leader_contact_at.insert(node, now);
     }
 
     /// Returns whether a deposed leader may have told a node that it has caught up.
     pub fn trusts_deposed_leader(&self, node: NodeId, now: Duration) -> bool {
-        self.deposed_leader_at.get(&node.value()).is_some_and(|at| now < *at + CATCH_UP_VALIDITY)
+        self.deposed_leader_contact_at.get(&node.value()).is_some_and(|at| now < *at + CATCH_UP_VALIDITY)
     }
 
     /// Checks that a node which reports that it is ready has caught up.
-    pub fn check_log(&self, node: NodeId, applied: LogIndex, now: Duration) -> Verdict {
+    pub fn check_caught_up(&self, node: NodeId, applied_index: LogIndex, now: Duration) -> Verdict {
         let commit_at_start = self.commit_at_start.get(&node.value()).copied().unwrap_or_default();
         let required_index = match self.commits.front() {
             Some((committed_at, index)) if *committed_at + CATCH_UP_VALIDITY <= now => {
@@ -61,13 +61,13 @@ impl Readiness {
             }
             Some(_) | None => commit_at_start,
         };
-        if applied >= required_index {
+        if applied_index >= required_index {
             return Ok(());
         }
         readiness_violation(
             node,
             &format!(
-                "it has applied only {applied}, and {required_index} was committed before its last check"
+                "it has applied only {applied_index}, and {required_index} was committed before its last check"
             ),
         )
     }
@@ -89,21 +89,20 @@ impl Readiness {
         let is_being_added = |record: &Partition| {
             record.reassignment.as_ref().is_some_and(|reassignment| !reassignment.original.contains(&node))
         };
-        if let Some(id) =
-            find_partition(metadata, node, |record| is_out_of_sync(record) && !is_being_added(record))
-        {
-            return violation(format!("it is not in sync for {id}"));
+        if let Some(partition_description) = describe_matching_partition(metadata, node, |record| {
+            is_out_of_sync(record) && !is_being_added(record)
+        }) {
+            return violation(format!("it is not in sync for {partition_description}"));
         }
         let non_draining_members =
             metadata.nodes().filter(|(other, record)| members.contains(*other) && !record.is_draining);
         let is_newest_member = non_draining_members.map(|(candidate, _)| candidate).max() == Some(node);
         if is_newest_member
-            && let Some(id) = members
-                .removed()
-                .iter()
-                .find_map(|former_member| find_partition(metadata, *former_member, is_out_of_sync))
+            && let Some(partition_description) = members.removed().iter().find_map(|former_member| {
+                describe_matching_partition(metadata, *former_member, is_out_of_sync)
+            })
         {
-            return violation(format!("a removed member still has a replica of {id}"));
+            return violation(format!("a removed member still has a replica of {partition_description}"));
         }
         Ok(())
     }
@@ -114,13 +113,15 @@ fn readiness_violation(node: NodeId, reason: &str) -> Verdict {
 }
 
 /// Finds a partition of a node, and describes it.
-fn find_partition(
+fn describe_matching_partition(
     metadata: &Metadata,
     node: NodeId,
     predicate: impl Fn(&Partition) -> bool,
 ) -> Option<String> {
     let mut partitions = metadata.partitions_of(node).filter_map(|id| Some((id, metadata.partition(id)?)));
-    partitions.find(|(_, record)| predicate(record)).map(|(id, record)| format!("{id}: {record:?}"))
+    partitions
+        .find(|(_, partition)| predicate(partition))
+        .map(|(id, partition)| format!("{id}: {partition:?}"))
 }
 
 #[cfg(test)]
@@ -137,7 +138,7 @@ mod tests {
         checker.on_start(2);
         checker.on_commit(LogIndex::new(9), Duration::from_secs(1));
         let passes = |applied, predecessors: &[NodeId], seconds| {
-            let log = checker.check_log(node, LogIndex::new(applied), Duration::from_secs(seconds));
+            let log = checker.check_caught_up(node, LogIndex::new(applied), Duration::from_secs(seconds));
             log.and(Readiness::check_role_and_replicas(node, &members, &metadata, predecessors)).is_ok()
         };
         assert_eq!(

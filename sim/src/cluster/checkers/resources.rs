@@ -66,32 +66,42 @@ pub(super) fn check_effort(node: u64, effort: u64) -> Verdict {
 /// Checks the bytes by which a journal exceeds its size. Beyond the default, a receiver of the state may retain at most what the node
 /// has sent (`sent_bytes`), plus the row after each chunk.
 pub(super) fn check_journal(node: u64, excess_bytes: u64, sent_bytes: u64) -> Verdict {
-    let limit = to_u64(Knob::ReaderBytes.or(READER_RETAINED_BYTES)) + 2 * sent_bytes;
-    if excess_bytes <= limit {
+    let limit_bytes = to_u64(Knob::ReaderBytes.or(READER_RETAINED_BYTES)) + 2 * sent_bytes;
+    if excess_bytes <= limit_bytes {
         return Ok(());
     }
     broken(
         Rule::Resources,
         format!(
-            "the journal of node {node} is {excess_bytes} bytes too long, but readers may retain only {limit}"
+            "the journal of node {node} is {excess_bytes} bytes too long, but readers may retain only {limit_bytes}"
         ),
     )
 }
 
 /// Checks a data directory against the bounds in the library's `storage/segments/reclamation.rs`.
 pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
-    let LogUsage { used, records, state, snapshot_bytes, segment, segments_per_snapshot } = usage;
-    let entry_bytes = snapshot_bytes.max(2 * state).next_multiple_of(segment);
+    let LogUsage {
+        used: directory_bytes,
+        records: record_bytes,
+        state: state_bytes,
+        snapshot_bytes,
+        segment: segment_bytes,
+        segments_per_snapshot,
+    } = usage;
+    let entry_bytes = snapshot_bytes.max(2 * state_bytes).next_multiple_of(segment_bytes);
     // Deleted records that are not reclaimed yet take as much as the retained ones, plus three segments.
-    let live_bytes = 2 * records + 3 * segment + entry_bytes;
+    let live_bytes = 2 * record_bytes + 3 * segment_bytes + entry_bytes;
     // The active and the preallocated segments.
     let extra_segments = (segments_per_snapshot + 5).max(9);
     // A simulated segment holds only a few writes, so up to half of it stays unused. The last term is for two snapshots.
-    let limit = 2 * live_bytes + extra_segments * segment + 2 * state;
-    if used <= limit {
+    let limit_bytes = 2 * live_bytes + extra_segments * segment_bytes + 2 * state_bytes;
+    if directory_bytes <= limit_bytes {
         return Ok(());
     }
-    broken(Rule::Resources, format!("the data directory of node {node} may have {limit} bytes: {usage:?}"))
+    broken(
+        Rule::Resources,
+        format!("the data directory of node {node} may have {limit_bytes} bytes: {usage:?}"),
+    )
 }
 
 /// Checks the size of a batch that `node` writes.

@@ -25,35 +25,35 @@ pub(super) struct RetentionHistory {
     known_versions: SortedMap<(u64, TopicId), u32>,
     /// Oldest version of each topic whose retention can explain a drop of each node: the entry of `known_versions` when the node
     /// wrote its last batch.
-    oldest_versions: SortedMap<(u64, TopicId), u32>,
+    versions_at_last_write: SortedMap<(u64, TopicId), u32>,
     /// Nodes that have written a batch since their last check.
-    nodes_with_new_batch: BTreeSet<u64>,
+    nodes_with_new_write: BTreeSet<u64>,
     /// Topics that have changed on each node since its last check.
-    unchecked_topics: BTreeSet<(u64, TopicId)>,
+    changed_topics: BTreeSet<(u64, TopicId)>,
 }
 
 impl RetentionHistory {
     /// Records that a process of `node` started. It knows whatever versions its disk holds.
     pub(super) fn on_start(&mut self, node: u64) {
         self.known_versions.retain(|(owner, _), _| *owner != node);
-        self.oldest_versions.retain(|(owner, _), _| *owner != node);
-        self.unchecked_topics.retain(|(owner, _)| *owner != node);
-        self.nodes_with_new_batch.remove(&node);
+        self.versions_at_last_write.retain(|(owner, _), _| *owner != node);
+        self.changed_topics.retain(|(owner, _)| *owner != node);
+        self.nodes_with_new_write.remove(&node);
     }
 
     /// Records that `node` writes a batch.
     pub(super) fn on_write(&mut self, node: u64) {
-        self.nodes_with_new_batch.insert(node);
+        self.nodes_with_new_write.insert(node);
     }
 
     /// Records that the metadata of a topic has changed on `node`.
     pub(super) fn on_topic_change(&mut self, node: u64, id: TopicId) {
-        self.unchecked_topics.insert((node, id));
+        self.changed_topics.insert((node, id));
     }
 
     /// Records the retentions that `node` knows, before its drops are checked.
     pub(super) fn record_changed_topics(&mut self, node: u64, metadata: &Metadata) {
-        for id in self.changed_topics(node) {
+        for id in self.changed_topics_of(node) {
             if let Some(topic) = metadata.topic(id) {
                 self.record_retention(id, topic.version, topic.spec.retention);
             }
@@ -68,41 +68,46 @@ impl RetentionHistory {
 
     /// Records the topic versions that `node` knows, after its drops were checked.
     pub(super) fn on_drained(&mut self, node: u64, metadata: &Metadata) {
-        let has_new_batch = self.nodes_with_new_batch.remove(&node);
-        if has_new_batch {
+        let has_new_write = self.nodes_with_new_write.remove(&node);
+        if has_new_write {
             let known_versions = self.known_versions.range(all_topic_keys(node));
-            self.oldest_versions.extend(known_versions.map(|(key, version)| (*key, *version)));
+            self.versions_at_last_write.extend(known_versions.map(|(key, version)| (*key, *version)));
         }
-        for id in self.changed_topics(node) {
-            self.unchecked_topics.remove(&(node, id));
+        for id in self.changed_topics_of(node) {
+            self.changed_topics.remove(&(node, id));
             if let Some(topic) = metadata.topic(id) {
                 self.known_versions.insert((node, id), topic.version);
             }
         }
     }
 
-    fn changed_topics(&self, node: u64) -> Vec<TopicId> {
-        self.unchecked_topics.range(all_topic_keys(node)).map(|(_, id)| *id).collect()
+    fn changed_topics_of(&self, node: u64) -> Vec<TopicId> {
+        self.changed_topics.range(all_topic_keys(node)).map(|(_, id)| *id).collect()
     }
 
-    /// Checks whether the retention of the topic, as `node` knows it, allows a drop that leaves `remaining_bytes` bytes. `age`
+    /// Checks whether the retention of the topic, as `node` knows it, allows a drop that leaves `remaining_bytes` bytes. `youngest_age`
     /// is the age of the youngest dropped batch, if known.
     pub(super) fn allows_drop(
         &self,
         node: u64,
         id: TopicId,
-        version: u32,
+        current_version: u32,
         remaining_bytes: u64,
-        age: Option<Duration>,
+        youngest_age: Option<Duration>,
     ) -> bool {
-        let oldest_version = self.oldest_versions.get(&(node, id)).copied().unwrap_or(0);
+        let oldest_version = self.versions_at_last_write.get(&(node, id)).copied().unwrap_or(0);
         let allows = |Retention { bytes, seconds }: &Retention| {
-            let is_old =
-                |limit: u32| age.is_none_or(|age| age + AGE_TOLERANCE >= Duration::from_secs(limit.into()));
+            let is_old = |limit: u32| {
+                youngest_age.is_none_or(|youngest_age| {
+                    youngest_age + AGE_TOLERANCE >= Duration::from_secs(limit.into())
+                })
+            };
             seconds.is_some_and(is_old) || bytes.is_some_and(|limit| remaining_bytes >= limit)
         };
         self.retentions.get(&id).is_some_and(|retentions| {
-            retentions.range(oldest_version.min(version)..=version).any(|(_, retention)| allows(retention))
+            retentions
+                .range(oldest_version.min(current_version)..=current_version)
+                .any(|(_, retention)| allows(retention))
         })
     }
 }

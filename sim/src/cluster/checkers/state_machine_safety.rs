@@ -21,7 +21,7 @@ use crate::kit::report::brief;
 #[derive(Default)]
 pub struct StateMachineSafety {
     /// Applied command at each index, with its answer and the version of the rules.
-    executed: SortedMap<LogIndex, Executed>,
+    commands_by_index: SortedMap<LogIndex, Executed>,
     /// The indexes that each running node has applied since it started or installed a snapshot.
     applied_ranges: SortedMap<u64, IndexRange>,
     /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
@@ -31,7 +31,7 @@ pub struct StateMachineSafety {
     /// Range of indexes whose commands were lost when the cluster continued with one node.
     lost_range: Option<IndexRange>,
     /// `None` unless the cluster has continued with a database that does not match the survivor's log.
-    pub(super) adopted_rows: Option<AdoptedRows>,
+    pub(super) adopted_database: Option<AdoptedDatabase>,
     /// Whether no command has a [`Ticket`], the prefix with which a simulated client makes a command unique. Bytes that look like
     /// one are then part of the command.
     is_without_tickets: bool,
@@ -46,7 +46,7 @@ struct IndexRange {
 
 /// The database with which the cluster has continued after a forced recovery, if the survivor was fetching its state. The
 /// *rows* of that database may be ahead of the survivor's log, or behind it.
-pub(super) struct AdoptedRows {
+pub(super) struct AdoptedDatabase {
     /// Index up to which the rows and the survivor's log have the same commands.
     common_prefix_end: LogIndex,
     /// Index at which the log continues after the recovery.
@@ -55,7 +55,7 @@ pub(super) struct AdoptedRows {
     pub(super) ahead_of_log: Vec<Executed>,
 }
 
-impl AdoptedRows {
+impl AdoptedDatabase {
     /// Returns whether the command of the log at this index has not reached the rows.
     pub(super) fn lacks(&self, index: LogIndex) -> bool {
         self.common_prefix_end < index && index < self.log_continues_at
@@ -99,29 +99,29 @@ impl StateMachineSafety {
     }
 
     /// Records that the cluster continues with one node, which has the committed log up to `common_prefix_end`. The commands
-    /// after that, up to `last`, are lost.
-    pub fn on_recovery(&mut self, common_prefix_end: LogIndex, last: LogIndex) {
-        if let Some(rows) = &mut self.adopted_rows
-            && rows.common_prefix_end > common_prefix_end
+    /// after that, up to `last_lost_index`, are lost.
+    pub fn on_recovery(&mut self, common_prefix_end: LogIndex, last_lost_index: LogIndex) {
+        if let Some(database) = &mut self.adopted_database
+            && database.common_prefix_end > common_prefix_end
         {
-            rows.ahead_of_log = self
-                .executed
-                .range(common_prefix_end.next()..=rows.common_prefix_end)
-                .map(|(_, executed)| executed.clone())
+            database.ahead_of_log = self
+                .commands_by_index
+                .range(common_prefix_end.next()..=database.common_prefix_end)
+                .map(|(_, applied)| applied.clone())
                 .collect();
-            rows.common_prefix_end = common_prefix_end;
+            database.common_prefix_end = common_prefix_end;
         }
-        for lost in self.executed.split_off(&common_prefix_end.next()).into_values() {
+        for lost in self.commands_by_index.split_off(&common_prefix_end.next()).into_values() {
             self.indexes_by_command_hash.remove(&xxh3_128(&lost.command));
         }
         self.applied_ranges.clear();
-        self.lost_range = Some(IndexRange { after: common_prefix_end, last });
+        self.lost_range = Some(IndexRange { after: common_prefix_end, last: last_lost_index });
     }
 
-    /// Records that the survivor's database ends at `last_row_index`, whatever its log has before `log_continues_at`.
-    pub(super) fn adopt_rows(&mut self, last_row_index: LogIndex, log_continues_at: LogIndex) {
-        self.adopted_rows = Some(AdoptedRows {
-            common_prefix_end: last_row_index,
+    /// Records that the survivor's database ends at `last_database_index`, whatever its log has before `log_continues_at`.
+    pub(super) fn adopt_database(&mut self, last_database_index: LogIndex, log_continues_at: LogIndex) {
+        self.adopted_database = Some(AdoptedDatabase {
+            common_prefix_end: last_database_index,
             log_continues_at,
             ahead_of_log: Vec::new(),
         });
@@ -133,7 +133,7 @@ impl StateMachineSafety {
     }
 
     /// Checks whether an operation is a command that was executed, and not lost since.
-    pub fn has_executed(&self, operation: &Operation) -> bool {
+    pub fn has_applied(&self, operation: &Operation) -> bool {
         let Call::Command(command) = &operation.call else { return false };
         self.index_of(&operation.ticket.wrap(command)).is_some()
     }
@@ -158,43 +158,43 @@ impl StateMachineSafety {
     }
 
     /// Checks a command that `node` has applied, and its answer. `app` describes them if something is wrong.
-    pub fn on_apply(&mut self, app: &impl Describe, node: u64, executed: &Executed) -> Verdict {
-        let Executed { index, command, .. } = executed;
+    pub fn on_apply(&mut self, app: &impl Describe, node: u64, applied: &Executed) -> Verdict {
+        let Executed { index, command, .. } = applied;
         let index = *index;
         let violation = |description: String| broken(Rule::StateMachineSafety, description);
         if self.installed_snapshots.get(&node).is_some_and(|snapshot_index| *snapshot_index < index) {
             self.continue_after_installed_snapshot(node);
         }
-        let last_applied = &mut self.applied_ranges.entry(node).or_default().last;
-        if *last_applied >= index {
+        let last_applied_index = &mut self.applied_ranges.entry(node).or_default().last;
+        if *last_applied_index >= index {
             return violation(format!("node {node} went back to index {index}"));
         }
-        let gap = (Bound::Excluded(*last_applied), Bound::Excluded(index));
-        if let Some((skipped_index, _)) = self.executed.range(gap).next() {
+        let gap = (Bound::Excluded(*last_applied_index), Bound::Excluded(index));
+        if let Some((skipped_index, _)) = self.commands_by_index.range(gap).next() {
             return violation(format!("node {node} left out the command at index {skipped_index}"));
         }
-        *last_applied = index;
-        let is_new = !self.executed.contains_key(&index);
+        *last_applied_index = index;
+        let is_new = !self.commands_by_index.contains_key(&index);
         let has_passed = |range: &IndexRange| range.after < index && index < range.last;
         if is_new
             && let Some((other_node, _)) = self.applied_ranges.iter().find(|(_, range)| has_passed(range))
         {
             return violation(format!("node {other_node} left out the command at index {index}"));
         }
-        let first_execution = self.executed.entry(index).or_insert_with(|| executed.clone());
+        let first_applied = self.commands_by_index.entry(index).or_insert_with(|| applied.clone());
         // A survivor does not apply the commands that its adopted rows replace, so it has no answer to them.
-        let is_replaced_by_adopted_rows =
-            self.adopted_rows.as_ref().is_some_and(|rows| index < rows.log_continues_at)
-                && executed.answer.is_empty();
-        if first_execution != executed
-            && !is_replaced_by_adopted_rows
-            && !are_equivalent_rejections(first_execution, executed)
+        let is_replaced_by_adopted_database =
+            self.adopted_database.as_ref().is_some_and(|database| index < database.log_continues_at)
+                && applied.answer.is_empty();
+        if first_applied != applied
+            && !is_replaced_by_adopted_database
+            && !are_equivalent_rejections(first_applied, applied)
         {
             return violation(describe_difference(
                 app,
                 node,
-                first_execution,
-                executed,
+                first_applied,
+                applied,
                 self.is_without_tickets,
             ));
         }
@@ -212,8 +212,8 @@ impl StateMachineSafety {
     }
 
     /// Returns the applied commands in the order of the log.
-    pub fn in_order(&self) -> impl Iterator<Item = &Executed> {
-        self.executed.values()
+    pub fn in_log_order(&self) -> impl Iterator<Item = &Executed> {
+        self.commands_by_index.values()
     }
 
     /// Returns the index at which a command was applied, if it was.
@@ -222,15 +222,15 @@ impl StateMachineSafety {
     }
 
     /// Returns whether `node` has neither applied a command nor started from a snapshot of applied commands.
-    pub fn has_executed_nothing(&self, node: u64) -> bool {
+    pub fn has_applied_nothing(&self, node: u64) -> bool {
         self.applied_ranges.get(&node).is_none_or(|range| range.last == LogIndex::default())
     }
 
     /// Returns the first index that another node has applied and `node` has not.
-    pub fn first_gap(&self, node: u64) -> Option<LogIndex> {
-        let last_applied = self.applied_ranges.get(&node).copied().unwrap_or_default().last;
-        let later_indexes = (Bound::Excluded(last_applied), Bound::Unbounded);
-        self.executed.range(later_indexes).next().map(|(index, _)| *index)
+    pub fn first_unapplied_index(&self, node: u64) -> Option<LogIndex> {
+        let last_applied_index = self.applied_ranges.get(&node).copied().unwrap_or_default().last;
+        let later_indexes = (Bound::Excluded(last_applied_index), Bound::Unbounded);
+        self.commands_by_index.range(later_indexes).next().map(|(index, _)| *index)
     }
 }
 
@@ -249,43 +249,43 @@ fn are_equivalent_rejections(one: &Executed, other: &Executed) -> bool {
 fn describe_difference(
     app: &impl Describe,
     node: u64,
-    first_execution: &Executed,
+    first_applied: &Executed,
     current: &Executed,
     is_without_tickets: bool,
 ) -> String {
     let index = current.index;
-    let without_ticket = |executed: &Executed| match Ticket::unwrap(&executed.command) {
-        Some((_, command)) if !is_without_tickets => executed.command.slice_ref(command),
-        Some(_) | None => executed.command.clone(),
+    let without_ticket = |applied: &Executed| match Ticket::unwrap(&applied.command) {
+        Some((_, command)) if !is_without_tickets => applied.command.slice_ref(command),
+        Some(_) | None => applied.command.clone(),
     };
-    let describe_command = |executed: &Executed| {
-        let command = without_ticket(executed);
+    let describe_command = |applied: &Executed| {
+        let command = without_ticket(applied);
         app.command_text(&command).unwrap_or_else(|| brief(&command))
     };
-    if first_execution.command != current.command {
+    if first_applied.command != current.command {
         return format!(
             "node {node} executed another command at index {index} than a node before it: {}, not {}",
             describe_command(current),
-            describe_command(first_execution)
+            describe_command(first_applied)
         );
     }
-    if first_execution.version != current.version {
+    if first_applied.version != current.version {
         return format!(
             "node {node} executed the command at index {index} by version {}, and a node before it by version {}: {}",
             current.version,
-            first_execution.version,
+            first_applied.version,
             describe_command(current)
         );
     }
-    let describe_answer = |executed: &Executed| {
-        let text = app.answer_text(&without_ticket(executed), &executed.answer);
-        text.unwrap_or_else(|| brief(&executed.answer))
+    let describe_answer = |applied: &Executed| {
+        let text = app.answer_text(&without_ticket(applied), &applied.answer);
+        text.unwrap_or_else(|| brief(&applied.answer))
     };
     format!(
         "node {node} got another answer at index {index} than a node before it: to {}, {}, not {}",
         describe_command(current),
         describe_answer(current),
-        describe_answer(first_execution)
+        describe_answer(first_applied)
     )
 }
 
@@ -348,9 +348,9 @@ mod tests {
         let mut checker = StateMachineSafety::default();
         assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
         assert_eq!(apply(&mut checker, 1, 3, "b"), Ok(()));
-        assert_eq!(checker.first_gap(2), Some(LogIndex::new(2)));
+        assert_eq!(checker.first_unapplied_index(2), Some(LogIndex::new(2)));
         assert!(apply(&mut checker, 2, 3, "b").is_err());
-        assert_eq!(checker.first_gap(1), None);
+        assert_eq!(checker.first_unapplied_index(1), None);
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub struct Steps {
     answer_bytes_max: Option<usize>,
     /// Whether an executor thread runs the state machine. The result of its task then comes on top of each budget.
     has_executor: bool,
-    nodes: SortedMap<u64, Step>,
+    current_steps: SortedMap<u64, Step>,
 }
 
 #[derive(Default)]
@@ -84,18 +84,18 @@ impl BudgetUse {
 
 impl Steps {
     /// Creates the checker for nodes with this budget for the bytes of query results.
-    pub fn new(answer_bytes: usize, has_executor: bool) -> Steps {
-        Steps { answer_bytes_max: Some(answer_bytes), has_executor, nodes: SortedMap::new() }
+    pub fn new(answer_bytes_max: usize, has_executor: bool) -> Steps {
+        Steps { answer_bytes_max: Some(answer_bytes_max), has_executor, current_steps: SortedMap::new() }
     }
 
     /// Records that a process of `node` started.
     pub fn on_start(&mut self, node: u64) {
-        self.nodes.remove(&node);
+        self.current_steps.remove(&node);
     }
 
     /// Records an input of `node`. A report of an unreachable peer does not count, since it arises while the outputs are sent.
     pub fn on_input(&mut self, node: u64, input: &Input) {
-        let step = self.nodes.entry(node).or_default();
+        let step = self.current_steps.entry(node).or_default();
         if !matches!(input, Input::Unreachable(_)) {
             step.input_count += 1;
         }
@@ -107,7 +107,7 @@ impl Steps {
     /// Records an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no budget")]
     pub fn on_output(&mut self, node: u64, output: &Output) {
-        let step = self.nodes.entry(node).or_default();
+        let step = self.current_steps.entry(node).or_default();
         match output {
             Output::Reply { reply: Reply::Answer { answer, .. }, .. }
                 if !answer.starts_with(NODE_QUERY_PREFIX) =>
@@ -136,15 +136,16 @@ impl Steps {
     pub fn on_step_end<S: StateMachine>(
         &mut self,
         node: u64,
-        running_node: &Node<S>,
+        process: &Node<S>,
         local_time: Instant,
     ) -> Verdict {
-        let after = running_node
-            .indexes()
-            .map(|indexes| LogState { indexes, first_in_memory: running_node.first_entry() });
+        let after =
+            process.indexes().map(|indexes| LogState { indexes, first_in_memory: process.first_entry() });
         // Takes the completed step, and begins the next one.
-        let step =
-            self.nodes.insert(node, Step { previous_log: after, ..Step::default() }).unwrap_or_default();
+        let step = self
+            .current_steps
+            .insert(node, Step { previous_log: after, ..Step::default() })
+            .unwrap_or_default();
         let violation =
             |description: String| broken(Rule::Resources, format!("in one step, node {node} {description}"));
         let effective_budget = |budget: usize| if self.has_executor { 2 * budget + 1 } else { budget };
@@ -156,10 +157,10 @@ impl Steps {
         }
         // A new cluster holds its first commands until it has its feature level.
         let has_ready_commands =
-            running_node.commands_waiting() > 0 && running_node.metadata().feature_level() == FEATURE_LEVEL;
+            process.commands_waiting() > 0 && process.metadata().feature_level() == FEATURE_LEVEL;
         if has_ready_commands
-            && running_node.halted().is_none()
-            && running_node.deadline() > Some(local_time + BATCHING_DELAY)
+            && process.halted().is_none()
+            && process.deadline() > Some(local_time + BATCHING_DELAY)
         {
             return violation("leaves commands waiting without a deadline".to_owned());
         }
@@ -175,7 +176,7 @@ impl Steps {
         // Partitions are counted only if the step has applied a single metadata command, and another entry after it.
         let examined_count = match &step.metadata_changes[..] {
             [(at, deltas)] if *at < after.applied && !self.has_executor => {
-                examined_partitions(running_node.metadata(), deltas)
+                count_examined_partitions(process.metadata(), deltas)
             }
             _ => 0,
         };
@@ -201,7 +202,7 @@ impl Steps {
 
 /// Returns the number of partitions that a command with these changes has examined.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others leave no partition to count")]
-fn examined_partitions(metadata: &Metadata, deltas: &[Delta]) -> usize {
+fn count_examined_partitions(metadata: &Metadata, deltas: &[Delta]) -> usize {
     let partition_count = |delta: &Delta| match delta {
         Delta::Partition(_) => 1,
         Delta::Node(node) => metadata.partitions_of(*node).count(),

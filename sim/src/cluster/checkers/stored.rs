@@ -29,7 +29,7 @@ struct Disk {
     /// Newest state, including the write in progress.
     newest: DiskSummary,
     /// Maps the hash of each state to the hash of the state before it.
-    predecessors: SortedMap<u128, u128>,
+    previous_hashes: SortedMap<u128, u128>,
     /// Hash of the last state that the disk has reported as durable.
     durable_hash: u128,
     /// Whether the disk was replaced by an older copy since its last start.
@@ -42,13 +42,13 @@ struct Disk {
 #[derive(Default)]
 struct DiskSummary {
     boot: BootId,
-    standing: FormationState,
+    formation_state: FormationState,
     hard_state: HardState,
-    start: LogStart,
-    /// For each entry of the log, the sum of the entry hashes up to it. The sums include `base_sum`.
-    hash_sums: VecDeque<u64>,
+    log_start: LogStart,
+    /// For each entry of the log, the sum of the entry hashes up to it. The sums include `compacted_sum`.
+    prefix_sums: VecDeque<u64>,
     /// Sum of the hashes of the entries that compaction has dropped.
-    base_sum: u64,
+    compacted_sum: u64,
 }
 
 /// Index at which a log begins, and the hash of the snapshot there.
@@ -66,7 +66,7 @@ impl Stored {
         disk.newest.apply(batch);
         let new_hash = disk.newest.hash();
         if new_hash != previous_hash {
-            disk.predecessors.entry(new_hash).or_insert(previous_hash);
+            disk.previous_hashes.entry(new_hash).or_insert(previous_hash);
         }
     }
 
@@ -98,17 +98,18 @@ impl Stored {
     pub fn on_start(&mut self, node: u64, durable: &Durable, is_intact: bool) -> Verdict {
         let disk = self.disks.entry(node).or_default();
         disk.newest = DiskSummary::of(durable);
-        let hash = disk.newest.hash();
-        let is_known = disk.predecessors.contains_key(&hash) || hash == DiskSummary::default().hash();
+        let recovered_hash = disk.newest.hash();
+        let was_ever_written = disk.previous_hashes.contains_key(&recovered_hash)
+            || recovered_hash == DiskSummary::default().hash();
         let damage_count = core::mem::take(&mut disk.damage_count).max(1);
-        let predecessor_of = |state_hash: &u128| disk.predecessors.get(state_hash).copied();
+        let previous_hash_of = |state_hash: &u128| disk.previous_hashes.get(state_hash).copied();
         // Each damage may cost one batch, so the durable state and its `damage_count` predecessors are acceptable.
         let mut recent_hashes =
-            core::iter::successors(Some(disk.durable_hash), predecessor_of).take(1 + damage_count);
-        let is_recent = recent_hashes.any(|state_hash| state_hash == hash);
+            core::iter::successors(Some(disk.durable_hash), previous_hash_of).take(1 + damage_count);
+        let is_recent = recent_hashes.any(|state_hash| state_hash == recovered_hash);
         let is_reverted = core::mem::take(&mut disk.is_reverted);
-        disk.durable_hash = hash;
-        if is_intact || is_recent || (is_reverted && is_known) {
+        disk.durable_hash = recovered_hash;
+        if is_intact || is_recent || (is_reverted && was_ever_written) {
             return Ok(());
         }
         let description = format!(
@@ -116,7 +117,7 @@ impl Stored {
             durable.entries.len(),
             durable.boot,
             durable.hard_state,
-            if is_known { "is more than one batch old" } else { "was never there" }
+            if was_ever_written { "is more than one batch old" } else { "was never there" }
         );
         broken(Rule::Stored, description)
     }
@@ -134,7 +135,7 @@ impl DiskSummary {
     fn of(durable: &Durable) -> DiskSummary {
         let mut summary = DiskSummary {
             boot: durable.boot,
-            standing: durable.standing.clone(),
+            formation_state: durable.standing.clone(),
             hard_state: durable.hard_state,
             ..DiskSummary::default()
         };
@@ -147,15 +148,15 @@ impl DiskSummary {
         self.boot = batch.boot.unwrap_or(self.boot);
         self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
         if let Some(formation_state) = &batch.standing {
-            self.standing = formation_state.clone();
+            self.formation_state = formation_state.clone();
         }
         self.restart_at(batch.snapshot.as_ref());
         if let Some(snapshot) = &batch.compact {
-            while self.start.index < snapshot.at.index.value() {
-                self.start.index += 1;
-                self.base_sum = self.hash_sums.pop_front().unwrap_or(self.base_sum);
+            while self.log_start.index < snapshot.at.index.value() {
+                self.log_start.index += 1;
+                self.compacted_sum = self.prefix_sums.pop_front().unwrap_or(self.compacted_sum);
             }
-            self.start = log_start(snapshot);
+            self.log_start = log_start(snapshot);
         }
         self.append(&batch.entries);
     }
@@ -163,25 +164,25 @@ impl DiskSummary {
     /// Restarts the log at a snapshot, if there is one.
     fn restart_at(&mut self, snapshot: Option<&Snapshot>) {
         let Some(snapshot) = snapshot else { return };
-        self.start = log_start(snapshot);
-        self.hash_sums = VecDeque::new();
-        self.base_sum = 0;
+        self.log_start = log_start(snapshot);
+        self.prefix_sums = VecDeque::new();
+        self.compacted_sum = 0;
     }
 
     /// Adds entries, each of which replaces those from its index on.
     fn append(&mut self, entries: &[Entry]) {
         for entry in entries {
-            let position = entry.at.index.value().saturating_sub(self.start.index + 1);
-            self.hash_sums.truncate(to_usize(position));
-            let previous_sum = self.hash_sums.back().copied().unwrap_or(self.base_sum);
-            self.hash_sums.push_back(previous_sum.wrapping_add(xxh3_64(&codec::encode(entry))));
+            let position = entry.at.index.value().saturating_sub(self.log_start.index + 1);
+            self.prefix_sums.truncate(to_usize(position));
+            let previous_sum = self.prefix_sums.back().copied().unwrap_or(self.compacted_sum);
+            self.prefix_sums.push_back(previous_sum.wrapping_add(xxh3_64(&codec::encode(entry))));
         }
     }
 
     fn hash(&self) -> u128 {
-        let sum = self.hash_sums.back().map(|sum| sum.wrapping_sub(self.base_sum));
-        let log = (self.start.index, self.start.snapshot_hash, self.hash_sums.len(), sum);
-        xxh3_128(&codec::encode(&(self.boot, &self.standing, self.hard_state, log)))
+        let sum = self.prefix_sums.back().map(|sum| sum.wrapping_sub(self.compacted_sum));
+        let log = (self.log_start.index, self.log_start.snapshot_hash, self.prefix_sums.len(), sum);
+        xxh3_128(&codec::encode(&(self.boot, &self.formation_state, self.hard_state, log)))
     }
 }
 

@@ -16,7 +16,7 @@ use super::{Rule, Verdict, broken};
 pub struct Survivor {
     /// The survivor and the replicas that it has, until its metadata is checked for the first time.
     unchecked_holdings: Option<(u64, Holdings)>,
-    leaderless: BTreeSet<PartitionId>,
+    leaderless_partitions: BTreeSet<PartitionId>,
 }
 
 impl Survivor {
@@ -32,7 +32,7 @@ impl Survivor {
                 let name = metadata.topic(id.topic).map(|topic| &topic.spec.name);
                 holdings.missing.iter().any(|(topic, number)| Some(topic) == name && *number == id.number)
             };
-            self.leaderless =
+            self.leaderless_partitions =
                 metadata.all_partitions().map(|(id, _)| id).filter(|id| !is_missing(id)).collect();
         }
         // A new node has no metadata yet. That does not mean that the partitions were deleted.
@@ -40,7 +40,7 @@ impl Survivor {
             return Ok(());
         }
         let mut uncleanly_elected = None;
-        self.leaderless.retain(|id| {
+        self.leaderless_partitions.retain(|id| {
             let Some(partition) = metadata.partition(*id) else { return false };
             let has_leader = partition.leader.is_some();
             if has_leader && partition.why == Why::Unclean {
@@ -60,7 +60,7 @@ impl Survivor {
 
     /// Returns a partition that still needs a leader.
     pub fn leaderless_partition(&self) -> Option<PartitionId> {
-        self.leaderless.first().copied()
+        self.leaderless_partitions.first().copied()
     }
 }
 

@@ -105,7 +105,7 @@ impl Model {
                 self.cluster_time = self.cluster_time.max(entry_time.elapsed());
             }
             if let Some(join_tokens) = &mut self.join_tokens
-                && let Some(change) = tokens::change_in(command)
+                && let Some(change) = tokens::decode_change(command)
             {
                 Arc::make_mut(join_tokens).apply(self.cluster_time, change);
             }
@@ -131,7 +131,7 @@ impl Model {
     /// Checks all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.
     pub(super) fn check(&mut self, applied_commands: &StateMachineSafety) -> Vec<Option<Verdict>> {
         // If a forced recovery has adopted the rows of the survivor's database, the ledger does not follow from the log.
-        if applied_commands.adopted_rows.is_none() {
+        if applied_commands.adopted_database.is_none() {
             self.add_accounts(applied_commands);
         }
         self.claims.iter().map(|recorded| self.check_claim(&recorded.claim, recorded.last_index)).collect()
@@ -140,7 +140,7 @@ impl Model {
     /// Replays the commands of the ledger application, and sets `State::accounts` at each index.
     fn add_accounts(&mut self, applied_commands: &StateMachineSafety) {
         let mut accounts = Arc::new(Accounts::new(self.program));
-        let mut commands = applied_commands.in_order().peekable();
+        let mut commands = applied_commands.in_log_order().peekable();
         for (index, state) in &mut self.states {
             while let Some(executed) = commands.next_if(|executed| executed.index <= *index) {
                 if let Some(command) = accounts.decode_command(executed) {

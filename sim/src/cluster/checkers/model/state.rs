@@ -85,7 +85,7 @@ impl State {
         let metadata = cluster_state.metadata();
         let verdict = if let Some(metadata_command) = metadata_command {
             Arc::make_mut(&mut next.topics).apply_command(metadata_command, metadata)
-        } else if let Some((topic, replication_factor)) = next.topics.factor_change(metadata) {
+        } else if let Some((topic, replication_factor)) = next.topics.find_factor_change(metadata) {
             Arc::make_mut(&mut next.topics).apply_factor_change(topic, replication_factor, metadata)
         } else {
             return (next, Ok(()));

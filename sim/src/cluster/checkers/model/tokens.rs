@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// First byte of a control entry.
 const CONTROL_TAG: u8 = 6;
 /// Kind of a control entry about tokens.
-const ENROLL_KIND: u32 = 4;
+const ENROLLMENT_KIND: u32 = 4;
 /// Maximum number of valid tokens, and of pending admissions.
 const TABLE_CAPACITY: usize = 64;
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -82,18 +82,18 @@ pub(crate) enum Change {
 }
 
 /// Decodes the change in an entry, if that is about tokens.
-pub(super) fn change_in(entry: &[u8]) -> Option<Change> {
+pub(super) fn decode_change(entry: &[u8]) -> Option<Change> {
     let control = entry.strip_prefix(&[CONTROL_TAG])?;
-    let ((_time, kind), length) = codec::decode_prefix::<(ClusterTime, u32)>(control).ok()?;
-    if kind != ENROLL_KIND {
+    let ((_time, kind), header_bytes) = codec::decode_prefix::<(ClusterTime, u32)>(control).ok()?;
+    if kind != ENROLLMENT_KIND {
         return None;
     }
-    codec::decode_prefix(&control[length..]).ok().map(|(change, _)| change)
+    codec::decode_prefix(&control[header_bytes..]).ok().map(|(change, _)| change)
 }
 
 impl Enrollment {
-    pub(crate) fn token(&self, id: &str) -> Option<&Token> {
-        self.tokens.iter().find(|(key, _)| id_of(key) == id).map(|(_, token)| token)
+    pub(crate) fn token(&self, public_id: &str) -> Option<&Token> {
+        self.tokens.iter().find(|(key, _)| id_of(key) == public_id).map(|(_, token)| token)
     }
 
     /// Applies a change. Returns whether the tables had capacity for it.
@@ -102,9 +102,9 @@ impl Enrollment {
         self.tokens.retain(|_, token| now.saturating_sub(token.expires) < DAY);
         self.admissions.retain(|_, admission| now < admission.expires);
         let is_valid = |token: &Token| token.uses_left > 0 && now < token.expires;
-        let valid_count = self.tokens.values().filter(|token| is_valid(token)).count();
+        let valid_token_count = self.tokens.values().filter(|token| is_valid(token)).count();
         match change {
-            Change::Create { .. } if valid_count == TABLE_CAPACITY => return false,
+            Change::Create { .. } if valid_token_count == TABLE_CAPACITY => return false,
             Change::Admit(..) if self.admissions.len() == TABLE_CAPACITY => return false,
             Change::Create { key, authority, uses, lifetime } => {
                 let expires = now.saturating_add(lifetime);
@@ -112,29 +112,29 @@ impl Enrollment {
                     Token { authority, expires, uses_left: uses, admitted: Vec::new(), is_revoked: false };
                 self.tokens.entry(key).or_insert(token);
             }
-            Change::Admit(node, joiner) => {
-                let is_new_id = self.last.is_none_or(|last_id| node > last_id);
+            Change::Admit(node_id, joining_node) => {
+                let is_new_id = self.last.is_none_or(|last_id| node_id > last_id);
                 let is_new_key =
-                    self.admissions.values().all(|admission| admission.newcomer.key != joiner.key);
+                    self.admissions.values().all(|admission| admission.newcomer.key != joining_node.key);
                 if is_new_id
                     && is_new_key
-                    && let Some(token) = self.tokens.get_mut(&joiner.token)
+                    && let Some(token) = self.tokens.get_mut(&joining_node.token)
                     && is_valid(token)
                 {
                     token.uses_left -= 1;
-                    token.admitted.push(node);
+                    token.admitted.push(node_id);
                     let admission = Admission {
-                        newcomer: joiner,
+                        newcomer: joining_node,
                         authority: token.authority,
                         certificate: None,
                         expires: now + DAY,
                     };
-                    self.admissions.insert(node, admission);
-                    self.last = Some(node);
+                    self.admissions.insert(node_id, admission);
+                    self.last = Some(node_id);
                 }
             }
-            Change::Revoke(id) => {
-                if let Some((key, token)) = self.tokens.iter_mut().find(|(key, _)| id_of(key) == id)
+            Change::Revoke(public_id) => {
+                if let Some((key, token)) = self.tokens.iter_mut().find(|(key, _)| id_of(key) == public_id)
                     && !token.is_revoked
                 {
                     token.is_revoked = true;
@@ -144,20 +144,20 @@ impl Enrollment {
                     });
                 }
             }
-            Change::Certify(node, certificate) => {
-                if let Some(admission) = self.admissions.get_mut(&node) {
+            Change::Certify(node_id, certificate) => {
+                if let Some(admission) = self.admissions.get_mut(&node_id) {
                     admission.certificate.get_or_insert(certificate);
                 }
             }
-            Change::Amend(node, joiner) => {
-                if let Some(admission) = self.admissions.get_mut(&node)
-                    && (admission.newcomer != joiner || admission.expires - now < DAY / 2)
+            Change::Amend(node_id, joining_node) => {
+                if let Some(admission) = self.admissions.get_mut(&node_id)
+                    && (admission.newcomer != joining_node || admission.expires - now < DAY / 2)
                 {
-                    admission.newcomer = joiner;
+                    admission.newcomer = joining_node;
                     admission.expires = now + DAY;
                 }
             }
-            Change::Close(node) => _ = self.admissions.remove(&node),
+            Change::Close(node_id) => _ = self.admissions.remove(&node_id),
             Change::Tick => {}
         }
         true

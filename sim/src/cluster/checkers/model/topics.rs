@@ -34,12 +34,12 @@ pub(crate) struct Topic {
 
 impl Topics {
     pub(crate) fn of(metadata: &Metadata) -> Topics {
-        let to_model = |record: &metadata::Topic| Topic {
-            spec: record.spec.clone(),
-            version: record.version,
-            partitions: record.partitions.len(),
+        let to_model = |library_topic: &metadata::Topic| Topic {
+            spec: library_topic.spec.clone(),
+            version: library_topic.version,
+            partitions: library_topic.partitions.len(),
         };
-        Topics(metadata.topics().map(|(id, record)| (id, to_model(record))).collect())
+        Topics(metadata.topics().map(|(id, library_topic)| (id, to_model(library_topic))).collect())
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = TopicId> {
@@ -56,24 +56,25 @@ impl Topics {
 
     /// Applies a command, and compares the result and the topics with the library's.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command changes a topic")]
-    pub(super) fn apply_command(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
-        let Ordered { at, command, answer, .. } = ordered;
-        if let Err(refusal) = answer
+    pub(super) fn apply_command(&mut self, committed_command: &Ordered, metadata: &Metadata) -> Verdict {
+        let Ordered { at: position, command, answer: library_result, .. } = committed_command;
+        if let Err(refusal) = library_result
             && !self.is_valid_refusal(command, refusal, metadata)
         {
             let description =
-                format!("{command:?} at {} gives {refusal:?}, which is not true of {self:?}", at.index);
+                format!("{command:?} at {} gives {refusal:?}, which is not true of {self:?}", position.index);
             return broken(Rule::Model, description);
         }
         // The outcome by the model; `None` if the command must be refused.
-        let expected = match command {
+        let model_outcome = match command {
             Command::CreateTopic { spec, assignments } => {
-                self.create(TopicId::new(at.index.value()), spec, assignments, metadata)
+                self.create(TopicId::new(position.index.value()), spec, assignments, metadata)
             }
             Command::DeleteTopic { topic } => self.0.remove(topic).map(|_| Outcome::Changed),
-            Command::AddPartitions { topic, from, assignments } => {
-                self.0.get_mut(topic).and_then(|topic| topic.add_partitions(*from, assignments, metadata))
-            }
+            Command::AddPartitions { topic, from: previous_count, assignments } => self
+                .0
+                .get_mut(topic)
+                .and_then(|topic| topic.add_partitions(*previous_count, assignments, metadata)),
             Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention } => {
                 match self.0.get_mut(topic) {
                     Some(topic) if topic.version == *version => topic.configure(TopicSpec {
@@ -86,37 +87,41 @@ impl Topics {
                 }
             }
             // The model has no opinion on other commands.
-            _ => answer.clone().ok(),
+            _ => library_result.clone().ok(),
         };
         let library_topics = Topics::of(metadata);
-        if answer.as_ref().ok() == expected.as_ref() && library_topics == *self {
+        if library_result.as_ref().ok() == model_outcome.as_ref() && library_topics == *self {
             return Ok(());
         }
         broken(
             Rule::Model,
             format!(
-                "{command:?} at {} gives {answer:?} and {library_topics:?}, not {expected:?} and {self:?}",
-                at.index
+                "{command:?} at {} gives {library_result:?} and {library_topics:?}, not {model_outcome:?} and {self:?}",
+                position.index
             ),
         )
     }
 
     /// Returns the topic whose version has changed without a metadata command, with its new replication factor. Only a change of
     /// that factor does so.
-    pub(super) fn factor_change(&self, metadata: &Metadata) -> Option<(TopicId, u16)> {
+    pub(super) fn find_factor_change(&self, metadata: &Metadata) -> Option<(TopicId, u16)> {
         let mut topics = metadata.topics();
-        let (id, changed_topic) = topics.find(|(id, record)| {
-            self.get(*id).is_some_and(|model_topic| model_topic.version != record.version)
+        let (id, changed_topic) = topics.find(|(id, library_topic)| {
+            self.get(*id).is_some_and(|model_topic| model_topic.version != library_topic.version)
         })?;
         Some((id, changed_topic.spec.replicas))
     }
 
     /// Applies the change of a replication factor, and checks that it is valid, and that nothing else has changed.
-    pub(super) fn apply_factor_change(&mut self, id: TopicId, replicas: u16, metadata: &Metadata) -> Verdict {
-        let outcome = self
-            .0
-            .get_mut(&id)
-            .and_then(|topic| topic.configure(TopicSpec { replicas, ..topic.spec.clone() }));
+    pub(super) fn apply_factor_change(
+        &mut self,
+        id: TopicId,
+        replication_factor: u16,
+        metadata: &Metadata,
+    ) -> Verdict {
+        let outcome = self.0.get_mut(&id).and_then(|topic| {
+            topic.configure(TopicSpec { replicas: replication_factor, ..topic.spec.clone() })
+        });
         let library_topics = Topics::of(metadata);
         if outcome == Some(Outcome::Changed)
             && metadata.feature_level() >= FACTOR_CHANGES
@@ -143,13 +148,17 @@ impl Topics {
                 _ => is_valid_placement_refusal(refusal, spec, assignments, metadata),
             },
             Command::DeleteTopic { topic } => *refusal == Refusal::TopicUnknown(*topic),
-            Command::AddPartitions { topic, from, assignments } => match (self.get(*topic), refusal) {
-                (None, _) => *refusal == Refusal::TopicUnknown(*topic),
-                (Some(topic), Refusal::PartitionCountStale { current }) => {
-                    to_usize(*current) == topic.partitions && current != from
+            Command::AddPartitions { topic, from: previous_count, assignments } => {
+                match (self.get(*topic), refusal) {
+                    (None, _) => *refusal == Refusal::TopicUnknown(*topic),
+                    (Some(topic), Refusal::PartitionCountStale { current }) => {
+                        to_usize(*current) == topic.partitions && current != previous_count
+                    }
+                    (Some(topic), _) => {
+                        is_valid_placement_refusal(refusal, &topic.spec, assignments, metadata)
+                    }
                 }
-                (Some(topic), _) => is_valid_placement_refusal(refusal, &topic.spec, assignments, metadata),
-            },
+            }
             Command::ConfigureTopic { topic, version, min_in_sync, .. } => {
                 match (self.get(*topic), refusal) {
                     (None, _) => *refusal == Refusal::TopicUnknown(*topic),
@@ -229,15 +238,16 @@ fn is_valid_name(name: &str) -> bool {
 
 /// Checks that a node is registered, and from [`DRAIN_BLOCKS_REPLICAS`] on that it is not draining.
 fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
-    metadata
-        .node(node)
-        .is_some_and(|record| !record.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS)
+    metadata.node(node).is_some_and(|registration| {
+        !registration.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS
+    })
 }
 
 /// Checks that each assignment has the right number of distinct nodes, and that enough of them are active.
 fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata) -> bool {
-    let is_active =
-        |node: &&NodeId| metadata.node(**node).is_some_and(|record| record.state == NodeState::Active);
+    let is_active = |node: &&NodeId| {
+        metadata.node(**node).is_some_and(|registration| registration.state == NodeState::Active)
+    };
     let is_valid_assignment = |nodes: &Vec<NodeId>| {
         let accepting_nodes =
             BTreeSet::from_iter(nodes.iter().filter(|node| accepts_replicas(metadata, **node)));
@@ -279,8 +289,8 @@ fn is_valid_placement_refusal(
         Refusal::NodeUnknown(node) => is_listed(node) && metadata.node(*node).is_none(),
         Refusal::NodeIsNotActive(node) => {
             is_listed(node)
-                && metadata.node(*node).is_some_and(|record| {
-                    record.state != NodeState::Active || !accepts_replicas(metadata, *node)
+                && metadata.node(*node).is_some_and(|registration| {
+                    registration.state != NodeState::Active || !accepts_replicas(metadata, *node)
                 })
         }
         _ => false,

@@ -55,12 +55,12 @@ impl Records {
         end: Offset,
         request_epoch: Option<LeaderEpoch>,
     ) -> Verdict {
-        let Some(present_epoch) = self.leader_epochs.get(&(node, id)) else { return Ok(()) };
+        let Some(current_epoch) = self.leader_epochs.get(&(node, id)) else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
-        let epoch = request_epoch.as_ref().unwrap_or(present_epoch);
+        let epoch = request_epoch.as_ref().unwrap_or(current_epoch);
         match committed.batches.range(end..).find(|(_, (_, commit_epoch))| commit_epoch < epoch) {
-            Some((first, _)) if !self.has_unknown_baseline(id) => violation(format!(
-                "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first}"
+            Some((first_offset, _)) if !self.has_unknown_baseline(id) => violation(format!(
+                "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first_offset}"
             )),
             Some(_) | None => Ok(()),
         }
@@ -72,8 +72,8 @@ impl Records {
         if let ClientResponse::Unwritten(value) = response {
             self.unwritten_values.insert(value);
         } else if let ClientResponse::MayDelete { partition, before } = response {
-            let deletable = self.deletable_until.entry(partition).or_default();
-            *deletable = before.max(*deletable);
+            let deletable_before = self.deletable_before.entry(partition).or_default();
+            *deletable_before = before.max(*deletable_before);
         } else if self.check_response(UNKNOWN_NODE, &response).is_err() {
             self.unconfirmed_responses.push(response);
         }
@@ -86,9 +86,9 @@ impl Records {
         replicas: &Replicas,
         metadata: &Metadata,
     ) -> Verdict {
-        let own_responses: Vec<(u64, ClientResponse)> =
+        let node_responses: Vec<(u64, ClientResponse)> =
             self.queued_responses.extract_if(.., |(owner, _)| *owner == node).collect();
-        for (_, response) in own_responses {
+        for (_, response) in node_responses {
             let Some(id) = response.partition() else { continue };
             if metadata.partition(id).is_none() {
                 continue;
@@ -106,7 +106,7 @@ impl Records {
             self.check_response(node, &response)?;
             if let ClientResponse::Deleted { start, .. } = response {
                 let start_bounds = self.start_bounds.entry(id).or_default();
-                start_bounds.acknowledged = start.max(start_bounds.acknowledged);
+                start_bounds.acknowledged_start = start.max(start_bounds.acknowledged_start);
             }
         }
         Ok(())
@@ -117,10 +117,10 @@ impl Records {
     ///
     /// A leader may have crashed before its last commit was checked. While its partition cannot commit, it is therefore enough that
     /// each replica that may be elected has the records.
-    pub(super) fn unconfirmed_response(
+    pub(super) fn recheck_unconfirmed_responses(
         &mut self,
         metadata: &Metadata,
-        running: &BTreeSet<u64>,
+        running_nodes: &BTreeSet<u64>,
     ) -> Option<String> {
         let mut first_violation = None;
         for response in core::mem::take(&mut self.unconfirmed_responses) {
@@ -133,17 +133,18 @@ impl Records {
             let may_predate_unclean_election = self
                 .baseline_epochs
                 .get(&id)
-                .is_some_and(|epoch| self.end_if_written(id, &response, *epoch).is_some());
+                .is_some_and(|epoch| self.end_if_written_before(id, &response, *epoch).is_some());
             if may_predate_unclean_election {
                 continue;
             }
             let is_on_all_electable_replicas =
-                self.end_if_written(id, &response, AFTER_ALL_EPOCHS).is_some_and(|end| {
+                self.end_if_written_before(id, &response, AFTER_ALL_EPOCHS).is_some_and(|end| {
                     let lacks_records =
                         |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
                     !partition.in_sync.iter().chain(&partition.eligible).any(lacks_records)
                 });
-            if !is_on_all_electable_replicas || committing_leader(metadata, running, id, partition).is_some()
+            if !is_on_all_electable_replicas
+                || committing_leader(metadata, running_nodes, id, partition).is_some()
             {
                 first_violation.get_or_insert(violation.to_string());
             }
@@ -154,7 +155,7 @@ impl Records {
 
     /// Returns the offset after the records of an answer, if they were written in a leader epoch before `epoch_bound`. Of an
     /// acknowledged batch, only the first record counts.
-    fn end_if_written(
+    fn end_if_written_before(
         &self,
         id: PartitionId,
         response: &ClientResponse,
@@ -165,24 +166,25 @@ impl Records {
         );
         let mut earlier_batches = partition_batches
             .filter(|((.., epoch), _)| *epoch < epoch_bound)
-            .map(|((_, first, _), bytes)| (*first, bytes));
+            .map(|((_, first_offset, _), encoded_records)| (*first_offset, encoded_records));
         if let ClientResponse::Record { offset, value, .. } = response {
-            let contains_record = |(first, bytes): (Offset, &Bytes)| {
-                let Some(position) = offset.value().checked_sub(first.value()) else { return false };
+            let contains_record = |(first_offset, encoded_records): (Offset, &Bytes)| {
+                let Some(position) = offset.value().checked_sub(first_offset.value()) else { return false };
                 // Decodes the batch up to the record at `offset`.
                 let Ok(record_count) = u32::try_from(position + 1) else { return false };
-                let Some(records) = decode_records(bytes, record_count) else { return false };
+                let Some(records) = decode_records(encoded_records, record_count) else { return false };
                 records.last().is_some_and(|record| record.value == value)
             };
             earlier_batches.any(contains_record).then(|| offset.next())
         } else if let ClientResponse::Read { batches, .. } = response {
             let last_batch = batches.last()?;
-            let is_written = earlier_batches
-                .any(|(first, bytes)| first == last_batch.first && *bytes == last_batch.records);
-            is_written.then(|| last_batch.end())
-        } else if let ClientResponse::Acknowledged { first, .. } = response {
-            let is_written = earlier_batches.any(|(written_first, _)| written_first == *first);
-            is_written.then(|| first.next())
+            let was_written = earlier_batches.any(|(first_offset, encoded_records)| {
+                first_offset == last_batch.first && *encoded_records == last_batch.records
+            });
+            was_written.then(|| last_batch.end())
+        } else if let ClientResponse::Acknowledged { first: first_offset, .. } = response {
+            let was_written = earlier_batches.any(|(written_first, _)| written_first == *first_offset);
+            was_written.then(|| first_offset.next())
         } else {
             None
         }
@@ -191,7 +193,9 @@ impl Records {
     /// Checks that no record is committed of which its producer has reported that it was not written.
     pub fn check_unwritten(&self) -> Verdict {
         for (id, committed) in &self.committed {
-            if let Some(offset) = self.unwritten_values.iter().find_map(|value| committed.values.get(value)) {
+            if let Some(offset) =
+                self.unwritten_values.iter().find_map(|value| committed.offsets_by_value.get(value))
+            {
                 return violation(format!("the record at {offset} of {id} was reported as not written"));
             }
         }
@@ -240,12 +244,14 @@ impl Records {
             ClientResponse::Reordered(_) => {
                 violation(format!("records of one producer have changed their order in {id}"))
             }
-            ClientResponse::Acknowledged { first, stamp, .. } => match committed.batches.get(first) {
-                Some((meta, _)) if meta.stamp == Some(*stamp) => Ok(()),
-                found => violation(format!(
-                    "node {node} has acknowledged {stamp:?} at {first} of {id}, where {found:?} is committed"
-                )),
-            },
+            ClientResponse::Acknowledged { first: first_offset, stamp, .. } => {
+                match committed.batches.get(first_offset) {
+                    Some((meta, _)) if meta.stamp == Some(*stamp) => Ok(()),
+                    found => violation(format!(
+                        "node {node} has acknowledged {stamp:?} at {first_offset} of {id}, where {found:?} is committed"
+                    )),
+                }
+            }
             ClientResponse::Record { offset, value, .. } => match self.committed_value(id, *offset) {
                 Some(committed) if committed == *value => Ok(()),
                 found => violation(format!(
@@ -276,10 +282,10 @@ impl Records {
 
     /// Returns the value of the committed record at an offset.
     fn committed_value(&self, id: PartitionId, offset: Offset) -> Option<Bytes> {
-        let (first, (meta, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
-        let bytes = self.written_records.get(&(id, *first, meta.epoch))?;
-        let records = decode_records(bytes, meta.count)?;
-        let position = usize::try_from(offset.value() - first.value()).ok()?;
+        let (first_offset, (meta, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
+        let encoded_records = self.written_records.get(&(id, *first_offset, meta.epoch))?;
+        let records = decode_records(encoded_records, meta.count)?;
+        let position = usize::try_from(offset.value() - first_offset.value()).ok()?;
         records.get(position).map(|record| record.value.clone())
     }
 }

@@ -10,7 +10,7 @@ use crate::cluster::checkers::{Rule, Verdict, broken};
 impl Records {
     /// Records that a backup begins while the log is committed up to `index`.
     pub fn on_backup_start(&mut self, index: LogIndex) {
-        self.backup_baseline = CommittedAtStart {
+        self.committed_at_backup_start = CommittedAtStart {
             index,
             ends: self.committed.iter().map(|(id, committed)| (*id, committed.end)).collect(),
         };
@@ -20,13 +20,13 @@ impl Records {
     pub fn check_backup(&self, restored: &Restored, newest_metadata: Option<&Metadata>) -> Verdict {
         let violation =
             |description: String| broken(Rule::Survivor, format!("a backup of the cluster {description}"));
-        if restored.last < self.backup_baseline.index {
+        if restored.last < self.committed_at_backup_start.index {
             return violation(format!(
                 "ends at index {}, before {}",
-                restored.last, self.backup_baseline.index
+                restored.last, self.committed_at_backup_start.index
             ));
         }
-        for (id, end) in &self.backup_baseline.ends {
+        for (id, end) in &self.committed_at_backup_start.ends {
             if restored.gaps.contains(id) || self.unclean_partitions.contains(id) {
                 continue;
             }
@@ -47,11 +47,11 @@ impl Records {
                 }
             };
             let differing_batch = log.batches().find(|batch| {
-                let is_written =
+                let was_written =
                     self.written_records.get(&(*id, batch.first, batch.epoch)) == Some(&batch.records);
                 let committed =
                     self.committed.get(id).and_then(|committed| committed.batches.get(&batch.first));
-                !is_written || committed.is_some_and(|(meta, _)| meta.epoch != batch.epoch)
+                !was_written || committed.is_some_and(|(meta, _)| meta.epoch != batch.epoch)
             });
             if let Some(batch) = differing_batch {
                 return violation(format!("has other records at offset {} of {id}", batch.first));

@@ -5,7 +5,7 @@ use rivven_cluster::partition::log::Logs;
 use rivven_cluster::partition::replica::Replica;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Committed, Records, StartBounds, Superseded, batches_by_offset};
+use super::{CommittedRecords, Records, StartBounds, SupersededBaseline, batches_by_offset};
 
 impl Records {
     /// Returns whether a replica is compared with the baseline. After an unclean election, the replica must know of the election
@@ -16,10 +16,10 @@ impl Records {
         let partition = &replica.view().partition;
         if let Some(epoch) = replica.leads()
             && partition.is_recovering
-            && self.baseline_epochs.get(&id).is_none_or(|baseline| *baseline < epoch)
+            && self.baseline_epochs.get(&id).is_none_or(|baseline_epoch| *baseline_epoch < epoch)
         {
             self.baseline_epochs.insert(id, epoch);
-            self.rebase(node, id, replica);
+            self.move_baseline(node, id, replica);
         }
         let is_in_sync = partition.in_sync.iter().any(|member| member.value() == node);
         let is_checked =
@@ -31,38 +31,39 @@ impl Records {
     }
 
     /// Discards the committed records that the winner of an unclean election lacks.
-    fn rebase(&mut self, node: u64, id: PartitionId, winner: &Replica) {
+    fn move_baseline(&mut self, node: u64, id: PartitionId, winner: &Replica) {
         let log = winner.log();
         let batches_in_log = self.log(node, id).map(batches_by_offset);
         let committed = self.committed.entry(id).or_default();
         let start_bounds = self.start_bounds.get(&id).copied().unwrap_or_default();
-        self.superseded.push(Superseded {
+        self.superseded_baselines.push(SupersededBaseline {
             id,
             committed: committed.clone(),
             leader_start: start_bounds.leader_start,
         });
         // Keeps the gapless run of committed batches that the winner has on its disk, from the start of its log.
         let mut kept_end = log.start;
-        committed.batches.retain(|first, (meta, _)| {
-            let batch_end = first.plus(meta.count.into());
-            let is_in_log = batches_in_log.as_ref().is_some_and(|batches| batches.get(first) == Some(meta));
-            let is_kept = *first <= kept_end && batch_end <= log.durable && is_in_log;
+        committed.batches.retain(|first_offset, (meta, _)| {
+            let batch_end = first_offset.plus(meta.count.into());
+            let is_in_log =
+                batches_in_log.as_ref().is_some_and(|batches| batches.get(first_offset) == Some(meta));
+            let is_kept = *first_offset <= kept_end && batch_end <= log.durable && is_in_log;
             if is_kept {
                 kept_end = batch_end;
             }
             is_kept
         });
-        committed.offsets_by_sequence.retain(|_, first| (log.start..kept_end).contains(first));
-        committed.values.retain(|_, offset| (log.start..kept_end).contains(offset));
+        committed.offsets_by_sequence.retain(|_, first_offset| (log.start..kept_end).contains(first_offset));
+        committed.offsets_by_value.retain(|_, offset| (log.start..kept_end).contains(offset));
         committed.last_record_numbers.clear();
         committed.end = kept_end;
         // Other replicas may have deleted the records that they share with the winner.
         let leader_start = self
-            .deleted_until
+            .deleted_before
             .get(&id)
             .map_or(log.start, |deleted_before| kept_end.min(*deleted_before).max(log.start));
         self.start_bounds.insert(id, StartBounds { leader_start, ..StartBounds::default() });
-        self.backup_baseline.ends.remove(&id);
+        self.committed_at_backup_start.ends.remove(&id);
         for node in Vec::from_iter(self.logs.keys().copied()) {
             self.forget_checks(node, id);
         }
@@ -70,7 +71,7 @@ impl Records {
 
     /// Forgets what was checked of a replica, so that its next check starts from the beginning.
     fn forget_checks(&mut self, node: u64, id: PartitionId) {
-        self.checked_until.remove(&(node, id));
+        self.checked_ends.remove(&(node, id));
         self.checked_states.remove(&(node, id));
         self.dropped_batches.remove(&(node, id));
         self.leader_epochs.remove(&(node, id));
@@ -89,7 +90,7 @@ impl Records {
                 self.lost_in_recovery.insert(*id);
             }
             if log.is_none() {
-                *committed = Committed::default();
+                *committed = CommittedRecords::default();
             }
         }
         // A partition that was added after the backup can be added again. It then starts at the first epoch again.
@@ -100,9 +101,9 @@ impl Records {
         self.undo_unclean_elections(logs);
         self.baseline_epochs.clear();
         for start_bounds in self.start_bounds.values_mut() {
-            start_bounds.acknowledged = Default::default();
+            start_bounds.acknowledged_start = Default::default();
         }
-        self.checked_until.clear();
+        self.checked_ends.clear();
         self.checked_states.clear();
         self.dropped_batches.clear();
         self.leader_epochs.clear();
@@ -111,8 +112,8 @@ impl Records {
 
     /// Brings back the committed records and the deletions that unclean elections gave up, if the survivor has them.
     fn undo_unclean_elections(&mut self, logs: &Logs<()>) {
-        for Superseded { id, committed: mut superseded, leader_start } in
-            core::mem::take(&mut self.superseded)
+        for SupersededBaseline { id, committed: mut superseded, leader_start } in
+            core::mem::take(&mut self.superseded_baselines)
         {
             let Some(log) = logs.get(id) else { continue };
             let start_bounds = self.start_bounds.entry(id).or_default();
@@ -123,7 +124,7 @@ impl Records {
                 let replaces_committed_batch = committed
                     .batches
                     .iter()
-                    .any(|(first, batch)| superseded.batches.get(first) != Some(batch));
+                    .any(|(first_offset, batch)| superseded.batches.get(first_offset) != Some(batch));
                 if replaces_committed_batch || !is_complete {
                     self.lost_in_recovery.insert(id);
                 }

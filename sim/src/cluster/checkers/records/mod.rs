@@ -49,7 +49,7 @@ const CLOCK_TRUST_SECONDS: u64 = 90;
 #[derive(Clone, Copy, Debug, Default)]
 struct StartBounds {
     /// Highest start that was acknowledged to a client.
-    acknowledged: Offset,
+    acknowledged_start: Offset,
     /// Highest start that any leader has had.
     leader_start: Offset,
 }
@@ -58,9 +58,9 @@ struct StartBounds {
 #[derive(Default)]
 pub struct Records {
     /// Whether producers may send the same value twice. Only the sequence number of a batch then shows that it is a duplicate.
-    pub(super) has_equal_values: bool,
+    pub(super) allows_duplicate_values: bool,
     /// Time in which a producer may repeat a batch.
-    pub(super) retries_within: Duration,
+    pub(super) retry_window: Duration,
     /// Partition logs of each node, with all writes that the node has submitted to its disk.
     logs: SortedMap<u64, Logs<()>>,
     /// Encoded records of each batch that any node has written, by the first offset and the leader epoch of the batch.
@@ -77,19 +77,19 @@ pub struct Records {
     /// Time at which the latest write of any node has completed.
     last_write_completed_at: Option<Duration>,
     /// Simulated time. `None` if the ages of records are not checked: in this world, or since `are_clocks_uneven` was set.
-    now: Option<Duration>,
+    now_for_age_checks: Option<Duration>,
     /// Whether the monotonic clock of some node has jumped or drifted.
     are_clocks_uneven: bool,
     /// Latest time that the wall clock has shown to the process of each node.
     wall_clocks: SortedMap<u64, WallSeconds>,
     /// The baseline of each partition.
-    committed: SortedMap<PartitionId, Committed>,
+    committed: SortedMap<PartitionId, CommittedRecords>,
     /// Epoch and high watermark that each leader last sent to a follower, until its replica is checked.
     sent_watermarks: SortedMap<(PartitionId, u64), (LeaderEpoch, Offset)>,
     /// Highest offset up to which each node has ever written each partition.
-    written_until: SortedMap<(PartitionId, u64), Offset>,
+    written_ends: SortedMap<(PartitionId, u64), Offset>,
     /// Offset up to which each node's log was compared with `committed`.
-    checked_until: SortedMap<(u64, PartitionId), Offset>,
+    checked_ends: SortedMap<(u64, PartitionId), Offset>,
     /// Batches that each node has dropped from the start of its logs since its last check.
     dropped_batches: SortedMap<(u64, PartitionId), Vec<Entry<()>>>,
     /// Retention of the topics.
@@ -103,7 +103,7 @@ pub struct Records {
     /// Leader epoch of the last unclean election of each partition, once its winner has led.
     baseline_epochs: SortedMap<PartitionId, LeaderEpoch>,
     /// What was committed and deleted before each unclean election. A backup or a stale replica can bring it back.
-    superseded: Vec<Superseded>,
+    superseded_baselines: Vec<SupersededBaseline>,
     /// Whether a node of an earlier release takes part. It does not show whether it has won an unclean election.
     has_old_release: bool,
     /// Partitions that lost records when the cluster continued with one node. Clients that received those records may
@@ -122,17 +122,17 @@ pub struct Records {
     /// Values that producers have reported as not written.
     unwritten_values: BTreeSet<Bytes>,
     /// Highest offset before which any node has deleted the records of each partition.
-    deleted_until: SortedMap<PartitionId, Offset>,
+    deleted_before: SortedMap<PartitionId, Offset>,
     /// Bounds for the log start of the replicas that may be elected.
     start_bounds: SortedMap<PartitionId, StartBounds>,
     /// Producer IDs that have sent a [`Question::Fencing`]. Their records must be committed in the order in which they were sent.
     fencing_producers: BTreeSet<ProducerId>,
     /// Highest offset up to which a client has read each partition, and then asked to delete it.
-    deletable_until: SortedMap<PartitionId, Offset>,
+    deletable_before: SortedMap<PartitionId, Offset>,
     /// Target of each reassignment, as each node with a replica last knew it.
-    move_targets: SortedMap<(u64, PartitionId), Vec<NodeId>>,
+    reassignment_targets: SortedMap<(u64, PartitionId), Vec<NodeId>>,
     /// What the backup in progress must contain.
-    backup_baseline: restored::CommittedAtStart,
+    committed_at_backup_start: restored::CommittedAtStart,
 }
 
 /// What the checks of a replica depend on, apart from its log.
@@ -231,7 +231,7 @@ pub enum ClientResponse {
 
 /// The committed records of a partition.
 #[derive(Clone, Default)]
-struct Committed {
+struct CommittedRecords {
     /// Offset after the last committed record.
     end: Offset,
     /// Batches by their first offset, with the leader epoch in which each was committed.
@@ -241,15 +241,15 @@ struct Committed {
     /// First offset of each batch, by its producer and sequence number.
     offsets_by_sequence: SortedMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
-    values: SortedMap<Bytes, Offset>,
+    offsets_by_value: SortedMap<Bytes, Offset>,
     /// Number of the last committed record of each simulated producer. [`origin_of`] reads both numbers from a value.
     last_record_numbers: SortedMap<u64, u64>,
 }
 
 /// What was committed and deleted in a partition before an unclean election.
-struct Superseded {
+struct SupersededBaseline {
     id: PartitionId,
-    committed: Committed,
+    committed: CommittedRecords,
     /// [`StartBounds::leader_start`] before the election.
     leader_start: Offset,
 }
@@ -277,7 +277,7 @@ fn all_node_keys(id: PartitionId) -> RangeInclusive<(PartitionId, u64)> {
 }
 
 /// A bound that is not below any version of a topic.
-const ANY_TOPIC_VERSION: u32 = u32::MAX;
+const TOPIC_VERSION_MAX: u32 = u32::MAX;
 
 fn violation(description: String) -> Verdict {
     broken(Rule::Records, description)
@@ -286,14 +286,14 @@ fn violation(description: String) -> Verdict {
 impl Records {
     /// Sets the simulated time.
     pub fn set_time(&mut self, now: Duration) {
-        self.now = (!self.are_clocks_uneven).then_some(now);
+        self.now_for_age_checks = (!self.are_clocks_uneven).then_some(now);
     }
 
     /// Stops checking ages: a node's monotonic clock has jumped or drifted. Returns whether any partition has
     /// committed records, whose ages now go unchecked.
     pub fn stop_checking_ages(&mut self) -> bool {
         self.are_clocks_uneven = true;
-        self.now = None;
+        self.now_for_age_checks = None;
         self.appended_at.clear();
         !self.committed.is_empty()
     }
@@ -310,16 +310,16 @@ impl Records {
 
     /// Returns the highest offset before which any node has deleted the records of a partition.
     fn deleted_before(&self, id: PartitionId) -> Offset {
-        self.deleted_until.get(&id).copied().unwrap_or_default()
+        self.deleted_before.get(&id).copied().unwrap_or_default()
     }
 
     /// Records that a process of `node` started with this durable state.
     pub fn on_start(&mut self, node: u64, durable: &Durable) {
         self.logs.insert(node, durable.logs.clone().without_tombstones());
-        self.checked_until.retain(|(owner, _), _| *owner != node);
+        self.checked_ends.retain(|(owner, _), _| *owner != node);
         self.checked_states.retain(|(owner, _), _| *owner != node);
         self.leader_epochs.retain(|(owner, _), _| *owner != node);
-        self.move_targets.retain(|(owner, _), _| *owner != node);
+        self.reassignment_targets.retain(|(owner, _), _| *owner != node);
         self.dropped_batches.retain(|(owner, _), _| *owner != node);
         self.queued_responses.retain(|(owner, _)| *owner != node);
         self.retention_history.on_start(node);
@@ -329,12 +329,12 @@ impl Records {
     /// Records an input of any node.
     pub fn on_input(&mut self, input: &Input) {
         if let Input::Written(_) = input {
-            self.last_write_completed_at = self.now;
+            self.last_write_completed_at = self.now_for_age_checks;
         }
         let Input::Request { request, .. } = input else { return };
         for (_, partition, question) in questions(request) {
             if let PartitionRequest::Produce(produce) = question.plain()
-                && let Some(now) = self.now
+                && let Some(now) = self.now_for_age_checks
             {
                 match produce.stamp {
                     Some(stamp) => {
@@ -394,31 +394,31 @@ impl Records {
             if verdict.is_ok() {
                 verdict = self.check_append(node, change);
             }
-            self.record_dropped_batches(node, change);
+            self.remember_dropped_batches(node, change);
             self.logs.entry(node).or_default().note(change);
             self.checked_states.remove(&(node, change.partition));
-            let checked_until = self.checked_until.entry((node, change.partition)).or_default();
+            let checked_end = self.checked_ends.entry((node, change.partition)).or_default();
             match change.what {
-                What::Truncate(to) | What::Restart(to) => *checked_until = (*checked_until).min(to),
-                What::Remove => *checked_until = Offset::default(),
+                What::Truncate(to) | What::Restart(to) => *checked_end = (*checked_end).min(to),
+                What::Remove => *checked_end = Offset::default(),
                 What::Trim(start) => {
-                    let deleted_before = self.deleted_until.entry(change.partition).or_default();
+                    let deleted_before = self.deleted_before.entry(change.partition).or_default();
                     *deleted_before = start.max(*deleted_before);
                 }
                 What::Append(_) | What::Committed(_) => {}
             }
             let end = self.log_end(node, change.partition);
-            let written_end = self.written_until.entry((change.partition, node)).or_default();
+            let written_end = self.written_ends.entry((change.partition, node)).or_default();
             *written_end = end.max(*written_end);
         }
-        if let Some(now) = self.now {
+        if let Some(now) = self.now_for_age_checks {
             self.last_write_at.insert(node, now);
         }
         verdict
     }
 
     /// Keeps the batches that a trim drops, since a leader may commit and drop a batch before its next check.
-    fn record_dropped_batches(&mut self, node: u64, change: &Change) {
+    fn remember_dropped_batches(&mut self, node: u64, change: &Change) {
         let id = change.partition;
         let log = self.logs.get(&node).and_then(|logs| logs.get(change.partition));
         if let What::Trim(start) = &change.what
@@ -440,7 +440,7 @@ impl Records {
 
     /// Stops checking the ages of the batches without a timestamp at the end of a log. They inherit the timestamp of the batch
     /// that is appended next, which comes from a wrong clock.
-    fn forget_untimed_appends(&mut self, node: u64, id: PartitionId) {
+    fn forget_ages_of_untimed_batches(&mut self, node: u64, id: PartitionId) {
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return };
         let has_time = |batch: &&Entry<()>| batch.time != WallSeconds::UNKNOWN;
         let last_timed_offset = log.batches().filter(has_time).map(|batch| batch.first).max();
@@ -454,11 +454,11 @@ impl Records {
     fn check_append(&mut self, node: u64, change: &Change) -> Verdict {
         let What::Append(batch) = &change.what else { return Ok(()) };
         let id = change.partition;
-        if let Some(now) = self.now {
+        if let Some(now) = self.now_for_age_checks {
             // These checks of the timestamp and the age need the simulated time.
             let is_from_wrong_clock = self.is_from_wrong_clock(node, batch.time, now);
             if is_from_wrong_clock {
-                self.forget_untimed_appends(node, id);
+                self.forget_ages_of_untimed_batches(node, id);
             }
             let is_leader = self.leader_epochs.get(&(node, id)) == Some(&batch.epoch);
             // Since its latest reading, a wall clock can have advanced by at most the duration of the run.
@@ -476,7 +476,7 @@ impl Records {
                 Some(stamp) => self.sent_at.get(&(id, stamp.producer, stamp.sequence)),
                 None => self.unstamped_sent_at.get(&(id, batch.records.clone())),
             };
-            let has_write_just_completed = self.last_write_completed_at == self.now;
+            let has_write_just_completed = self.last_write_completed_at == self.now_for_age_checks;
             let appended_at = match sent_at {
                 _ if is_from_wrong_clock => None,
                 Some(sent_at) if has_write_just_completed => {
@@ -497,10 +497,10 @@ impl Records {
             .entry((id, batch.first, batch.epoch))
             .or_insert_with(|| batch.records.clone());
         if *first_written_records != batch.records {
-            let first = batch.first;
+            let first_offset = batch.first;
             let epoch = batch.epoch;
             return violation(format!(
-                "node {node} writes another batch of epoch {epoch} at {first} of {id} than was there"
+                "node {node} writes another batch of epoch {epoch} at {first_offset} of {id} than was there"
             ));
         }
         let end = self.log_end(node, id);
@@ -527,12 +527,12 @@ impl Records {
                 start: log.start,
                 min_in_sync: view.min_in_sync,
             };
-            self.record_start(node, id, replica);
+            self.track_log_start(node, id, replica);
             let is_on_baseline = self.follows_baseline(node, id, replica);
             if !is_on_baseline {
                 continue;
             }
-            let needs_check = self.update_state(node, id, state);
+            let needs_check = self.remember_state(node, id, state);
             if !needs_check {
                 continue;
             }
@@ -545,7 +545,7 @@ impl Records {
                 self.retention_history.record_retention(id.topic, topic.version, topic.spec.retention);
             }
             // If the node no longer knows the topic, all versions up to the last one count.
-            let topic_version = topic.map_or(ANY_TOPIC_VERSION, |topic| topic.version);
+            let topic_version = topic.map_or(TOPIC_VERSION_MAX, |topic| topic.version);
             self.check_dropped_batches(node, id, topic_version, replica)?;
             self.check_committed_records(node, id, state)?;
         }
@@ -558,25 +558,25 @@ impl Records {
     pub fn check_old_release(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) -> Verdict {
         self.has_old_release = true;
         for (id, state) in replicas {
-            let needs_check = self.update_state(node, *id, *state);
+            let needs_check = self.remember_state(node, *id, *state);
             if needs_check {
                 self.check_new_leader(node, *id, state.leads)?;
                 self.check_committed_records(node, *id, *state)?;
             }
         }
-        let own_responses = self.queued_responses.extract_if(.., |(owner, _)| *owner == node);
-        self.unconfirmed_responses.extend(own_responses.map(|(_, response)| response));
+        let node_responses = self.queued_responses.extract_if(.., |(owner, _)| *owner == node);
+        self.unconfirmed_responses.extend(node_responses.map(|(_, response)| response));
         Ok(())
     }
 
     /// Records the state of a replica. Returns whether it has to be checked.
-    fn update_state(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> bool {
+    fn remember_state(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> bool {
         let previous = self.checked_states.insert((node, id), state);
         if previous == Some(state) || self.has_unknown_baseline(id) {
             return false;
         }
-        let minimum = self.lowest_min_in_sync.entry(id).or_insert(state.min_in_sync);
-        *minimum = (*minimum).min(state.min_in_sync);
+        let lowest_min_in_sync = self.lowest_min_in_sync.entry(id).or_insert(state.min_in_sync);
+        *lowest_min_in_sync = (*lowest_min_in_sync).min(state.min_in_sync);
         true
     }
 
@@ -591,15 +591,15 @@ impl Records {
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let (batches_in_log, start) =
             self.log(node, id).map(|log| (batches_by_offset(log), log.start())).unwrap_or_default();
-        let is_missing = |(first, (meta, commit_epoch)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
-            let is_untrimmed = first.plus(meta.count.into()) > start;
-            *commit_epoch < epoch && is_untrimmed && batches_in_log.get(first) != Some(meta)
+        let is_missing = |(first_offset, (meta, commit_epoch)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
+            let is_untrimmed = first_offset.plus(meta.count.into()) > start;
+            *commit_epoch < epoch && is_untrimmed && batches_in_log.get(first_offset) != Some(meta)
         };
         match committed.batches.iter().find(is_missing) {
             None => Ok(()),
-            Some((first, (meta, _))) => violation(format!(
-                "node {node} leads {id} in epoch {epoch}, and has {:?} at {first}, where {meta:?} is committed",
-                batches_in_log.get(first)
+            Some((first_offset, (meta, _))) => violation(format!(
+                "node {node} leads {id} in epoch {epoch}, and has {:?} at {first_offset}, where {meta:?} is committed",
+                batches_in_log.get(first_offset)
             )),
         }
     }
@@ -619,9 +619,10 @@ impl Records {
             return Ok(());
         }
         let Some(dropped) = self.dropped_batches.get(&(node, id)) else { return Ok(()) };
-        let deletable_until = self.deletable_until.get(&id).copied().unwrap_or_default();
+        let deletable_before = self.deletable_before.get(&id).copied().unwrap_or_default();
         // A client has asked to delete the batches up to there, so retention need not allow it.
-        let dropped: Vec<&Entry<()>> = dropped.iter().filter(|batch| deletable_until < batch.end()).collect();
+        let dropped: Vec<&Entry<()>> =
+            dropped.iter().filter(|batch| deletable_before < batch.end()).collect();
         if dropped.is_empty() {
             return Ok(());
         }
@@ -629,9 +630,9 @@ impl Records {
             let stamp = batch.stamp?;
             self.sent_at.get(&(id, stamp.producer, stamp.sequence))
         };
-        if let Some(now) = self.now
+        if let Some(now) = self.now_for_age_checks
             && let Some(last_sent_at) = dropped.iter().filter_map(sent_at).max()
-            && now < *last_sent_at + self.retries_within
+            && now < *last_sent_at + self.retry_window
         {
             return violation(format!(
                 "node {node} has dropped a batch of {id} that its producer may still repeat"
@@ -639,7 +640,7 @@ impl Records {
         }
         let appended_at = |batch: &&Entry<()>| *self.appended_at.get(&(id, batch.first, batch.epoch))?;
         let last_appended_at = dropped.iter().filter_map(appended_at).max();
-        let youngest_age = match (self.now, last_appended_at) {
+        let youngest_age = match (self.now_for_age_checks, last_appended_at) {
             (Some(now), Some(last_appended_at)) => Some(now.saturating_sub(last_appended_at)),
             (None, _) | (_, None) => None,
         };
@@ -671,7 +672,7 @@ impl Records {
         let leader_epoch = state.leads.max(previous_epoch);
         // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
         let checkable_end = state.high_watermark.min(state.durable).min(log.end());
-        let unchecked_from = self.checked_until.get(&(node, id)).copied().unwrap_or_default();
+        let unchecked_from = self.checked_ends.get(&(node, id)).copied().unwrap_or_default();
         if checkable_end <= unchecked_from {
             return Ok(());
         }
@@ -706,11 +707,14 @@ impl Records {
                 ));
             };
             let copy_count = self
-                .written_until
+                .written_ends
                 .range(all_node_keys(id))
                 .filter(|(_, written_end)| **written_end >= batch.end())
                 .count();
-            let lacks_copies = self.lowest_min_in_sync.get(&id).is_some_and(|minimum| copy_count < *minimum);
+            let lacks_copies = self
+                .lowest_min_in_sync
+                .get(&id)
+                .is_some_and(|lowest_min_in_sync| copy_count < *lowest_min_in_sync);
             if lacks_copies && !self.lost_in_recovery.contains(&id) {
                 return violation(format!(
                     "node {node} commits {} of {id} with only {copy_count} copies",
@@ -721,26 +725,30 @@ impl Records {
             let timestamp =
                 if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
             committed.timestamps.insert(batch.first, timestamp);
-            if !self.has_equal_values {
+            if !self.allows_duplicate_values {
                 let records = self.written_records.get(&(id, batch.first, batch.epoch));
                 let is_from_fencing_producer =
                     meta.stamp.is_some_and(|stamp| self.fencing_producers.contains(&stamp.producer));
                 committed.add_values(id, batch.first, meta.count, records, is_from_fencing_producer)?;
             }
         }
-        self.checked_until.insert((node, id), checkable_end);
+        self.checked_ends.insert((node, id), checkable_end);
         Ok(())
     }
 
     /// Returns a description of what is missing at the end of the run. Every replica in sync must have all records of
     /// its leader, and all of them must be committed.
-    pub fn unsettled(&mut self, metadata: &Metadata, running: &BTreeSet<u64>) -> Option<String> {
-        if let Some(unconfirmed) = self.unconfirmed_response(metadata, running) {
+    pub fn describe_unsettled(
+        &mut self,
+        metadata: &Metadata,
+        running_nodes: &BTreeSet<u64>,
+    ) -> Option<String> {
+        if let Some(unconfirmed) = self.recheck_unconfirmed_responses(metadata, running_nodes) {
             return Some(unconfirmed);
         }
         for (id, partition) in metadata.all_partitions() {
             let end_at = |node: &NodeId| self.log_end(node.value(), id);
-            let Some(leader) = committing_leader(metadata, running, id, partition) else { continue };
+            let Some(leader) = committing_leader(metadata, running_nodes, id, partition) else { continue };
             if let Some(node) = partition.in_sync.iter().find(|node| end_at(node) != end_at(&leader)) {
                 let replica_end = end_at(node);
                 let leader_end = end_at(&leader);
@@ -748,12 +756,9 @@ impl Records {
                     "node {node} has {id} up to {replica_end}, its leader {leader} up to {leader_end}"
                 ));
             }
-            let checked_until = self.checked_until.get(&(leader.value(), id)).copied().unwrap_or_default();
-            if checked_until < end_at(&leader) && !self.has_unknown_baseline(id) {
-                return Some(format!(
-                    "of {id} {checked_until} are committed, and {} written",
-                    end_at(&leader)
-                ));
+            let checked_end = self.checked_ends.get(&(leader.value(), id)).copied().unwrap_or_default();
+            if checked_end < end_at(&leader) && !self.has_unknown_baseline(id) {
+                return Some(format!("of {id} {checked_end} are committed, and {} written", end_at(&leader)));
             }
         }
         None
@@ -794,13 +799,13 @@ impl Records {
     }
 
     /// Returns the offsets of the committed records that no node has deleted, unless the partition cannot serve them.
-    pub fn readable(
+    pub fn readable_offsets(
         &self,
         metadata: &Metadata,
-        running: &BTreeSet<u64>,
+        running_nodes: &BTreeSet<u64>,
         id: PartitionId,
     ) -> Option<Range<Offset>> {
-        let leader = committing_leader(metadata, running, id, metadata.partition(id)?);
+        let leader = committing_leader(metadata, running_nodes, id, metadata.partition(id)?);
         if leader.is_none() || self.may_have_lost(id) {
             return None;
         }
@@ -811,10 +816,10 @@ impl Records {
     pub fn records_after_loss(
         &self,
         metadata: &Metadata,
-        running: &BTreeSet<u64>,
+        running_nodes: &BTreeSet<u64>,
         id: PartitionId,
     ) -> Option<Vec<(Offset, Bytes)>> {
-        let leader = committing_leader(metadata, running, id, metadata.partition(id)?)?;
+        let leader = committing_leader(metadata, running_nodes, id, metadata.partition(id)?)?;
         if !self.may_have_lost(id) {
             return None;
         }
@@ -822,8 +827,10 @@ impl Records {
         let start = self.deleted_before(id);
         let mut values = Vec::new();
         for batch in log.batches().filter(|batch| start <= batch.first) {
-            let Some(bytes) = self.written_records.get(&(id, batch.first, batch.epoch)) else { continue };
-            let Some(records) = decode_records(bytes, batch.count) else { continue };
+            let Some(encoded_records) = self.written_records.get(&(id, batch.first, batch.epoch)) else {
+                continue;
+            };
+            let Some(records) = decode_records(encoded_records, batch.count) else { continue };
             let offsets = (batch.first.value()..).map(Offset::new);
             values.extend(offsets.zip(records.into_iter().map(|record| record.value)));
         }
@@ -831,34 +838,37 @@ impl Records {
     }
 }
 
-impl Committed {
+impl CommittedRecords {
     /// Forgets the first committed batch that is missing in `log`, and all batches after it. Returns `true` if none
     /// is missing.
     fn truncate_to_match(&mut self, log: &Log<()>) -> bool {
         let batches_in_log = batches_by_offset(log);
-        let is_missing = |(first, (meta, _)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
-            first.plus(meta.count.into()) > log.start() && batches_in_log.get(first) != Some(meta)
+        let is_missing = |(first_offset, (meta, _)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
+            first_offset.plus(meta.count.into()) > log.start()
+                && batches_in_log.get(first_offset) != Some(meta)
         };
-        let Some(end) = self.batches.iter().find(is_missing).map(|(first, _)| *first) else { return true };
+        let Some(end) = self.batches.iter().find(is_missing).map(|(first_offset, _)| *first_offset) else {
+            return true;
+        };
         self.batches.split_off(&end);
         self.timestamps.split_off(&end);
-        self.offsets_by_sequence.retain(|_, first| *first < end);
-        self.values.retain(|_, offset| *offset < end);
+        self.offsets_by_sequence.retain(|_, first_offset| *first_offset < end);
+        self.offsets_by_value.retain(|_, offset| *offset < end);
         self.last_record_numbers.clear();
         self.end = end;
         false
     }
 
     /// Adds a committed batch. No batch of a producer may be committed twice.
-    fn add(&mut self, id: PartitionId, first: Offset, meta: BatchMeta, epoch: LeaderEpoch) -> Verdict {
-        self.end = self.end.max(first.plus(meta.count.into()));
-        self.batches.insert(first, (meta, epoch));
+    fn add(&mut self, id: PartitionId, first_offset: Offset, meta: BatchMeta, epoch: LeaderEpoch) -> Verdict {
+        self.end = self.end.max(first_offset.plus(meta.count.into()));
+        self.batches.insert(first_offset, (meta, epoch));
         let Some(stamp) = meta.stamp else { return Ok(()) };
-        match self.offsets_by_sequence.insert((stamp.producer, stamp.sequence), first) {
+        match self.offsets_by_sequence.insert((stamp.producer, stamp.sequence), first_offset) {
             None => Ok(()),
-            Some(previous_offset) => {
-                violation(format!("{stamp:?} is committed at {previous_offset} and at {first} of {id}"))
-            }
+            Some(previous_offset) => violation(format!(
+                "{stamp:?} is committed at {previous_offset} and at {first_offset} of {id}"
+            )),
         }
     }
 
@@ -867,16 +877,18 @@ impl Committed {
     fn add_values(
         &mut self,
         id: PartitionId,
-        first: Offset,
+        first_offset: Offset,
         count: u32,
-        bytes: Option<&Bytes>,
+        encoded_records: Option<&Bytes>,
         is_from_fencing_producer: bool,
     ) -> Verdict {
-        let records = bytes.and_then(|bytes| decode_records(bytes, count)).unwrap_or_default();
+        let records = encoded_records
+            .and_then(|encoded_records| decode_records(encoded_records, count))
+            .unwrap_or_default();
         for (record, position_in_batch) in records.into_iter().zip(0..) {
             let value = record.value;
-            let offset = first.plus(position_in_batch);
-            if let Some(previous_offset) = self.values.insert(value.clone(), offset) {
+            let offset = first_offset.plus(position_in_batch);
+            if let Some(previous_offset) = self.offsets_by_value.insert(value.clone(), offset) {
                 return violation(format!(
                     "{value:?} is committed at {previous_offset} and at {offset} of {id}"
                 ));
@@ -901,12 +913,12 @@ impl Committed {
 /// Returns the leader of a partition if it can commit: all replicas in sync are running, and they are enough.
 fn committing_leader(
     metadata: &Metadata,
-    running: &BTreeSet<u64>,
+    running_nodes: &BTreeSet<u64>,
     id: PartitionId,
     partition: &Partition,
 ) -> Option<NodeId> {
     let min_in_sync = partition.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
-    let is_running = |node: &NodeId| running.contains(&node.value());
+    let is_running = |node: &NodeId| running_nodes.contains(&node.value());
     let are_enough = partition.in_sync.len() >= min_in_sync && partition.in_sync.iter().all(is_running);
     if are_enough { partition.leader.filter(is_running) } else { None }
 }
@@ -921,9 +933,9 @@ mod tests {
 
     const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
 
-    fn append(first: u64, epoch: u64, records: &'static [u8]) -> WriteBatch {
+    fn append(first_offset: u64, epoch: u64, records: &'static [u8]) -> WriteBatch {
         let batch = Batch {
-            first: Offset::new(first),
+            first: Offset::new(first_offset),
             epoch: LeaderEpoch::new(epoch),
             count: 1,
             stamp: None,
@@ -948,7 +960,7 @@ mod tests {
     fn batch_committed_twice_is_a_violation() {
         let stamp = Some(Stamp { producer: ProducerId::new(7), sequence: 0 });
         let meta = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp };
-        let mut committed = Committed::default();
+        let mut committed = CommittedRecords::default();
         assert_eq!(committed.add(PARTITION, Offset::new(0), meta, meta.epoch), Ok(()));
         assert!(committed.add(PARTITION, Offset::new(1), meta, meta.epoch).is_err());
     }

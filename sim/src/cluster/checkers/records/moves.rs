@@ -9,19 +9,23 @@ use super::{Records, Rule, Verdict, broken};
 
 impl Records {
     /// Checks that each replica that is in sync or eligible has all committed records and deletions, unless its disk was lost.
-    pub fn check_candidates(&self, newest: &Metadata) -> Verdict {
+    pub fn check_electable_replicas(&self, newest_metadata: &Metadata) -> Verdict {
         let is_checked =
             |id: &PartitionId| !self.has_unknown_baseline(*id) && !self.lost_in_recovery.contains(id);
         for (id, committed) in self.committed.iter().filter(|(id, _)| is_checked(id)) {
-            let Some(record) = newest.partition(*id) else { continue };
-            if record.is_recovering {
+            let Some(partition) = newest_metadata.partition(*id) else { continue };
+            if partition.is_recovering {
                 continue;
             }
             // The winner of an unclean election may lead before the checker has seen that entry.
-            if self.baseline_epochs.get(id).is_some_and(|baseline| record.leader_epoch < *baseline) {
+            if self
+                .baseline_epochs
+                .get(id)
+                .is_some_and(|baseline_epoch| partition.leader_epoch < *baseline_epoch)
+            {
                 continue;
             }
-            for node in record.in_sync.iter().chain(&record.eligible) {
+            for node in partition.in_sync.iter().chain(&partition.eligible) {
                 if self.wiped_replicas.contains(&(*id, node.value())) {
                     continue;
                 }
@@ -30,12 +34,12 @@ impl Records {
                 let problem = if end < committed.end {
                     Some(format!("lacks records before {}", committed.end))
                 } else {
-                    self.start_problem(*id, start)
+                    self.describe_wrong_start(*id, start)
                 };
                 if let Some(description) = problem {
                     return broken(
                         Rule::CompleteCopies,
-                        format!("the log of {id} at node {node} {description}: {record:?}"),
+                        format!("the log of {id} at node {node} {description}: {partition:?}"),
                     );
                 }
             }
@@ -44,27 +48,36 @@ impl Records {
     }
 
     /// Checks the partitions that `node` leads and whose reassignments have ended since its last check. If the
-    /// `newest` metadata has moved or deleted one since, its replicas may be gone.
-    pub fn check_moves(&mut self, node: u64, metadata: &Metadata, newest: &Metadata) -> Verdict {
+    /// `newest_metadata` metadata has moved or deleted one since, its replicas may be gone.
+    pub fn check_reassignments(
+        &mut self,
+        node: u64,
+        metadata: &Metadata,
+        newest_metadata: &Metadata,
+    ) -> Verdict {
         let Some(node_id) = NodeId::new(node) else { return Ok(()) };
         for id in metadata.partitions_of(node_id) {
-            let Some(record) = metadata.partition(id) else { continue };
+            let Some(partition) = metadata.partition(id) else { continue };
             let Some(topic) = metadata.topic(id.topic) else { continue };
-            if let Some(reassignment) = &record.reassignment {
-                self.move_targets.entry((node, id)).or_default().clone_from(&reassignment.target);
+            if let Some(reassignment) = &partition.reassignment {
+                self.reassignment_targets.entry((node, id)).or_default().clone_from(&reassignment.target);
                 continue;
             }
-            let last_target = self.move_targets.remove(&(node, id));
-            let has_arrived = last_target.is_some_and(|target| target == record.replicas);
-            let is_current = || newest.partition(id).is_some_and(|newest| newest.epoch <= record.epoch);
-            if !has_arrived || !is_current() || record.leader != Some(node_id) {
+            let last_target = self.reassignment_targets.remove(&(node, id));
+            let has_reached_target = last_target.is_some_and(|target| target == partition.replicas);
+            let is_current = || {
+                newest_metadata
+                    .partition(id)
+                    .is_some_and(|newest_metadata| newest_metadata.epoch <= partition.epoch)
+            };
+            if !has_reached_target || !is_current() || partition.leader != Some(node_id) {
                 continue;
             }
             let may_lack_copies = self.has_unknown_baseline(id)
                 || self.lost_in_recovery.contains(&id)
                 || self.partitions_with_lost_disk.contains(&id);
             // The winner of an unclean election may lead before the checker has seen that entry.
-            if record.is_recovering || may_lack_copies {
+            if partition.is_recovering || may_lack_copies {
                 continue;
             }
             let Some(committed) = self.committed.get(&id) else { continue };
@@ -72,18 +85,19 @@ impl Records {
             let last_batch_offset = committed
                 .batches
                 .iter()
-                .rfind(|(_, (_, epoch))| *epoch <= record.leader_epoch)
-                .map(|(first, _)| *first);
+                .rfind(|(_, (_, epoch))| *epoch <= partition.leader_epoch)
+                .map(|(first_offset, _)| *first_offset);
             let is_complete = |replica: &&NodeId| {
                 last_batch_offset
                     .is_none_or(|last_batch_offset| self.log_end(replica.value(), id) > last_batch_offset)
             };
             let lowest_min_in_sync =
                 self.lowest_min_in_sync.get(&id).copied().unwrap_or(topic.spec.min_in_sync.into());
-            let complete_count = record.replicas.iter().filter(is_complete).count();
-            if complete_count < lowest_min_in_sync.min(record.replicas.len()) {
-                let description =
-                    format!("the move of {id} has ended with {complete_count} complete copies: {record:?}");
+            let complete_count = partition.replicas.iter().filter(is_complete).count();
+            if complete_count < lowest_min_in_sync.min(partition.replicas.len()) {
+                let description = format!(
+                    "the move of {id} has ended with {complete_count} complete copies: {partition:?}"
+                );
                 return broken(Rule::CompleteCopies, description);
             }
         }

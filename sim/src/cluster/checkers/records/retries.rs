@@ -21,13 +21,13 @@ impl Records {
         if !is_new_leader {
             return Ok(());
         }
-        let Some(now) = self.now else { return Ok(()) };
+        let Some(now) = self.now_for_age_checks else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let may_be_retried = |stamp: &Stamp| {
             let sent_at = self.sent_at.get(&(id, stamp.producer, stamp.sequence));
-            sent_at.is_some_and(|sent_at| now < *sent_at + self.retries_within)
+            sent_at.is_some_and(|sent_at| now < *sent_at + self.retry_window)
         };
-        for (first, (batch, _)) in
+        for (first_offset, (batch, _)) in
             committed.batches.iter().filter(|(_, (_, commit_epoch))| *commit_epoch < epoch)
         {
             if let Some(stamp) = batch.stamp
@@ -35,7 +35,7 @@ impl Records {
                 && !replicas.remembers(id, stamp)
             {
                 return violation(format!(
-                    "node {node} leads {id}, and would write the batch at {first} again"
+                    "node {node} leads {id}, and would write the batch at {first_offset} again"
                 ));
             }
         }

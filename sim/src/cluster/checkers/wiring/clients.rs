@@ -66,7 +66,7 @@ impl Checkers {
         let verdict = match self.forced_recovery_at.map(|at| saturating_u64(at.as_nanos())) {
             None => linearizable(app, history)?,
             Some(recovery_at_ns) => linearizable_across_loss(app, history, recovery_at_ns, |operation| {
-                self.applied_commands.has_executed(operation)
+                self.applied_commands.has_applied(operation)
             })?,
         };
         self.count_checks(Rule::Linearizability, completed_count);

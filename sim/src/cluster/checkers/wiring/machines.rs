@@ -143,7 +143,7 @@ impl Checkers {
         let Some(rows) = rows else { return };
         let Some(log_continues_at) = durable.continues_at() else { return };
         self.databases.adopt(app, &rows, log_continues_at);
-        self.applied_commands.adopt_rows(rows.index, log_continues_at);
+        self.applied_commands.adopt_database(rows.index, log_continues_at);
     }
 
     /// Checks that the journal of a node is no longer than its size and its readers allow.

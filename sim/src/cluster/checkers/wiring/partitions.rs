@@ -25,7 +25,7 @@ impl Checkers {
             && !self.ignored_rules.contains(&Rule::Records)
             && let Some(latest_metadata) = newest_metadata(&self.replayed_log, &self.metadata)
         {
-            self.record_verdict(self.records.check_candidates(latest_metadata));
+            self.record_verdict(self.records.check_electable_replicas(latest_metadata));
         }
         has_changed
     }
@@ -93,7 +93,7 @@ impl Checkers {
             let verdict = self.records.on_drained(node, replicas, metadata);
             self.record_verdict(verdict);
             let latest_metadata = newest_metadata(&self.replayed_log, &self.metadata).unwrap_or(metadata);
-            let verdict = self.records.check_moves(node, metadata, latest_metadata);
+            let verdict = self.records.check_reassignments(node, metadata, latest_metadata);
             self.record_verdict(verdict);
         }
     }
@@ -103,7 +103,7 @@ impl Checkers {
         if !self.one_cluster.is_foreign(node)
             && let Some(replicas) = replicas
         {
-            self.records.record_starts(node, replicas);
+            self.records.track_log_starts(node, replicas);
         }
     }
 

@@ -43,7 +43,7 @@ impl Checkers {
         checkers.uneven_clocks = UnevenClocks::of(scenario);
         checkers.has_read_leases = shape.lease_reads;
         checkers.recovery = Recovery::of(shape);
-        checkers.records.retries_within = shape.retries_within();
+        checkers.records.retry_window = shape.retries_within();
         if !shape.has_many_partitions() {
             checkers.model = Some(model::Model::new(shape.program, BIRTH.index));
         }
@@ -84,7 +84,7 @@ impl Checkers {
             disruption: Disruption::new(shape),
             ..Checkers::new(shape.nodes, [Rule::Efficiency, Rule::Resources].into())
         };
-        checkers.records.has_equal_values = true;
+        checkers.records.allows_duplicate_values = true;
         checkers
     }
 }

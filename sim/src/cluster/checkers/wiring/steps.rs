@@ -130,7 +130,7 @@ impl Checkers {
     fn on_metadata_change(&mut self, deltas: &[Delta]) {
         if !deltas.is_empty() {
             self.health.metadata_changed_at = self.now;
-            self.service.on_placement(self.replayed_log.metadata(), self.now);
+            self.service.update_topics(self.replayed_log.metadata(), self.now);
         }
         let changes_partition = deltas.iter().any(|delta| matches!(delta, Delta::Partition(_)));
         self.count_check_if(Rule::CompleteCopies, changes_partition);
@@ -158,7 +158,7 @@ impl Checkers {
         if !self.one_cluster.is_foreign(node) {
             let cluster_leases =
                 leases.iter().copied().filter(|(holder, _)| !self.one_cluster.is_foreign(*holder));
-            let verdict = read_leases::check(node, term, &cluster_leases.collect::<Vec<_>>());
+            let verdict = read_leases::check_election(node, term, &cluster_leases.collect::<Vec<_>>());
             self.record_verdict(verdict);
         }
     }
