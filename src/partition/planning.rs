@@ -43,14 +43,14 @@ pub enum AssignError {
 
 /// Returns all nodes as planner input, in ascending order of ID.
 ///
-/// Nodes that are draining, or for which `is_given_up` returns `true`, are marked for evacuation.
+/// Nodes that are draining, or for which `should_evacuate` returns `true`, are marked for evacuation.
 #[must_use]
-pub fn nodes(metadata: &Metadata, is_given_up: impl Fn(NodeId) -> bool) -> Vec<PlanNode> {
+pub fn nodes(metadata: &Metadata, should_evacuate: impl Fn(NodeId) -> bool) -> Vec<PlanNode> {
     let nodes = metadata.nodes().map(|(id, record)| PlanNode {
         weight: record.weight,
         rack: record.rack.clone(),
         standing: match record.state {
-            _ if record.is_draining || is_given_up(id) => PlanNodeState::Leaves,
+            _ if record.is_draining || should_evacuate(id) => PlanNodeState::Leaves,
             NodeState::Active => PlanNodeState::Takes,
             NodeState::Fenced | NodeState::ShuttingDown => PlanNodeState::Keeps,
         },
@@ -99,7 +99,7 @@ pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanEr
     Ok(plan)
 }
 
-/// Assigns replicas to `count` new partitions of a topic, starting at partition number `first`.
+/// Assigns replicas to `new_count` new partitions of a topic, starting at partition number `first_number`.
 ///
 /// The topic may be new or existing. The replicas and the preferred leaders are spread over all active nodes that are not
 /// draining, and less loaded nodes are preferred. If those nodes are too few, a minority of the replicas goes to the nodes that were
@@ -107,18 +107,18 @@ pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanEr
 ///
 /// # Errors
 ///
-/// Returns an [`AssignError`] if there are too few nodes or too many partitions, or if `replicas` is 0.
+/// Returns an [`AssignError`] if there are too few nodes or too many partitions, or if `replication_factor` is 0.
 pub fn assign(
     metadata: &Metadata,
-    topic: &str,
-    (first, count): (u32, u32),
-    replicas: u16,
+    topic_name: &str,
+    (first_number, new_count): (u32, u32),
+    replication_factor: u16,
 ) -> Result<Vec<Vec<NodeId>>, AssignError> {
-    let partition_count = to_u64(metadata.partitions()).saturating_add(u64::from(count));
-    if usize::try_from(partition_count).is_ok_and(|partition_count| partition_count > PARTITIONS_MAX) {
-        return Err(AssignError::TooMany(partition_count));
+    let total_count = to_u64(metadata.partitions()).saturating_add(u64::from(new_count));
+    if usize::try_from(total_count).is_ok_and(|total_count| total_count > PARTITIONS_MAX) {
+        return Err(AssignError::TooMany(total_count));
     }
-    let mut nodes = recipient_nodes(metadata, replicas)?;
+    let mut nodes = recipient_nodes(metadata, replication_factor)?;
     for node in &mut nodes {
         node.burden = to_u64(metadata.replica_count(node.id));
     }
@@ -130,24 +130,25 @@ pub fn assign(
     let placement_of = |number| Placement {
         // A new topic has no ID yet. Any ID will do, because only this topic is planned.
         partition: PartitionId { topic: TopicId::new(0), number },
-        key: hash::key(topic, number),
-        factor: replicas,
+        key: hash::key(topic_name, number),
+        factor: replication_factor,
         replicas: Vec::new(),
     };
-    let new_placements: Vec<Placement> = (first..first.saturating_add(count)).map(placement_of).collect();
+    let new_placements: Vec<Placement> =
+        (first_number..first_number.saturating_add(new_count)).map(placement_of).collect();
     Ok(place(&nodes, &new_placements, &leadership_counts)?.into_iter().map(|change| change.to).collect())
 }
 
 /// Returns the nodes that get the replicas of new partitions.
-fn recipient_nodes(metadata: &Metadata, replicas: u16) -> Result<Vec<PlanNode>, AssignError> {
-    let is_given_up = |_| false;
-    let mut recipients = nodes(metadata, is_given_up);
+fn recipient_nodes(metadata: &Metadata, replication_factor: u16) -> Result<Vec<PlanNode>, AssignError> {
+    let should_evacuate = |_| false;
+    let mut recipients = nodes(metadata, should_evacuate);
     recipients.retain(|node| node.standing != PlanNodeState::Leaves);
     let mut inactive_nodes: Vec<PlanNode> =
         recipients.extract_if(.., |node| node.standing == PlanNodeState::Keeps).collect();
-    let missing_count = usize::from(replicas).saturating_sub(recipients.len());
-    if missing_count > inactive_nodes.len().min(metadata.inactive_replicas_max(replicas)) {
-        return Err(AssignError::TooFewNodes { replicas, nodes: recipients.len() });
+    let missing_count = usize::from(replication_factor).saturating_sub(recipients.len());
+    if missing_count > inactive_nodes.len().min(metadata.inactive_replicas_max(replication_factor)) {
+        return Err(AssignError::TooFewNodes { replicas: replication_factor, nodes: recipients.len() });
     }
     // The nodes whose records changed last were active most recently, and are the most likely to return.
     inactive_nodes.sort_by_key(|node| Reverse(metadata.node(node.id).map(|record| record.changed)));

@@ -84,9 +84,9 @@ const CHECKSUM_BYTES: usize = 8;
 const LENGTH_BYTES: usize = 4;
 
 /// First bytes of an opaque batch after the checksum.
-const OPAQUE_MARK: [u8; 4] = [u8::MAX; 4];
+const OPAQUE_MARKER: [u8; 4] = [u8::MAX; 4];
 /// Length of everything before the bytes of an opaque batch.
-const OPAQUE_HEADER_BYTES: usize = CHECKSUM_BYTES + OPAQUE_MARK.len() + size_of::<u8>() + size_of::<u32>();
+const OPAQUE_HEADER_BYTES: usize = CHECKSUM_BYTES + OPAQUE_MARKER.len() + size_of::<u8>() + size_of::<u32>();
 
 /// Stands in for the checksum until [`write_checksum`] computes it.
 const CHECKSUM_PLACEHOLDER: u64 = 0;
@@ -103,7 +103,7 @@ impl OpaqueBatch {
     pub fn encode(&self) -> Bytes {
         let mut batch = BytesMut::with_capacity(OPAQUE_HEADER_BYTES + self.bytes.len());
         batch.put_u64_le(CHECKSUM_PLACEHOLDER);
-        batch.put_slice(&OPAQUE_MARK);
+        batch.put_slice(&OPAQUE_MARKER);
         batch.put_u8(self.format);
         batch.put_u32_le(self.count);
         batch.put_slice(&self.bytes);
@@ -127,8 +127,8 @@ impl OpaqueBatch {
 
 /// Returns the format and the count of an opaque batch.
 pub(crate) fn opaque_header(bytes: &[u8]) -> Option<(u8, u32)> {
-    let after_mark = bytes.get(CHECKSUM_BYTES..)?.strip_prefix(&OPAQUE_MARK)?;
-    let (format, after_format) = after_mark.split_first()?;
+    let after_marker = bytes.get(CHECKSUM_BYTES..)?.strip_prefix(&OPAQUE_MARKER)?;
+    let (format, after_format) = after_marker.split_first()?;
     let count = u32::from_le_bytes(*after_format.first_chunk()?);
     Some((*format, count))
 }
@@ -182,10 +182,10 @@ fn write_checksum(mut bytes: BytesMut) -> Bytes {
     bytes.freeze()
 }
 
-/// Returns the checksum of encoded records. `rest` is everything after the checksum field.
+/// Returns the checksum of encoded records. `checksummed_bytes` is everything after the checksum field.
 #[must_use]
-pub fn checksum(rest: &[u8]) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(rest)
+pub fn checksum(checksummed_bytes: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(checksummed_bytes)
 }
 
 /// Returns the key and the value of each record, alternating, or `None` if the bytes are not valid records.

@@ -44,9 +44,9 @@ struct Candidate<'a> {
 impl Candidate<'_> {
     /// Compares two candidates: the better one is greater. A tie goes to the smaller ID.
     fn compare(&self, other: &Candidate<'_>) -> Ordering {
-        let own_cost = u128::from(self.cost) * u128::from(other.node.weight);
-        let other_cost = u128::from(other.cost) * u128::from(self.node.weight);
-        let by_cost = other_cost.cmp(&own_cost);
+        let scaled_cost = u128::from(self.cost) * u128::from(other.node.weight);
+        let other_scaled_cost = u128::from(other.cost) * u128::from(self.node.weight);
+        let by_cost = other_scaled_cost.cmp(&scaled_cost);
         by_cost.then(self.score.cmp(&other.score)).then_with(|| other.node.id.cmp(&self.node.id))
     }
 }
@@ -121,7 +121,7 @@ impl Rendezvous {
         let mut candidates: Vec<Candidate<'_>> = self.candidates(key).collect();
         candidates.sort_unstable_by(|a, b| b.compare(a));
         let mut chosen: Vec<Candidate<'_>> = Vec::new();
-        let mut skipped: Vec<Candidate<'_>> = Vec::new();
+        let mut rack_conflicts: Vec<Candidate<'_>> = Vec::new();
         for candidate in candidates {
             if chosen.len() == count {
                 break;
@@ -129,12 +129,17 @@ impl Rendezvous {
             let shares_rack =
                 |other: &Candidate<'_>| other.node.rack.is_some() && other.node.rack == candidate.node.rack;
             if policy == RackPolicy::Spread && chosen.iter().any(shares_rack) {
-                skipped.push(candidate);
+                rack_conflicts.push(candidate);
             } else {
                 chosen.push(candidate);
             }
         }
-        chosen.into_iter().chain(skipped).take(count).map(|candidate| candidate.node.id.as_str()).collect()
+        chosen
+            .into_iter()
+            .chain(rack_conflicts)
+            .take(count)
+            .map(|candidate| candidate.node.id.as_str())
+            .collect()
     }
 
     fn candidates(&self, key: u64) -> impl Iterator<Item = Candidate<'_>> {

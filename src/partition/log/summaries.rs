@@ -84,7 +84,7 @@ impl Summaries {
             }
             What::Committed(high_watermark) => {
                 for run in runs.iter_mut() {
-                    run.producers.commit(run.high_watermark..high_watermark);
+                    run.producers.on_commit(run.high_watermark..high_watermark);
                     run.high_watermark = high_watermark;
                 }
             }
@@ -191,7 +191,7 @@ mod tests {
 
     fn sequences(summaries: &Summaries, id: PartitionId) -> Vec<u64> {
         let run = &summaries.0[&id][0];
-        run.producers.within(run.start..run.end).iter().map(|(_, written)| written.sequence).collect()
+        run.producers.batches_within(run.start..run.end).iter().map(|(_, written)| written.sequence).collect()
     }
 
     #[test]

@@ -16,31 +16,32 @@ pub struct Epochs {
 }
 
 impl Epochs {
-    /// Starts `epoch` at offset `at`, which is the end of the log.
+    /// Starts `epoch` at offset `log_end`, which is the end of the log.
     ///
-    /// A new leader calls this once, and a follower calls it for each batch. An earlier epoch that also starts at `at`
+    /// A new leader calls this once, and a follower calls it for each batch. An earlier epoch that also starts at `log_end`
     /// has no records, and is removed.
-    pub fn begin(&mut self, epoch: LeaderEpoch, at: Offset) {
-        let kept_count =
-            self.starts.partition_point(|(known_epoch, start)| *known_epoch <= epoch && *start < at);
+    pub fn begin(&mut self, epoch: LeaderEpoch, log_end: Offset) {
+        let kept_count = self
+            .starts
+            .partition_point(|(known_epoch, epoch_start)| *known_epoch <= epoch && *epoch_start < log_end);
         self.starts.truncate(kept_count);
         if self.starts.last().is_none_or(|(last_epoch, _)| *last_epoch != epoch) {
-            self.starts.push((epoch, at));
+            self.starts.push((epoch, log_end));
         }
     }
 
-    /// Removes the epochs that begin at `end` or later, after the log was truncated to `end`.
-    pub fn truncate(&mut self, end: Offset) {
-        self.starts.truncate(self.starts.partition_point(|(_, start)| *start < end));
+    /// Removes the epochs that begin at `log_end` or later, after the log was truncated to `log_end`.
+    pub fn truncate(&mut self, log_end: Offset) {
+        self.starts.truncate(self.starts.partition_point(|(_, epoch_start)| *epoch_start < log_end));
     }
 
-    /// Removes the epochs that end at `start` or earlier, after the log was trimmed to `start`.
-    pub fn trim(&mut self, start: Offset) {
-        let begun_count = self.starts.partition_point(|(_, epoch_start)| *epoch_start <= start);
-        // The last epoch that begins at or before `start` contains it, and stays.
+    /// Removes the epochs that end at `log_start` or earlier, after the log was trimmed to `log_start`.
+    pub fn trim(&mut self, log_start: Offset) {
+        let begun_count = self.starts.partition_point(|(_, epoch_start)| *epoch_start <= log_start);
+        // The last epoch that begins at or before `log_start` contains it, and stays.
         self.starts.drain(..begun_count.saturating_sub(1));
         if let Some((_, epoch_start)) = self.starts.first_mut() {
-            *epoch_start = start.max(*epoch_start);
+            *epoch_start = log_start.max(*epoch_start);
         }
     }
 
@@ -49,21 +50,21 @@ impl Epochs {
         self.starts.clear();
     }
 
-    /// Returns the latest known epoch that is not after `epoch`, and its end offset in a log that ends at `end`.
+    /// Returns the latest known epoch that is not after `epoch`, and its end offset in a log that ends at `log_end`.
     ///
     /// If all known epochs are later, returns `None` and the start offset of the first of them.
     #[must_use]
-    pub fn end_of(&self, epoch: LeaderEpoch, end: Offset) -> (Option<LeaderEpoch>, Offset) {
+    pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> (Option<LeaderEpoch>, Offset) {
         let next_position = self.starts.partition_point(|(known_epoch, _)| *known_epoch <= epoch);
-        let epoch_end = self.starts.get(next_position).map_or(end, |(_, start)| *start);
+        let epoch_end = self.starts.get(next_position).map_or(log_end, |(_, epoch_start)| *epoch_start);
         let matching_entry = next_position.checked_sub(1).and_then(|position| self.starts.get(position));
         (matching_entry.map(|(known_epoch, _)| *known_epoch), epoch_end)
     }
 
-    /// Returns the epoch of the last record of a log that ends at `end`.
+    /// Returns the epoch of the last record of a log that ends at `log_end`.
     #[must_use]
-    pub fn of_last_record(&self, end: Offset) -> Option<LeaderEpoch> {
-        self.starts.iter().rev().find(|(_, start)| *start < end).map(|(epoch, _)| *epoch)
+    pub fn of_last_record(&self, log_end: Offset) -> Option<LeaderEpoch> {
+        self.starts.iter().rev().find(|(_, epoch_start)| *epoch_start < log_end).map(|(epoch, _)| *epoch)
     }
 
     /// Iterates over all epochs and their first offsets, in ascending order.

@@ -36,22 +36,22 @@ impl Replica {
     #[must_use]
     pub fn fetch(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch, .. } = self.role else { return None };
-        self.log.is_durable().then(|| (leader, self.next_fetch(epoch)))
+        self.log.is_durable().then(|| (leader, self.build_fetch(epoch)))
     }
 
     /// Returns the leader, and the fetch that its next response must answer. The log need not be durable.
     pub(crate) fn awaited_fetch(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch, .. } = self.role else { return None };
-        Some((leader, self.next_fetch(epoch)))
+        Some((leader, self.build_fetch(epoch)))
     }
 
-    fn next_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
+    fn build_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
         let fetch_offset = self.log.end;
         let last_epoch = self.epochs.of_last_record(self.log.end);
         let has_deleted_all_records = last_epoch.is_none() && fetch_offset > Offset::default();
         if has_deleted_all_records && self.may_have_diverged() {
             // The leader would count the records before the fetch offset as copied, and could not compare them.
-            return self.start_query_fetch(leader_epoch);
+            return self.build_log_start_query(leader_epoch);
         }
         Fetch {
             session: self.session,
@@ -66,68 +66,68 @@ impl Replica {
     ///
     /// Its offset is beyond the end of any log. So the leader answers [`Answer::OutOfRange`] with its start, sends no
     /// records, and stores only the follower's start.
-    pub(crate) fn start_query(&self) -> Option<(NodeId, Fetch)> {
+    pub(crate) fn log_start_query(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch, .. } = self.role else { return None };
-        Some((leader, self.start_query_fetch(epoch)))
+        Some((leader, self.build_log_start_query(epoch)))
     }
 
-    fn start_query_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
+    fn build_log_start_query(&self, leader_epoch: LeaderEpoch) -> Fetch {
         // The leader ignores the high watermark of this fetch. A log start of 0 reports no deletion as done.
         let high_watermark = Offset::default();
         let log_start = if self.may_have_diverged() { Offset::default() } else { self.log.durable_start };
         Fetch {
             session: self.session,
             leader_epoch,
-            at: Fetch::START_QUERY_OFFSET,
+            at: Fetch::LOG_START_QUERY_OFFSET,
             last_epoch: None,
             knows: (high_watermark, log_start),
         }
     }
 
-    /// Handles the answer to [`start_query`](Replica::start_query): deletes what the leader no longer keeps.
+    /// Handles the answer to [`log_start_query`](Replica::log_start_query): deletes what the leader no longer keeps.
     ///
     /// The logs were not compared. So uncommitted records stay for a later truncation, unless the whole log is deleted.
-    pub(crate) fn handle_leader_start(&mut self, start: Offset) {
-        let deletes_whole_log = start >= self.log.end;
-        let can_trim = start <= self.high_watermark && !self.may_have_diverged();
+    pub(crate) fn handle_leader_log_start(&mut self, leader_start: Offset) {
+        let deletes_whole_log = leader_start >= self.log.end;
+        let can_trim = leader_start <= self.high_watermark && !self.may_have_diverged();
         if deletes_whole_log && !can_trim {
-            self.restart(start);
+            self.restart_log(leader_start);
         } else {
-            self.trim(start);
+            self.trim(leader_start);
         }
     }
 
     /// Handles a fetch response and the records that came with it.
     ///
     /// Returns `false` if the response was ignored, for example because it is delayed or duplicated.
-    pub fn fetched(&mut self, fetched: &Fetched, records: Vec<Batch>) -> bool {
+    pub fn fetched(&mut self, fetched: &Fetched, batches: Vec<Batch>) -> bool {
         let Role::Follower { epoch, .. } = self.role else { return false };
         // Within one leader epoch, logs with the same end and the same last epoch are equal.
-        if fetched.fetch != self.next_fetch(epoch) {
+        if fetched.fetch != self.build_fetch(epoch) {
             self.stats.answers_stale += 1;
             return false;
         }
         match fetched.answer {
             Answer::Matches { high_watermark, start } => {
-                self.append_all(epoch, records, high_watermark, start)
+                self.append_batches(epoch, batches, high_watermark, start)
             }
-            Answer::Diverges { epoch, end } => return self.truncate_to(epoch, end),
-            Answer::OutOfRange { start } => self.restart(start),
+            Answer::Diverges { epoch, end } => return self.truncate_diverged(epoch, end),
+            Answer::OutOfRange { start } => self.restart_log(start),
             Answer::Refused(_) => {}
         }
         true
     }
 
-    fn append_all(
+    fn append_batches(
         &mut self,
-        epoch: LeaderEpoch,
+        leader_epoch: LeaderEpoch,
         batches: Vec<Batch>,
         high_watermark: Offset,
         leader_start: Offset,
     ) {
         self.mark_history_shared();
         for batch in batches {
-            if !self.continues_log(epoch, &batch) {
+            if !self.continues_log(leader_epoch, &batch) {
                 self.stats.answers_malformed += 1;
                 return;
             }
@@ -140,24 +140,26 @@ impl Replica {
         self.trim(leader_start);
     }
 
-    /// Returns whether a batch from the leader of `epoch` continues the log.
-    fn continues_log(&self, epoch: LeaderEpoch, batch: &Batch) -> bool {
+    /// Returns whether a batch from the leader of `leader_epoch` continues the log.
+    fn continues_log(&self, leader_epoch: LeaderEpoch, batch: &Batch) -> bool {
         let last_epoch = self.epochs.of_last_record(self.log.end);
-        let is_next = batch.first == self.log.end && batch.count > 0;
+        let is_contiguous = batch.first == self.log.end && batch.count > 0;
         let fits_offset_range = batch.first.value().checked_add(batch.count.into()).is_some();
         let is_epoch_valid =
-            batch.epoch <= epoch && last_epoch.is_none_or(|last_epoch| last_epoch <= batch.epoch);
-        is_next && fits_offset_range && is_epoch_valid
+            batch.epoch <= leader_epoch && last_epoch.is_none_or(|last_epoch| last_epoch <= batch.epoch);
+        is_contiguous && fits_offset_range && is_epoch_valid
     }
 
-    /// Truncates the log to the point where it agrees with the leader's. In the leader's log, `epoch` ends at `end`, and none of the
+    /// Truncates the log to the point where it agrees with the leader's. In the leader's log, `common_epoch` ends at `leader_epoch_end`, and none of the
     /// later epochs in this log exist (KIP-101, KIP-279). Returns whether anything was removed. An answer that removes
     /// nothing changes nothing.
-    fn truncate_to(&mut self, epoch: LeaderEpoch, end: Offset) -> bool {
-        let new_end = match self.epochs.end_of(epoch, self.log.end) {
-            (Some(local_epoch), epoch_end) if local_epoch == epoch => epoch_end.min(end),
+    fn truncate_diverged(&mut self, common_epoch: LeaderEpoch, leader_epoch_end: Offset) -> bool {
+        let new_end = match self.epochs.end_of(common_epoch, self.log.end) {
+            (Some(local_epoch), local_epoch_end) if local_epoch == common_epoch => {
+                local_epoch_end.min(leader_epoch_end)
+            }
             // This log has no records of that epoch: all of its later epochs are removed.
-            (Some(_), epoch_end) => epoch_end,
+            (Some(_), local_epoch_end) => local_epoch_end,
             // All epochs in this log are later, and the leader has none of them: nothing is left.
             (None, _) => self.log.start,
         };
@@ -177,7 +179,7 @@ impl Replica {
     }
 
     /// Starts an empty log, since the leader has nothing to compare this one with (KAFKA-9491).
-    fn restart(&mut self, start: Offset) {
+    fn restart_log(&mut self, start: Offset) {
         self.mark_history_shared();
         let is_already_empty_at_start = self.log.start == start && self.log.end == start;
         if is_already_empty_at_start {

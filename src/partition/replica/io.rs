@@ -72,7 +72,7 @@ impl Fetch {
     }
 
     /// The fetch offset of a request that asks only for the start of the leader's log.
-    pub(crate) const START_QUERY_OFFSET: Offset = Offset::new(u64::MAX);
+    pub(crate) const LOG_START_QUERY_OFFSET: Offset = Offset::new(u64::MAX);
 }
 
 /// A leader's response to a fetch.

@@ -134,31 +134,16 @@ impl Replica {
     ///
     /// Panics if `count` is 0.
     pub fn produce(&mut self, produce: Produce) {
-        let Produce {
-            request: request_id,
-            acks,
-            until: deadline,
-            count,
-            stamp: producer_sequence,
-            time: timestamp,
-            records,
-        } = produce;
+        let Produce { request: request_id, acks, until: deadline, count, stamp, time, records } = produce;
         assert!(count > 0, "a producer has something to write");
-        if let Err(error) = self.may_produce(acks) {
+        if let Err(error) = self.check_can_produce(acks) {
             if acks != Acks::None {
                 self.effects.push_back(Effect::Reply { request: request_id, result: Err(error) });
             }
             return;
         }
         let leader = self.role.leader_mut();
-        let batch = Batch {
-            first: self.log.end,
-            epoch: leader.epoch,
-            count,
-            stamp: producer_sequence,
-            time: timestamp,
-            records,
-        };
+        let batch = Batch { first: self.log.end, epoch: leader.epoch, count, stamp, time, records };
         let first = batch.first;
         let end = batch.end();
         self.log.end = end;
@@ -188,7 +173,7 @@ impl Replica {
         let needs_only_leader = acks != Acks::All;
         let acknowledged_end = if needs_only_leader { self.log.durable } else { self.high_watermark };
         let is_acknowledged = original_batch.end() <= acknowledged_end;
-        let result = match self.may_produce(acks) {
+        let result = match self.check_can_produce(acks) {
             Err(error @ ProduceError::NotLeader { .. }) => Err(error),
             _ if is_acknowledged => Ok(original_batch.first),
             Err(_) => Err(ProduceError::NotEnoughReplicasAfterAppend),
@@ -207,7 +192,7 @@ impl Replica {
     }
 
     /// Checks that this replica leads, and has the in-sync replicas that `acks` needs.
-    pub(crate) fn may_produce(&self, acks: Acks) -> Result<(), ProduceError> {
+    pub(crate) fn check_can_produce(&self, acks: Acks) -> Result<(), ProduceError> {
         let partition = &self.view.partition;
         if !matches!(self.role, Role::Leader(_)) {
             return Err(ProduceError::NotLeader { leader: partition.leader, epoch: partition.leader_epoch });
@@ -235,7 +220,7 @@ impl Replica {
         fetch: &Fetch,
     ) -> Result<Answer, FetchRefusal> {
         self.check_fetch(follower, fetch)?;
-        if fetch.at == Fetch::START_QUERY_OFFSET {
+        if fetch.at == Fetch::LOG_START_QUERY_OFFSET {
             self.record_log_start(now, follower, fetch);
         }
         let mismatch = self.find_mismatch(fetch);
@@ -256,7 +241,7 @@ impl Replica {
     /// Returns whether a later fetch of the follower has arrived before this one.
     ///
     /// Once a follower's log matches the leader's, it only grows, so a lower fetch offset identifies an older fetch.
-    pub(crate) fn is_overtaken(&self, follower: NodeId, fetch: &Fetch) -> bool {
+    pub(crate) fn is_superseded(&self, follower: NodeId, fetch: &Fetch) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let has_later_fetch =
             |progress: &Progress| progress.session == fetch.session && fetch.at < progress.end.offset;
@@ -266,10 +251,9 @@ impl Replica {
     /// Returns the current response to a parked fetch that was already passed to [`serve`](Replica::serve).
     #[must_use]
     pub fn serve_again(&self, follower: NodeId, fetch: Fetch) -> Fetched {
-        let answer_if_matching =
-            Answer::Matches { high_watermark: self.high_watermark, start: self.log.start };
+        let match_answer = Answer::Matches { high_watermark: self.high_watermark, start: self.log.start };
         let answer = match self.check_fetch(follower, &fetch) {
-            Ok(()) => self.find_mismatch(&fetch).unwrap_or(answer_if_matching),
+            Ok(()) => self.find_mismatch(&fetch).unwrap_or(match_answer),
             Err(refusal) => Answer::Refused(refusal),
         };
         Fetched { fetch, answer }
@@ -321,13 +305,13 @@ impl Replica {
     fn record_progress(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
         let previous = leader.followers.get(&follower).filter(|progress| progress.session == fetch.session);
-        let start = ReportedOffset::next(
+        let start = ReportedOffset::updated(
             previous.map(|progress| progress.start),
             now,
             fetch.log_start(),
             self.log.start,
         );
-        let end = ReportedOffset::next(previous.map(|progress| progress.end), now, fetch.at, self.log.end);
+        let end = ReportedOffset::updated(previous.map(|progress| progress.end), now, fetch.at, self.log.end);
         leader.followers.insert(follower, Progress { session: fetch.session, start, end });
     }
 
@@ -347,7 +331,7 @@ impl Replica {
             && progress.session == fetch.session
         {
             let start = fetch.log_start().max(progress.start.offset);
-            progress.start = ReportedOffset::next(Some(progress.start), now, start, self.log.start);
+            progress.start = ReportedOffset::updated(Some(progress.start), now, start, self.log.start);
             self.advance_high_watermark();
         }
     }
@@ -362,7 +346,7 @@ impl Replica {
         let may_join = self.view.may_join(follower, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // It must also have applied all committed deletions.
-        let has_committed_records = progress.end.offset >= self.high_watermark.max(leader.epoch_start)
+        let has_committed_changes = progress.end.offset >= self.high_watermark.max(leader.epoch_start)
             && progress.start.offset >= leader.required_start();
         // The follower must also keep up. While the high watermark does not advance, every replica has all committed
         // records. One that is too slow would be added, and removed again at once (KAFKA-19996).
@@ -371,18 +355,18 @@ impl Replica {
                 .end
                 .caught_up_at
                 .is_some_and(|caught_up_at| now < caught_up_at + self.settings.lag_max);
-        let is_in_sync = has_committed_records && keeps_up;
+        let is_in_sync = has_committed_changes && keeps_up;
         if has_open_proposal || !may_join || !is_in_sync {
             return;
         }
-        let mut in_sync = partition.in_sync.clone();
-        in_sync.push(follower);
+        let mut isr = partition.in_sync.clone();
+        isr.push(follower);
         self.stats.admitted += 1;
-        self.propose(now, in_sync, EarlierProposals::Keep);
+        self.propose(now, isr, EarlierProposals::Keep);
     }
 
     /// Proposes the replicas in sync to the controller. From now on each of them counts for the high watermark.
-    fn propose(&mut self, now: Instant, in_sync: Vec<NodeId>, earlier_proposals: EarlierProposals) {
+    fn propose(&mut self, now: Instant, isr: Vec<NodeId>, earlier_proposals: EarlierProposals) {
         let leader = self.role.leader_mut();
         let with_session = |node: NodeId| Some((node, self.view.session(node)?));
         let alteration = Alteration {
@@ -391,11 +375,11 @@ impl Replica {
             node_epoch: self.session,
             leader_epoch: leader.epoch,
             epoch: self.view.partition.epoch,
-            in_sync: in_sync.iter().filter_map(|node| with_session(*node)).collect(),
+            in_sync: isr.iter().filter_map(|node| with_session(*node)).collect(),
             is_recovered: true,
             voids_earlier: earlier_proposals == EarlierProposals::Invalidate,
         };
-        leader.proposed_replicas.extend(in_sync);
+        leader.proposed_replicas.extend(isr);
         leader.proposal = Some(PendingProposal {
             alteration: alteration.clone(),
             retry_at: now + self.settings.proposal_timeout,
@@ -410,7 +394,7 @@ impl Replica {
         }
     }
 
-    /// Handles the rejection of the ISR change that was proposed at `leader_epoch` and partition epoch `epoch`.
+    /// Handles the rejection of the ISR change that was proposed at `leader_epoch` and partition epoch `partition_epoch`.
     ///
     /// A duplicate of the proposal may still be accepted. All proposed replicas therefore keep counting toward the high
     /// watermark, and the leader proposes a change that invalidates all earlier proposals. Kafka reverts to the
@@ -419,12 +403,12 @@ impl Replica {
         &mut self,
         now: Instant,
         leader_epoch: LeaderEpoch,
-        epoch: PartitionEpoch,
+        partition_epoch: PartitionEpoch,
         refusal: &Refusal,
     ) {
-        let is_open_proposal = self
-            .open_proposal()
-            .is_some_and(|alteration| alteration.leader_epoch == leader_epoch && alteration.epoch == epoch);
+        let is_open_proposal = self.open_proposal().is_some_and(|alteration| {
+            alteration.leader_epoch == leader_epoch && alteration.epoch == partition_epoch
+        });
         // Any rejection but `NotInSync` means that this replica's view is stale, and a newer view will follow.
         if !is_open_proposal || !matches!(refusal, Refusal::NotInSync(_)) {
             return;
@@ -462,10 +446,9 @@ impl Replica {
         let is_lagging = |node: NodeId| {
             node != self.own && self.lag_deadline(leader, node).is_some_and(|deadline| deadline <= now)
         };
-        let in_sync = &self.view.partition.in_sync;
-        let remaining_members: Vec<NodeId> =
-            in_sync.iter().copied().filter(|node| !is_lagging(*node)).collect();
-        if remaining_members.len() < in_sync.len() {
+        let isr = &self.view.partition.in_sync;
+        let remaining_members: Vec<NodeId> = isr.iter().copied().filter(|node| !is_lagging(*node)).collect();
+        if remaining_members.len() < isr.len() {
             self.stats.put_out += 1;
             self.propose(now, remaining_members, EarlierProposals::Keep);
         }
@@ -512,8 +495,8 @@ impl Replica {
 
     /// Acknowledges the records that need to be on the leader's disk only, and are there.
     pub(super) fn acknowledge_durable(&mut self) {
-        let durable = self.log.durable;
-        self.acknowledge(|write| write.needs_only_leader && write.end <= durable);
+        let durable_end = self.log.durable;
+        self.acknowledge(|write| write.needs_only_leader && write.end <= durable_end);
     }
 
     fn acknowledge(&mut self, is_done: impl Fn(&PendingWrite) -> bool) {
@@ -535,7 +518,7 @@ impl Replica {
     fn reply_to_writes(
         &mut self,
         is_selected: impl Fn(&PendingWrite) -> bool,
-        result: impl Fn(&PendingWrite) -> Result<Offset, ProduceError>,
+        result_for: impl Fn(&PendingWrite) -> Result<Offset, ProduceError>,
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
         if !leader.pending_writes.iter().any(&is_selected) {
@@ -543,7 +526,8 @@ impl Replica {
         }
         for write in core::mem::take(&mut leader.pending_writes) {
             if is_selected(&write) {
-                self.effects.push_back(Effect::Reply { request: write.request_id, result: result(&write) });
+                self.effects
+                    .push_back(Effect::Reply { request: write.request_id, result: result_for(&write) });
             } else {
                 leader.pending_writes.push_back(write);
             }

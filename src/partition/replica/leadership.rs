@@ -71,7 +71,7 @@ pub(super) struct ReportedOffset {
 
 impl ReportedOffset {
     /// Returns the report that follows `previous`.
-    pub(super) fn next(
+    pub(super) fn updated(
         previous: Option<ReportedOffset>,
         now: Instant,
         offset: Offset,
@@ -109,8 +109,8 @@ pub(super) struct Joiner {
 }
 
 impl Joiner {
-    pub(super) fn new(now: Instant, fetch: &Fetch, log_end: Offset) -> Joiner {
-        let next_needed = ReportedOffset::next(None, now, fetch.at, log_end);
+    pub(super) fn new(now: Instant, fetch: &Fetch, leader_log_end: Offset) -> Joiner {
+        let next_needed = ReportedOffset::updated(None, now, fetch.at, leader_log_end);
         Joiner {
             session: fetch.session,
             fetch_offset: fetch.at,
@@ -125,7 +125,7 @@ impl Joiner {
         &mut self,
         now: Instant,
         fetch_offset: Offset,
-        log: Range<Offset>,
+        leader_log: Range<Offset>,
         lag_max: Duration,
     ) {
         if fetch_offset <= self.fetch_offset {
@@ -133,7 +133,8 @@ impl Joiner {
         }
         self.fetch_offset = fetch_offset;
         let previous = self.next_needed;
-        self.next_needed = ReportedOffset::next(Some(previous), now, fetch_offset.max(log.start), log.end);
+        self.next_needed =
+            ReportedOffset::updated(Some(previous), now, fetch_offset.max(leader_log.start), leader_log.end);
         let is_round_complete = self.next_needed.offset >= previous.leader_offset;
         if !is_round_complete {
             return;
@@ -143,9 +144,9 @@ impl Joiner {
             self.last_round_duration.is_some_and(|last_duration| last_duration <= round_duration);
         self.last_round_duration = Some(round_duration);
         // The deadline is `lag_max` after the start of the round that has just ended, so that round and the next must fit in it.
-        let do_two_rounds_fit = round_duration < lag_max / 2;
+        let is_fast_enough = round_duration < lag_max / 2;
         let is_awaited = self.awaited_until.is_some();
-        if do_two_rounds_fit && (has_stopped_gaining || is_awaited) {
+        if is_fast_enough && (has_stopped_gaining || is_awaited) {
             self.awaited_until = Some(previous.round_started_at + lag_max);
         }
     }
@@ -168,14 +169,14 @@ pub(super) struct PendingWrite {
 impl Leader {
     pub(super) fn new(
         epoch: LeaderEpoch,
-        log: Range<Offset>,
+        leader_log: Range<Offset>,
         leading_since: Instant,
         pending_writes: VecDeque<PendingWrite>,
     ) -> Leader {
         Leader {
             epoch,
-            epoch_start: log.end,
-            inherited_log_start: log.start,
+            epoch_start: leader_log.end,
+            inherited_log_start: leader_log.start,
             committed_start: None,
             leading_since,
             followers: SortedMap::new(),
@@ -186,22 +187,22 @@ impl Leader {
         }
     }
 
-    pub(super) fn into_requests(self) -> impl Iterator<Item = RequestId> {
+    pub(super) fn into_pending_request_ids(self) -> impl Iterator<Item = RequestId> {
         self.pending_writes.into_iter().map(|write| write.request_id)
     }
 
     /// Returns the time since which a follower lacks a record or a deletion of this log, or `None` if it lacks nothing.
     ///
     /// It is never before this leader's epoch, since a new leader does not know what a follower had earlier.
-    pub(super) fn lags_since(&self, node: NodeId, log: Range<Offset>) -> Option<Instant> {
+    pub(super) fn lags_since(&self, node: NodeId, leader_log: Range<Offset>) -> Option<Instant> {
         let Some(progress) = self.followers.get(&node) else { return Some(self.leading_since) };
-        let lag_start = |reported: ReportedOffset, leader_offset: Offset| {
+        let behind_since = |reported: ReportedOffset, leader_offset: Offset| {
             let caught_up_at =
                 reported.caught_up_at.map_or(self.leading_since, |time| time.max(self.leading_since));
             (reported.offset < leader_offset).then_some(caught_up_at)
         };
-        let lacks_deletion_since = lag_start(progress.start, log.start);
-        let lacks_record_since = lag_start(progress.end, log.end);
+        let lacks_deletion_since = behind_since(progress.start, leader_log.start);
+        let lacks_record_since = behind_since(progress.end, leader_log.end);
         [lacks_deletion_since, lacks_record_since].into_iter().flatten().min()
     }
 

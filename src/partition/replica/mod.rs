@@ -129,9 +129,9 @@ struct Session {
 impl View {
     /// Returns the view of a partition, or `None` if it does not exist.
     ///
-    /// The view includes the sessions of `nodes`, in addition to those of the replicas' nodes.
+    /// The view includes the sessions of `extra_nodes`, in addition to those of the replicas' nodes.
     #[must_use]
-    pub fn of(metadata: &Metadata, id: PartitionId, nodes: &[NodeId]) -> Option<View> {
+    pub fn of(metadata: &Metadata, id: PartitionId, extra_nodes: &[NodeId]) -> Option<View> {
         let partition = metadata.partition(id)?.clone();
         let spec = &metadata.topic(id.topic)?.spec;
         let min_in_sync = partition.min_in_sync(spec.min_in_sync);
@@ -141,7 +141,7 @@ impl View {
             let is_active = record.state == NodeState::Active;
             Some((*node, Session { epoch: record.epoch, is_active, features: record.features }))
         };
-        let sessions = partition.replicas.iter().chain(nodes).filter_map(session_entry).collect();
+        let sessions = partition.replicas.iter().chain(extra_nodes).filter_map(session_entry).collect();
         Some(View { partition, min_in_sync, retention, sessions })
     }
 
@@ -150,15 +150,20 @@ impl View {
     }
 
     /// Returns whether this process of a node is active, and has a replica outside the ISR.
-    fn may_join(&self, node: NodeId, epoch: NodeEpoch) -> bool {
+    fn may_join(&self, node: NodeId, node_epoch: NodeEpoch) -> bool {
         !self.partition.in_sync.contains(&node)
             && self.partition.replicas.contains(&node)
-            && self.sessions.get(&node).is_some_and(|session| session.is_active && session.epoch == epoch)
+            && self
+                .sessions
+                .get(&node)
+                .is_some_and(|session| session.is_active && session.epoch == node_epoch)
     }
 
     /// Returns whether this process of a node is known to support a feature level, which the cluster need not have yet.
-    pub(super) fn supports(&self, node: NodeId, epoch: NodeEpoch, level: u16) -> bool {
-        self.sessions.get(&node).is_some_and(|session| session.epoch == epoch && level <= session.features)
+    pub(super) fn supports(&self, node: NodeId, node_epoch: NodeEpoch, level: u16) -> bool {
+        self.sessions
+            .get(&node)
+            .is_some_and(|session| session.epoch == node_epoch && level <= session.features)
     }
 }
 
@@ -303,14 +308,14 @@ pub struct Stored {
 }
 
 impl Replica {
-    /// Starts the replica of node `own` in `session`, from its persisted state.
+    /// Starts the replica of node `local_node` in `session`, from its persisted state.
     ///
     /// Call this at most once per session. A leader must not forget its proposals, or the records that it sent to
     /// followers before they were durable locally. A process that reopens a log must therefore register a new session
     /// first.
     #[must_use]
     pub fn start(
-        (own, session): (NodeId, NodeEpoch),
+        (local_node, session): (NodeId, NodeEpoch),
         id: PartitionId,
         settings: Settings,
         stored: Stored,
@@ -322,7 +327,7 @@ impl Replica {
         epochs.trim(log.start);
         let high_watermark = high_watermark.clamp(log.start, log.end);
         let mut replica = Replica {
-            own,
+            own: local_node,
             session,
             id,
             settings,
@@ -380,7 +385,7 @@ impl Replica {
         let Role::Leader(leader) = core::mem::replace(&mut self.role, Role::Idle) else { return };
         let partition = &self.view.partition;
         let error = ProduceError::Deposed { leader: partition.leader, epoch: partition.leader_epoch };
-        for request_id in leader.into_requests() {
+        for request_id in leader.into_pending_request_ids() {
             self.effects.push_back(Effect::Reply { request: request_id, result: Err(error) });
         }
     }
@@ -536,9 +541,14 @@ impl Replica {
             self.high_watermark
         );
         assert!(start <= self.high_watermark, "what is not committed was dropped");
-        assert!(self.epochs.iter().all(|(_, first)| first <= end), "an epoch begins behind the end");
-        for ((epoch, first), (next_epoch, next_first)) in self.epochs.iter().zip(self.epochs.iter().skip(1)) {
-            assert!(epoch < next_epoch && first < next_first, "epochs ascend");
+        assert!(
+            self.epochs.iter().all(|(_, epoch_start)| epoch_start <= end),
+            "an epoch begins behind the end"
+        );
+        for ((epoch, epoch_start), (next_epoch, next_start)) in
+            self.epochs.iter().zip(self.epochs.iter().skip(1))
+        {
+            assert!(epoch < next_epoch && epoch_start < next_start, "epochs ascend");
         }
         if let Role::Leader(leader) = &self.role {
             self.assert_leader_invariants(leader);

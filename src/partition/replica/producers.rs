@@ -47,9 +47,9 @@ const PRODUCERS_MAX: usize = 4096;
 /// Number of producer IDs of one pipelining producer. The first is a multiple of it.
 pub(crate) const PRODUCER_SLOTS: u64 = 32;
 /// Number of a producer's last batches that a summary on the disk keeps. A producer repeats only its last one.
-const RECENT_BATCHES: usize = 5;
+const RECENT_BATCHES_KEPT: usize = 5;
 /// Maximum number of a producer's uncommitted batches in a summary. Beyond it, the oldest batches are forgotten.
-const UNCOMMITTED_MAX: usize = 1024;
+const UNCOMMITTED_BATCHES_MAX: usize = 1024;
 
 /// The recent batches of each producer in a log, for detecting duplicates.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -109,38 +109,37 @@ impl Producers {
 
     /// Checks the sequence number of a batch of `count` records. An unknown producer may start with any number.
     #[must_use]
-    pub fn judge(&self, producer_sequence: Stamp, count: u32) -> Sequel {
-        let Some(batches) = self.by_producer.get(&producer_sequence.producer) else { return Sequel::Next };
-        let is_original =
-            |batch: &&Written| batch.sequence == producer_sequence.sequence && batch.count == count;
+    pub fn judge(&self, stamp: Stamp, count: u32) -> Sequel {
+        let Some(batches) = self.by_producer.get(&stamp.producer) else { return Sequel::Next };
+        let is_original = |batch: &&Written| batch.sequence == stamp.sequence && batch.count == count;
         if let Some(original) = batches.iter().rev().find(is_original) {
             return Sequel::Repeats(*original);
         }
         // Without a remembered batch, any sequence number is accepted.
-        let expected = batches.back().map_or(producer_sequence.sequence, Written::next_sequence);
-        if expected == producer_sequence.sequence { Sequel::Next } else { Sequel::Gap { expected } }
+        let expected = batches.back().map_or(stamp.sequence, Written::next_sequence);
+        if expected == stamp.sequence { Sequel::Next } else { Sequel::Gap { expected } }
     }
 
     /// Checks the sequence number of a batch from a pipelining producer.
     ///
     /// Unlike in [`judge`](Producers::judge), the producer may skip the numbers of batches that have failed.
-    pub(crate) fn check_with_fencing(&self, producer_sequence: Stamp, count: u32) -> Sequel {
-        if let duplicate @ Sequel::Repeats(_) = self.judge(producer_sequence, count) {
+    pub(crate) fn check_with_fencing(&self, stamp: Stamp, count: u32) -> Sequel {
+        if let duplicate @ Sequel::Repeats(_) = self.judge(stamp, count) {
             return duplicate;
         }
         // All slots of the producer: the aligned block of `PRODUCER_SLOTS` IDs that contains this one.
-        let first_slot = producer_sequence.producer.value() / PRODUCER_SLOTS * PRODUCER_SLOTS;
+        let first_slot = stamp.producer.value() / PRODUCER_SLOTS * PRODUCER_SLOTS;
         let last_slot = first_slot + (PRODUCER_SLOTS - 1);
         let slots = self.by_producer.range(ProducerId::new(first_slot)..=ProducerId::new(last_slot));
         let next_sequence = slots.filter_map(|(_, batches)| batches.back()).map(Written::next_sequence).max();
         match next_sequence {
-            Some(expected) if producer_sequence.sequence < expected => Sequel::Gap { expected },
+            Some(expected) if stamp.sequence < expected => Sequel::Gap { expected },
             Some(_) | None => Sequel::Next,
         }
     }
 
     /// Returns the remembered batches that lie within some offsets, in the order of the log.
-    pub(crate) fn within(&self, offsets: Range<Offset>) -> Vec<(ProducerId, Written)> {
+    pub(crate) fn batches_within(&self, offsets: Range<Offset>) -> Vec<(ProducerId, Written)> {
         let mut batches_within = Vec::new();
         for (_, producer) in self.by_last_offset.range(offsets.start..) {
             let Some(batches) = self.by_producer.get(producer) else { continue };
@@ -155,30 +154,29 @@ impl Producers {
     }
 
     /// Returns whether the log contains the batch with this sequence number, or a later one of its producer.
-    pub(crate) fn contains(&self, producer_sequence: Stamp) -> bool {
-        self.last_batch_of(producer_sequence.producer)
-            .is_some_and(|last_batch| producer_sequence.sequence <= last_batch.sequence)
+    pub(crate) fn contains(&self, stamp: Stamp) -> bool {
+        self.last_batch_of(stamp.producer).is_some_and(|last_batch| stamp.sequence <= last_batch.sequence)
     }
 
-    /// Records a batch that was appended to the log. Everything before `committed` is safe from truncation.
-    pub fn note(&mut self, batch: &Batch, committed: Offset) {
-        if let Some(producer_sequence) = batch.stamp {
-            self.add(producer_sequence, batch.first, batch.count, committed);
+    /// Records a batch that was appended to the log. Everything before `high_watermark` is safe from truncation.
+    pub fn note(&mut self, batch: &Batch, high_watermark: Offset) {
+        if let Some(stamp) = batch.stamp {
+            self.add(stamp, batch.first, batch.count, high_watermark);
         }
     }
 
     /// Adds a batch as [`note`](Producers::note) does, but without its records.
-    pub fn add(&mut self, producer_sequence: Stamp, first: Offset, count: u32, committed: Offset) {
-        let batches = self.by_producer.entry(producer_sequence.producer).or_default();
+    pub fn add(&mut self, stamp: Stamp, first_offset: Offset, count: u32, high_watermark: Offset) {
+        let batches = self.by_producer.entry(stamp.producer).or_default();
         if let Some(previous_batch) = batches.back() {
             self.by_last_offset.remove(&previous_batch.first);
         }
-        batches.push_back(Written { sequence: producer_sequence.sequence, first, count });
+        batches.push_back(Written { sequence: stamp.sequence, first: first_offset, count });
         // Of the committed batches, only the last one can be retried.
-        while batches.get(1).is_some_and(|second| second.end() <= committed) {
+        while batches.get(1).is_some_and(|second| second.end() <= high_watermark) {
             batches.pop_front();
         }
-        self.by_last_offset.insert(first, producer_sequence.producer);
+        self.by_last_offset.insert(first_offset, stamp.producer);
         if self.by_producer.len() > PRODUCERS_MAX
             && let Some((_, producer)) = self.by_last_offset.pop_first()
         {
@@ -187,50 +185,50 @@ impl Producers {
     }
 
     /// Forgets the old batches of a producer. It keeps the last few, and any that a truncation could make the last one.
-    pub(crate) fn keep_recent(&mut self, producer: ProducerId, committed: Offset) {
+    pub(crate) fn keep_recent(&mut self, producer: ProducerId, high_watermark: Offset) {
         if let Some(batches) = self.by_producer.get_mut(&producer) {
-            forget_old(batches, committed);
+            forget_old_batches(batches, high_watermark);
         }
     }
 
     /// Applies [`keep_recent`](Producers::keep_recent) to the producers that the commit of these offsets can affect.
-    pub(crate) fn commit(&mut self, offsets: Range<Offset>) {
-        for (_, producer) in self.by_last_offset.range(offsets.start..) {
+    pub(crate) fn on_commit(&mut self, newly_committed: Range<Offset>) {
+        for (_, producer) in self.by_last_offset.range(newly_committed.start..) {
             if let Some(batches) = self.by_producer.get_mut(producer) {
-                forget_old(batches, offsets.end);
+                forget_old_batches(batches, newly_committed.end);
             }
         }
     }
 
     /// Adds the batches of a later part of the log.
-    pub(crate) fn extend(&mut self, later_producers: &Producers, committed: Offset) {
+    pub(crate) fn extend(&mut self, later_producers: &Producers, high_watermark: Offset) {
         for producer in later_producers.by_last_offset.values() {
             let Some(batches) = later_producers.by_producer.get(producer) else { continue };
             for Written { sequence, first, count } in batches.iter().copied() {
-                self.add(Stamp { producer: *producer, sequence }, first, count, committed);
+                self.add(Stamp { producer: *producer, sequence }, first, count, high_watermark);
             }
         }
     }
 
-    /// Forgets the producers that have no record from `start` on.
-    pub(crate) fn trim(&mut self, start: Offset) {
+    /// Forgets the producers that have no record from `log_start` on.
+    pub(crate) fn trim(&mut self, log_start: Offset) {
         while let Some((_, oldest_producer)) = self.by_last_offset.first_key_value()
-            && self.last_batch_of(*oldest_producer).is_none_or(|last_batch| last_batch.end() <= start)
+            && self.last_batch_of(*oldest_producer).is_none_or(|last_batch| last_batch.end() <= log_start)
         {
             self.by_producer.remove(oldest_producer);
             self.by_last_offset.pop_first();
         }
     }
 
-    /// Removes the batches beyond `end`, after the log was truncated to `end`.
-    pub fn truncate(&mut self, end: Offset) {
+    /// Removes the batches beyond `log_end`, after the log was truncated to `log_end`.
+    pub fn truncate(&mut self, log_end: Offset) {
         let mut affected_producers: Vec<ProducerId> =
-            self.by_last_offset.split_off(&end).into_values().collect();
+            self.by_last_offset.split_off(&log_end).into_values().collect();
         // The last batch that begins before the end may reach beyond it.
         affected_producers.extend(self.by_last_offset.pop_last().map(|(_, producer)| producer));
         for producer in affected_producers {
             let Some(batches) = self.by_producer.get_mut(&producer) else { continue };
-            batches.retain(|batch| batch.end() <= end);
+            batches.retain(|batch| batch.end() <= log_end);
             if let Some(last_batch) = batches.back() {
                 self.by_last_offset.insert(last_batch.first, producer);
             } else {
@@ -246,11 +244,11 @@ impl Producers {
 }
 
 /// Removes the batches of one producer that the summary of a log on the disk does not need.
-fn forget_old(batches: &mut VecDeque<Written>, committed: Offset) {
+fn forget_old_batches(batches: &mut VecDeque<Written>, high_watermark: Offset) {
     // A slot is reused after a timeout, so it can have many uncommitted batches.
-    let uncommitted_count = batches.len() - batches.partition_point(|batch| batch.end() <= committed);
+    let uncommitted_count = batches.len() - batches.partition_point(|batch| batch.end() <= high_watermark);
     // A truncation can make the batch before the uncommitted ones the last one again.
-    let kept_count = RECENT_BATCHES.max(uncommitted_count.min(UNCOMMITTED_MAX) + 1);
+    let kept_count = RECENT_BATCHES_KEPT.max(uncommitted_count.min(UNCOMMITTED_BATCHES_MAX) + 1);
     batches.drain(..batches.len().saturating_sub(kept_count));
 }
 

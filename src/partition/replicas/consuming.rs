@@ -31,23 +31,26 @@ impl Replicas {
     pub(super) fn consume(
         &mut self,
         now: Instant,
-        id: PartitionId,
+        partition_id: PartitionId,
         request_id: RequestId,
         consume: Consume,
         condition: WaitCondition,
     ) -> Result<(), PartitionRequestError> {
         // Reads in exchanges have a higher limit, and do not count against that of the other reads.
         let mut waiting_count = self.consumer_deadlines.len();
-        let mut limit = self.settings.waiting_max;
+        let mut waiting_max = self.settings.waiting_max;
         if self.mailboxes.origin(request_id).is_some() {
-            limit = limit.saturating_mul(EXCHANGE_LIMIT_FACTOR);
+            waiting_max = waiting_max.saturating_mul(EXCHANGE_LIMIT_FACTOR);
         } else {
             waiting_count = waiting_count.saturating_sub(self.mailboxes.unanswered_count());
         }
-        if waiting_count + self.reads.len() >= limit {
+        if waiting_count + self.reads.len() >= waiting_max {
             return Err(PartitionRequestError::Busy);
         }
-        let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
+        let hosted = self
+            .hosted
+            .get_mut(&partition_id)
+            .ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         let deadline = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
         let consumer = Consumer {
             consume,
@@ -59,21 +62,29 @@ impl Replicas {
         };
         hosted.check_consumer(&consumer)?;
         hosted.consumers.insert(request_id, consumer);
-        self.consumer_deadlines.insert((deadline, (request_id, id)));
-        self.touched.insert(id);
+        self.consumer_deadlines.insert((deadline, (request_id, partition_id)));
+        self.touched.insert(partition_id);
         Ok(())
     }
 
     /// Sends committed records to waiting consumers. Returns the number of bytes of records.
-    pub(super) fn answer_consumers(&mut self, id: PartitionId) -> usize {
-        let Some(hosted) = self.hosted.get(&id) else { return 0 };
+    pub(super) fn answer_consumers(&mut self, partition_id: PartitionId) -> usize {
+        let Some(hosted) = self.hosted.get(&partition_id) else { return 0 };
         let request_ids: Vec<RequestId> = hosted.consumers.keys().copied().collect();
-        request_ids.into_iter().map(|request_id| self.answer_consumer(id, request_id, Turn::NotGranted)).sum()
+        request_ids
+            .into_iter()
+            .map(|request_id| self.answer_consumer(partition_id, request_id, Turn::NotGranted))
+            .sum()
     }
 
     /// Answers a consumer if the partition has records for it, and its session has room. Returns their bytes.
-    pub(super) fn answer_consumer(&mut self, id: PartitionId, request_id: RequestId, turn: Turn) -> usize {
-        let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
+    pub(super) fn answer_consumer(
+        &mut self,
+        partition_id: PartitionId,
+        request_id: RequestId,
+        turn: Turn,
+    ) -> usize {
+        let Some(hosted) = self.hosted.get_mut(&partition_id) else { return 0 };
         let Some(consumer) = hosted.consumers.get_mut(&request_id) else { return 0 };
         if turn == Turn::Granted {
             consumer.is_queued = false;
@@ -82,23 +93,27 @@ impl Replicas {
         let read_offset = consumer.consume.from;
         let high_watermark = hosted.replica.high_watermark();
         if let Err(error) = hosted.check_consumer(&consumer) {
-            self.complete_consumer(id, request_id, Err(error));
+            self.complete_consumer(partition_id, request_id, Err(error));
             return 0;
         }
-        if self.mailboxes.is_orphan(request_id) {
-            self.complete_consumer(id, request_id, Err(PartitionRequestError::Busy));
+        if self.mailboxes.is_mailbox_dropped(request_id) {
+            self.complete_consumer(partition_id, request_id, Err(PartitionRequestError::Busy));
             return 0;
         }
         let is_in_progress = consumer.pending_read.is_some() || consumer.is_queued;
         let read_end = match consumer.condition {
             WaitCondition::DeletionCommit(start) => {
-                self.advance_deletion(id, request_id, start);
+                self.advance_deletion(partition_id, request_id, start);
                 return 0;
             }
             _ if !consumer.has_new_records(high_watermark) || is_in_progress => return 0,
             WaitCondition::Epoch => {
                 let batches = Vec::from_iter(hosted.epoch_only_batch(read_offset));
-                self.complete_consumer(id, request_id, Ok(Answer::Consumed { batches, high_watermark }));
+                self.complete_consumer(
+                    partition_id,
+                    request_id,
+                    Ok(Answer::Consumed { batches, high_watermark }),
+                );
                 return 0;
             }
             WaitCondition::Records { range_end: Some(range_end) } => {
@@ -122,10 +137,10 @@ impl Replicas {
                 return 0;
             }
         }
-        match hosted.locate_records(id, read_offset..read_end, bytes_max) {
+        match hosted.locate_records(partition_id, read_offset..read_end, bytes_max) {
             RecordSource::InMemory(batches) => {
                 let bytes = charged_bytes(&batches);
-                self.send_batches(id, request_id, batches);
+                self.send_batches(partition_id, request_id, batches);
                 bytes
             }
             RecordSource::OnDisk(read) => {
@@ -136,34 +151,40 @@ impl Replicas {
     }
 
     /// Handles the batches that were read from the disk for a consumer.
-    pub(super) fn on_consumer_read(&mut self, id: PartitionId, request_id: RequestId, batches: Vec<Batch>) {
-        let hosted = Hosted::of(&mut self.hosted, id);
+    pub(super) fn on_consumer_read(
+        &mut self,
+        partition_id: PartitionId,
+        request_id: RequestId,
+        batches: Vec<Batch>,
+    ) {
+        let hosted = Hosted::of(&mut self.hosted, partition_id);
         let consumer = hosted.consumers.get_mut(&request_id).expect("the consumer waits");
         if batches.first().is_some_and(|batch| consumer.consume.from < batch.first) {
             // The log was trimmed meanwhile. The consumer gets its error when the partition is next processed.
             return;
         }
         consumer.high_watermark_at_read = Some(hosted.replica.high_watermark());
-        self.send_batches(id, request_id, batches);
+        self.send_batches(partition_id, request_id, batches);
     }
 
     /// Handles a failure to read the records for a consumer.
-    pub(super) fn on_consumer_read_failure(&mut self, id: PartitionId, request_id: RequestId) {
-        let consumer = self.hosted.get_mut(&id).and_then(|hosted| hosted.consumers.get_mut(&request_id));
+    pub(super) fn on_consumer_read_failure(&mut self, partition_id: PartitionId, request_id: RequestId) {
+        let consumer =
+            self.hosted.get_mut(&partition_id).and_then(|hosted| hosted.consumers.get_mut(&request_id));
         // A deletion only needs to know whether a batch begins at its offset. If the record there is unreadable, it reads the
         // previous record instead, and checks whether that batch ends at the offset.
         if let Some(consumer) = consumer
             && consumer.condition == WaitCondition::BatchBoundary(consumer.consume.from)
         {
             consumer.consume.from = Offset::new(consumer.consume.from.value().saturating_sub(1));
-            self.touched.insert(id);
+            self.touched.insert(partition_id);
         } else {
-            self.complete_consumer(id, request_id, Err(RecordsError::Checksum.into()));
+            self.complete_consumer(partition_id, request_id, Err(RecordsError::Checksum.into()));
         }
     }
 
-    fn send_batches(&mut self, id: PartitionId, request_id: RequestId, mut batches: Vec<Batch>) {
-        let hosted = Hosted::of(&mut self.hosted, id);
+    fn send_batches(&mut self, partition_id: PartitionId, request_id: RequestId, mut batches: Vec<Batch>) {
+        let hosted = Hosted::of(&mut self.hosted, partition_id);
         let consumer = hosted.consumers.get_mut(&request_id).expect("the consumer waits");
         let high_watermark = hosted.replica.high_watermark();
         // Reads return at least one batch, even one that is not committed. Those may still be lost, so they are not
@@ -174,47 +195,49 @@ impl Replicas {
             // A log starts at a batch, so the batch that contains the offset stays.
             let new_start = if first_batch.end() == offset { offset } else { first_batch.first };
             consumer.condition = WaitCondition::DeletionCommit(new_start);
-            self.touched.insert(id);
+            self.touched.insert(partition_id);
             return;
         }
         if let WaitCondition::Records { range_end: Some(range_end) } = consumer.condition {
             batches.retain(|batch| batch.end() <= range_end);
         }
-        self.complete_consumer(id, request_id, Ok(Answer::Consumed { batches, high_watermark }));
+        self.complete_consumer(partition_id, request_id, Ok(Answer::Consumed { batches, high_watermark }));
     }
 
     /// Answers a waiting consumer, and removes it.
     pub(super) fn complete_consumer(
         &mut self,
-        id: PartitionId,
+        partition_id: PartitionId,
         request_id: RequestId,
         answer: Result<Answer, PartitionRequestError>,
     ) {
-        let hosted = Hosted::of(&mut self.hosted, id);
+        let hosted = Hosted::of(&mut self.hosted, partition_id);
         let consumer = hosted.consumers.remove(&request_id).expect("the consumer waits");
-        self.consumer_deadlines.remove(&(consumer.deadline, (request_id, id)));
+        self.consumer_deadlines.remove(&(consumer.deadline, (request_id, partition_id)));
         self.reply(request_id, answer);
     }
 
-    /// Sends an empty answer to at most `limit` consumers whose waiting time is over. A consumer for which there are records
+    /// Sends an empty answer to at most `count_max` consumers whose waiting time is over. A consumer for which there are records
     /// keeps waiting.
-    pub(super) fn expire_consumers(&mut self, now: Instant, limit: usize) {
-        for _ in 0..limit {
-            let Some((_, (request_id, id))) = self.consumer_deadlines.pop_first_if_due(now) else { return };
-            let Some(hosted) = self.hosted.get_mut(&id) else { continue };
+    pub(super) fn expire_consumers(&mut self, now: Instant, count_max: usize) {
+        for _ in 0..count_max {
+            let Some((_, (request_id, partition_id))) = self.consumer_deadlines.pop_first_if_due(now) else {
+                return;
+            };
+            let Some(hosted) = self.hosted.get_mut(&partition_id) else { continue };
             let Some(consumer) = hosted.consumers.get_mut(&request_id) else { continue };
             let high_watermark = hosted.replica.high_watermark();
             let has_new_records = consumer.has_new_records(high_watermark);
             let answer = match consumer.condition {
                 WaitCondition::BatchBoundary(_) => Err(PartitionRequestError::NotAvailable),
-                WaitCondition::DeletionCommit(_) => match hosted.replica.may_produce(Acks::All) {
+                WaitCondition::DeletionCommit(_) => match hosted.replica.check_can_produce(Acks::All) {
                     Ok(()) => Err(PartitionRequestError::TimedOut),
                     Err(error) => Err(error.into()),
                 },
-                _ if has_new_records && !self.mailboxes.is_orphan(request_id) => {
+                _ if has_new_records && !self.mailboxes.is_mailbox_dropped(request_id) => {
                     consumer.deadline = now + WAIT_MAX;
-                    self.consumer_deadlines.insert((consumer.deadline, (request_id, id)));
-                    self.touched.insert(id);
+                    self.consumer_deadlines.insert((consumer.deadline, (request_id, partition_id)));
+                    self.touched.insert(partition_id);
                     continue;
                 }
                 // A new leader does not know the high watermark yet. An empty answer would tell the consumer that it has
@@ -228,66 +251,68 @@ impl Replicas {
                     Ok(Answer::Consumed { batches: Vec::new(), high_watermark })
                 }
             };
-            self.complete_consumer(id, request_id, answer);
+            self.complete_consumer(partition_id, request_id, answer);
         }
     }
 
     /// Sends an error to all waiting consumers of a replica that ends.
-    pub(super) fn fail_consumers(&mut self, id: PartitionId, hosted: &mut Hosted) {
+    pub(super) fn fail_consumers(&mut self, partition_id: PartitionId, hosted: &mut Hosted) {
         let partition = &hosted.replica.view().partition;
         let leader = partition.leader.filter(|leader| *leader != self.own);
         let epoch = partition.leader_epoch;
         for (request_id, consumer) in core::mem::take(&mut hosted.consumers) {
-            self.consumer_deadlines.remove(&(consumer.deadline, (request_id, id)));
+            self.consumer_deadlines.remove(&(consumer.deadline, (request_id, partition_id)));
             self.reply(request_id, Err(PartitionRequestError::NotLeader { leader, address: None, epoch }));
         }
     }
 
     /// Returns the start, the high watermark and the end of a log.
-    pub(super) fn offsets(&self, id: PartitionId) -> Result<Answer, PartitionRequestError> {
-        // Without a replica the start does not matter, because `offsets_from` fails.
-        let start = self.replica(id).map(|replica| replica.log().start).unwrap_or_default();
-        self.offsets_from(id, start)
+    pub(super) fn offsets(&self, partition_id: PartitionId) -> Result<Answer, PartitionRequestError> {
+        // Without a replica the start does not matter, because `offsets_with_start` fails.
+        let start = self.replica(partition_id).map(|replica| replica.log().start).unwrap_or_default();
+        self.offsets_with_start(partition_id, start)
     }
 
     /// Returns the offsets of a log as if it began at `start`.
-    pub(super) fn offsets_from(
+    pub(super) fn offsets_with_start(
         &self,
-        id: PartitionId,
+        partition_id: PartitionId,
         start: Offset,
     ) -> Result<Answer, PartitionRequestError> {
         let unbounded_end = Offset::new(u64::MAX);
-        self.offsets_within(id, start..unbounded_end)
+        self.offsets_with_range(partition_id, start..unbounded_end)
     }
 
     /// Returns the offsets of the part of a log in which a [search by time](crate::partition::retention::Chunks::search) ends.
     pub(super) fn offsets_for_time(
         &self,
-        id: PartitionId,
+        partition_id: PartitionId,
         time: WallSeconds,
     ) -> Result<Answer, PartitionRequestError> {
-        let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
-        let offsets = hosted.chunks.search(time);
+        let hosted =
+            self.hosted.get(&partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
+        let search_range = hosted.chunks.search(time);
         let start = hosted.replica.log().start;
-        self.offsets_within(id, offsets.start.max(start)..offsets.end.max(start))
+        self.offsets_with_range(partition_id, search_range.start.max(start)..search_range.end.max(start))
     }
 
-    /// Returns the offsets of a log, with `offsets` in place of its start and high watermark. Neither exceeds the real high
+    /// Returns the offsets of a log, with `reported_range` in place of its start and high watermark. Neither exceeds the real high
     /// watermark.
-    fn offsets_within(
+    fn offsets_with_range(
         &self,
-        id: PartitionId,
-        offsets: Range<Offset>,
+        partition_id: PartitionId,
+        reported_range: Range<Offset>,
     ) -> Result<Answer, PartitionRequestError> {
-        let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
+        let hosted =
+            self.hosted.get(&partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         let replica = &hosted.replica;
         let partition = &hosted.replica.view().partition;
         let high_watermark = replica
             .latest()
             .map_err(|error| offset_error(error, partition.leader, partition.leader_epoch))?;
         Ok(Answer::Offsets {
-            start: offsets.start.min(high_watermark),
-            high_watermark: offsets.end.min(high_watermark),
+            start: reported_range.start.min(high_watermark),
+            high_watermark: reported_range.end.min(high_watermark),
             end: replica.log().end,
             followers: replica.followers(),
         })

@@ -26,11 +26,12 @@ impl Replicas {
     pub(super) fn delete(
         &mut self,
         now: Instant,
-        id: PartitionId,
+        partition_id: PartitionId,
         request_id: RequestId,
         offset: Offset,
     ) -> Result<(), PartitionRequestError> {
-        let replica = self.replica(id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
+        let replica =
+            self.replica(partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         let partition = &replica.view().partition;
         let committed_end = match replica.latest() {
             // A new leader knows that these records are committed, although it does not know the end.
@@ -47,26 +48,35 @@ impl Replicas {
             WaitCondition::BatchBoundary(offset)
         };
         // A read returns at least one batch, so one byte is enough to get the batch that contains the offset.
-        let one_batch = Consume { from: offset, bytes: 1, wait: DELETION_TIMEOUT, from_anybody: false };
-        self.consume(now, id, request_id, one_batch, condition)
+        let boundary_read = Consume { from: offset, bytes: 1, wait: DELETION_TIMEOUT, from_anybody: false };
+        self.consume(now, partition_id, request_id, boundary_read, condition)
     }
 
-    /// Trims the log to `start`. If that is done already and all in-sync replicas have followed, answers the request.
-    pub(super) fn advance_deletion(&mut self, id: PartitionId, request_id: RequestId, start: Offset) {
-        let hosted = Hosted::of(&mut self.hosted, id);
+    /// Trims the log to `requested_start`. If that is done already and all in-sync replicas have followed, answers the request.
+    pub(super) fn advance_deletion(
+        &mut self,
+        partition_id: PartitionId,
+        request_id: RequestId,
+        requested_start: Offset,
+    ) {
+        let hosted = Hosted::of(&mut self.hosted, partition_id);
         let old_start = hosted.replica.log().start;
-        let new_start = hosted.replica.trim(start);
+        let new_start = hosted.replica.trim(requested_start);
         if new_start > old_start {
-            return self.apply_effects(id);
+            return self.apply_effects(partition_id);
         }
-        if old_start >= start && hosted.replica.has_committed_start(start) {
-            self.complete_consumer(id, request_id, self.offsets_from(id, start));
+        if old_start >= requested_start && hosted.replica.has_committed_start(requested_start) {
+            self.complete_consumer(
+                partition_id,
+                request_id,
+                self.offsets_with_start(partition_id, requested_start),
+            );
         }
     }
 
     /// Deletes the records before `start` from the stored log, and keeps their tombstones.
-    pub(super) fn trim_log(&mut self, id: PartitionId, start: Offset) {
-        let hosted = Hosted::of(&mut self.hosted, id);
+    pub(super) fn trim_log(&mut self, partition_id: PartitionId, start: Offset) {
+        let hosted = Hosted::of(&mut self.hosted, partition_id);
         let writes_tombstones = self.feature_level >= TOMBSTONES;
         let tombstone_changes = hosted.tombstones.trim(start, &hosted.producers, writes_tombstones);
         let bytes_before = hosted.chunks.bytes();
@@ -75,49 +85,56 @@ impl Replicas {
         for parked in hosted.parked.values_mut() {
             parked.needs_update = true;
         }
-        self.queue_tombstone_changes(id, tombstone_changes);
-        self.queue_change(id, What::Trim(start));
+        self.queue_tombstone_changes(partition_id, tombstone_changes);
+        self.queue_change(partition_id, What::Trim(start));
     }
 
     /// Takes the leader's tombstones, if this follower's log is empty and begins at the leader's start.
-    pub(super) fn adopt_tombstones(&mut self, id: PartitionId, start: Offset, mut deleted_batches: Deleted) {
-        let hosted = Hosted::of(&mut self.hosted, id);
+    pub(super) fn adopt_tombstones(
+        &mut self,
+        partition_id: PartitionId,
+        leader_start: Offset,
+        mut tombstones: Deleted,
+    ) {
+        let hosted = Hosted::of(&mut self.hosted, partition_id);
         let log = hosted.replica.log();
-        deleted_batches.truncate(valid_prefix_length(&deleted_batches, start));
-        let is_empty_at_start = log.start == start && log.end == start;
-        if !is_empty_at_start || hosted.producers.within(Offset::default()..start) == deleted_batches {
+        tombstones.truncate(valid_tombstone_count(&tombstones, leader_start));
+        let is_empty_at_start = log.start == leader_start && log.end == leader_start;
+        if !is_empty_at_start
+            || hosted.producers.batches_within(Offset::default()..leader_start) == tombstones
+        {
             return;
         }
         hosted.producers.clear();
         // With no batch marked as committed, `add` keeps all batches of a producer.
-        let committed = Offset::default();
-        for (producer, Written { sequence, first, count }) in deleted_batches.iter().copied() {
-            hosted.producers.add(Stamp { producer, sequence }, first, count, committed);
+        let high_watermark = Offset::default();
+        for (producer, Written { sequence, first, count }) in tombstones.iter().copied() {
+            hosted.producers.add(Stamp { producer, sequence }, first, count, high_watermark);
         }
-        let changes = hosted.tombstones.replace(start, &deleted_batches);
-        self.queue_tombstone_changes(id, changes);
+        let changes = hosted.tombstones.replace(leader_start, &tombstones);
+        self.queue_tombstone_changes(partition_id, changes);
     }
 
     pub(super) fn queue_tombstone_changes(
         &mut self,
-        id: PartitionId,
+        partition_id: PartitionId,
         changes: impl IntoIterator<Item = What>,
     ) {
-        for operation in changes {
+        for change in changes {
             effort::spend(1);
-            self.queue_change(id.tombstones(), operation);
+            self.queue_change(partition_id.tombstones(), change);
         }
     }
 }
 
-/// Returns how many of the first tombstones are non-empty, in order, and end at or before `start`.
-fn valid_prefix_length(deleted_batches: &Deleted, start: Offset) -> usize {
+/// Returns how many of the first tombstones are non-empty, in order, and end at or before `leader_start`.
+fn valid_tombstone_count(tombstones: &Deleted, leader_start: Offset) -> usize {
     let mut previous_end = Offset::default();
-    for (position, (_, batch)) in deleted_batches.iter().enumerate() {
-        if batch.end() > start || batch.count == 0 || batch.first < previous_end {
+    for (position, (_, batch)) in tombstones.iter().enumerate() {
+        if batch.end() > leader_start || batch.count == 0 || batch.first < previous_end {
             return position;
         }
         previous_end = batch.end();
     }
-    deleted_batches.len()
+    tombstones.len()
 }

@@ -17,7 +17,7 @@ impl Replicas {
         &mut self,
         now: Instant,
         id: PartitionId,
-        fetches: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
+        fetches_by_leader: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) {
         let Some((leader, fetch)) = self.next_fetch(id) else { return };
         let additional_bytes = 0;
@@ -38,14 +38,14 @@ impl Replicas {
         }
         hosted.sent_fetch = Some(SentFetch { leader, fetch, sent_at: now });
         self.upstreams.begin(now, leader, self.settings.wait_max);
-        fetches.entry(leader).or_default().push((id, fetch));
+        fetches_by_leader.entry(leader).or_default().push((id, fetch));
     }
 
     /// Returns the leader of a partition and the fetch for it. A follower with a full disk takes no records, but has to
     /// learn what retention has deleted: that may be what makes room.
     fn next_fetch(&self, id: PartitionId) -> Option<(NodeId, Fetch)> {
         let replica = self.replica(id)?;
-        if self.is_disk_full { replica.start_query() } else { replica.fetch() }
+        if self.is_disk_full { replica.log_start_query() } else { replica.fetch() }
     }
 
     /// Repeats the fetches that a leader has not answered for some time: the fetch or the answer may be lost.
@@ -79,10 +79,10 @@ impl Replicas {
 
     /// Handles the answer of a leader for one partition.
     pub(super) fn handle_delivery(&mut self, leader: NodeId, delivery: Delivery) {
-        let Delivery { partition: id, mut fetched, records } = delivery;
+        let Delivery { partition: id, mut fetched, records: batches } = delivery;
         // The answer is valid also while its fetch is about to be repeated.
         let mut awaited_fetch = self.next_fetch(id);
-        if !records.is_empty() && !self.is_disk_full {
+        if !batches.is_empty() && !self.is_disk_full {
             // The leader may have predicted the fetch, with an outdated `knows`. Records that continue the log are valid all
             // the same, so `knows` is left out of the comparison.
             awaited_fetch = self.replica(id).and_then(Replica::awaited_fetch);
@@ -91,23 +91,23 @@ impl Replicas {
             }
         }
         let is_awaited = awaited_fetch == Some((leader, fetched.fetch));
-        let is_out_of_space = !records.is_empty() && self.usage.is_at_limit();
+        let is_out_of_space = !batches.is_empty() && self.usage.is_at_limit();
         // Records that are damaged or have no room are not written. They are fetched again.
-        if !is_awaited || is_out_of_space || !records.iter().all(|batch| records::is_sound(&batch.records)) {
+        if !is_awaited || is_out_of_space || !batches.iter().all(|batch| records::is_sound(&batch.records)) {
             return;
         }
         let hosted = Hosted::of(&mut self.hosted, id);
         if self.is_disk_full {
             // The query stays open, so it is repeated after the waiting time.
             if let Answer::OutOfRange { start } = fetched.answer {
-                hosted.replica.handle_leader_start(start);
+                hosted.replica.handle_leader_log_start(start);
             }
             return self.apply_effects(id);
         }
         let is_refused = matches!(fetched.answer, Answer::Refused(_));
-        let has_records = !records.is_empty();
+        let has_records = !batches.is_empty();
         let old_log_end = hosted.replica.log().end;
-        let is_accepted = hosted.replica.fetched(&fetched, records);
+        let is_accepted = hosted.replica.fetched(&fetched, batches);
         // Records that do not continue the log are useless.
         let is_useless = is_refused || (has_records && hosted.replica.log().end == old_log_end);
         // After a useless response, the fetch is repeated only after the waiting time, or when the metadata changes.

@@ -102,19 +102,19 @@ impl Hosted {
         self.parked.insert(follower, parked);
     }
 
-    /// Returns the first follower after `after` whose fetch waits.
-    pub(super) fn next_parked(&self, after: Option<NodeId>) -> Option<NodeId> {
-        let later_nodes = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+    /// Returns the first follower after `previous_follower` whose fetch waits.
+    pub(super) fn next_parked_follower(&self, previous_follower: Option<NodeId>) -> Option<NodeId> {
+        let later_nodes = (previous_follower.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         self.parked.range(later_nodes).next().map(|(node, _)| *node)
     }
 
-    /// Estimates the bytes of the records at some offsets, up to `limit`.
-    pub(super) fn estimate_bytes(&self, offsets: Range<Offset>, limit: usize) -> usize {
+    /// Estimates the bytes of the records at some offsets, up to `bytes_max`.
+    pub(super) fn estimate_bytes(&self, offsets: Range<Offset>, bytes_max: usize) -> usize {
         let log = self.replica.log();
         let log_record_count = log.end.value() - log.start.value();
         let bytes_per_record = self.chunks.bytes().div_ceil(log_record_count.max(1));
         let record_count = offsets.end.value().saturating_sub(offsets.start.value());
-        to_usize(bytes_per_record.saturating_mul(record_count)).min(limit)
+        to_usize(bytes_per_record.saturating_mul(record_count)).min(bytes_max)
     }
 
     /// Removes everything from `end` on, after the log was truncated.
@@ -132,7 +132,7 @@ impl Hosted {
     }
 
     /// Returns whether the log or the high watermark has changed since the last write batch was closed.
-    pub(super) fn has_changed(&self) -> bool {
+    pub(super) fn has_unwritten_changes(&self) -> bool {
         self.replica.mark() != self.closed_mark || self.replica.high_watermark() != self.closed_high_watermark
     }
 
@@ -149,9 +149,9 @@ impl Hosted {
     pub(super) fn assert_invariants(&self) {
         self.replica.assert_invariants();
         let log = self.replica.log();
-        let caches_unwritten_records =
+        let is_non_durable_part_cached =
             log.durable == log.end || self.tail.first().is_some_and(|tail_start| tail_start <= log.durable);
-        assert!(caches_unwritten_records, "what is not on the disk is in memory");
+        assert!(is_non_durable_part_cached, "what is not on the disk is in memory");
         assert!(self.tail.end().is_none_or(|end| end == log.end), "the tail is the end of the log");
         assert!(self.producers.end() <= log.end, "the producers' batches are in the log");
     }

@@ -26,7 +26,7 @@ const MAILBOX_LIFETIME: Duration = Duration::from_secs(30);
 /// Maximum number of unanswered questions plus unsent answers of a session. Beyond it, exchanges with questions are rejected.
 const PENDING_QUESTIONS_MAX: usize = 65_536;
 /// Bit that sets the IDs of questions apart from those of a driver's requests.
-const QUESTION_BIT: u64 = 1 << 63;
+const QUESTION_ID_BIT: u64 = 1 << 63;
 
 /// An answer, with the tag and the partition of its question.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -142,15 +142,15 @@ impl Mailbox {
     /// Builds the reply to an exchange from as many ready answers as it has granted bytes for.
     fn take_reply(&mut self, poll: &LongPoll) -> ExchangeReply {
         let mut answers = Vec::new();
-        let mut bytes = 0;
-        while bytes < poll.granted_bytes
+        let mut reply_bytes = 0;
+        while reply_bytes < poll.granted_bytes
             && answers.len() < questions_max()
             && let Some(tagged_answer) = self.ready_answers.pop_front()
         {
-            bytes += bytes_of(&tagged_answer.answer);
+            reply_bytes += bytes_of(&tagged_answer.answer);
             answers.push(tagged_answer);
         }
-        self.ready_bytes -= bytes;
+        self.ready_bytes -= reply_bytes;
         ExchangeReply { request_id: poll.request_id, mailbox: self.id, answers }
     }
 }
@@ -176,9 +176,9 @@ impl Mailboxes {
             }
             // Producers have a higher limit, so that consumers cannot lock them out.
             None if exchange.questions.iter().any(|(_, addressed)| addressed.question.is_of_producer()) => {
-                self.try_make_space(sessions_max.saturating_mul(2))
+                self.try_make_room(sessions_max.saturating_mul(2))
             }
-            None => self.try_make_space(sessions_max),
+            None => self.try_make_room(sessions_max),
         };
         if !has_capacity || question_count > questions_max() {
             return false;
@@ -200,7 +200,7 @@ impl Mailboxes {
     }
 
     /// Drops an empty mailbox if there are `sessions_max`. Returns whether there is room for another one.
-    fn try_make_space(&mut self, sessions_max: usize) -> bool {
+    fn try_make_room(&mut self, sessions_max: usize) -> bool {
         if self.by_session.len() < sessions_max {
             return true;
         }
@@ -234,7 +234,7 @@ impl Mailboxes {
             exchange_id = Some(poll.request_id);
         }
         self.last_number += 1;
-        let request_id = RequestId::new(QUESTION_BIT | self.last_number);
+        let request_id = RequestId::new(QUESTION_ID_BIT | self.last_number);
         let origin = QuestionOrigin {
             session,
             mailbox_number: mailbox.number(),
@@ -254,7 +254,7 @@ impl Mailboxes {
     }
 
     /// Returns the mailbox of a question, unless it was dropped, and marks it as changed.
-    fn mailbox_mut(&mut self, origin: QuestionOrigin) -> Option<&mut Mailbox> {
+    fn touch_mailbox(&mut self, origin: QuestionOrigin) -> Option<&mut Mailbox> {
         let mailbox = self.by_session.get_mut(&origin.session)?;
         if mailbox.number() != origin.mailbox_number {
             return None;
@@ -270,7 +270,7 @@ impl Mailboxes {
         answer: Result<Answer, PartitionRequestError>,
     ) -> Option<Result<Answer, PartitionRequestError>> {
         let Some(origin) = self.questions.remove(&request_id) else { return Some(answer) };
-        let mailbox = self.mailbox_mut(origin)?;
+        let mailbox = self.touch_mailbox(origin)?;
         mailbox.unanswered_count -= 1;
         if origin.is_urgent {
             mailbox.urgent_count -= 1;
@@ -278,11 +278,11 @@ impl Mailboxes {
         for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request_id) == origin.exchange_id) {
             poll.pending_batch_count -= 1;
         }
-        let bytes = bytes_of(&answer);
+        let actual_bytes = bytes_of(&answer);
         // Correct the partition's share of the fair queue by the difference between the estimated and the actual size.
-        mailbox.queued_reads.charge(origin.partition, bytes.saturating_sub(origin.expected_bytes));
-        mailbox.queued_reads.refund(origin.partition, origin.expected_bytes.saturating_sub(bytes));
-        mailbox.ready_bytes += bytes;
+        mailbox.queued_reads.charge(origin.partition, actual_bytes.saturating_sub(origin.expected_bytes));
+        mailbox.queued_reads.refund(origin.partition, origin.expected_bytes.saturating_sub(actual_bytes));
+        mailbox.ready_bytes += actual_bytes;
         mailbox.ready_answers.push_back(TaggedAnswer {
             tag: origin.tag,
             partition: origin.partition,
@@ -292,28 +292,28 @@ impl Mailboxes {
     }
 
     /// Returns whether a question's mailbox was dropped.
-    pub(super) fn is_orphan(&self, request_id: RequestId) -> bool {
-        let is_mailbox_dropped = |origin: QuestionOrigin| {
+    pub(super) fn is_mailbox_dropped(&self, request_id: RequestId) -> bool {
+        let is_dropped = |origin: QuestionOrigin| {
             self.by_session
                 .get(&origin.session)
                 .is_none_or(|mailbox| mailbox.number() != origin.mailbox_number)
         };
-        self.origin(request_id).is_some_and(is_mailbox_dropped)
+        self.origin(request_id).is_some_and(is_dropped)
     }
 
-    /// Queues a read of about `bytes` if its session has no unused grant, or other reads wait. Returns whether it was queued.
+    /// Queues a read of about `read_bytes` if its session has no unused grant, or other reads wait. Returns whether it was queued.
     pub(super) fn queue_if_blocked(
         &mut self,
         request_id: RequestId,
-        bytes: usize,
+        read_bytes: usize,
         has_backlog: bool,
     ) -> bool {
         let Some(origin) = self.origin(request_id) else { return false };
-        let Some(mailbox) = self.mailbox_mut(origin) else { return false };
+        let Some(mailbox) = self.touch_mailbox(origin) else { return false };
         if mailbox.has_unused_grant() && mailbox.queued_reads.is_empty() {
             return false;
         }
-        let expected_bytes = bytes.min(mailbox.last_grant_bytes);
+        let expected_bytes = read_bytes.min(mailbox.last_grant_bytes);
         let may_be_quiet = !has_backlog;
         let queued_read = (origin.partition, request_id);
         mailbox.queued_reads.push_as(origin.partition, expected_bytes, queued_read, may_be_quiet);
@@ -329,20 +329,20 @@ impl Mailboxes {
 
     /// Counts the bytes of a disk read against the grant of its session.
     pub(super) fn reserve(&mut self, origin: QuestionOrigin, bytes: usize) {
-        if let Some(mailbox) = self.mailbox_mut(origin) {
+        if let Some(mailbox) = self.touch_mailbox(origin) {
             mailbox.reserved_bytes += bytes;
         }
     }
 
     /// Undoes [`reserve`](Self::reserve).
     pub(super) fn release(&mut self, origin: QuestionOrigin, bytes: usize) {
-        if let Some(mailbox) = self.mailbox_mut(origin) {
+        if let Some(mailbox) = self.touch_mailbox(origin) {
             mailbox.reserved_bytes -= bytes;
         }
     }
 
     /// Returns the next queued read that has a grant. On the way, it builds the replies that are due and renews the timers.
-    pub(super) fn next_admitted(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
+    pub(super) fn next_granted_read(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
         while let Some(session) = self.changed_sessions.first().copied() {
             if let Some(mailbox) = self.by_session.get_mut(&session) {
                 if mailbox.has_unused_grant()
@@ -370,7 +370,7 @@ impl Mailboxes {
         None
     }
 
-    /// Returns whether [`next_admitted`](Self::next_admitted) has work.
+    /// Returns whether [`next_granted_read`](Self::next_granted_read) has work.
     pub(super) fn has_changed_sessions(&self) -> bool {
         !self.changed_sessions.is_empty()
     }
@@ -387,7 +387,7 @@ impl Mailboxes {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at)
+        self.timers.first().map(|(deadline, _)| *deadline)
     }
 
     /// Replies to all exchanges with the answers that are ready.
@@ -453,10 +453,10 @@ mod tests {
         let mut mailboxes = Mailboxes::default();
         assert!(admits(&mut mailboxes, 7, 1));
         let request_id = mailboxes.register_question(7, 0, &question());
-        assert_eq!(mailboxes.next_admitted(NOW), None);
+        assert_eq!(mailboxes.next_granted_read(NOW), None);
         assert!(!admits(&mut mailboxes, 8, 0));
         mailboxes.handle_timeout(NOW + WAIT_MAX);
-        assert_eq!(mailboxes.next_admitted(NOW + WAIT_MAX), None);
+        assert_eq!(mailboxes.next_granted_read(NOW + WAIT_MAX), None);
         assert_eq!(mailboxes.deliver(request_id, Err(PartitionRequestError::Busy)), None);
         assert!(!admits(&mut mailboxes, 8, 0));
     }
@@ -481,9 +481,9 @@ mod tests {
         let [first, ..] = [1, 2, 3].map(|tag| mailboxes.register_question(7, tag, &question));
         let origin = mailboxes.origin(first).unwrap();
         mailboxes.reserve(origin, 1000);
-        assert_eq!((mailboxes.next_admitted(now), mailboxes.replies.len()), (None, 0));
+        assert_eq!((mailboxes.next_granted_read(now), mailboxes.replies.len()), (None, 0));
         mailboxes.release(origin, 1000);
-        assert_eq!((mailboxes.next_admitted(now), mailboxes.replies.len()), (None, 2));
+        assert_eq!((mailboxes.next_granted_read(now), mailboxes.replies.len()), (None, 2));
     }
 
     #[test]
@@ -494,7 +494,7 @@ mod tests {
         let origin = mailboxes.origin(request_id).unwrap();
         mailboxes.reserve(origin, 1000);
         mailboxes.abandon();
-        assert_eq!((mailboxes.next_admitted(NOW), mailboxes.has_changed_sessions()), (None, false));
+        assert_eq!((mailboxes.next_granted_read(NOW), mailboxes.has_changed_sessions()), (None, false));
         assert!(admits(&mut mailboxes, 7, 0));
         for change in [Mailboxes::release, Mailboxes::reserve] {
             change(&mut mailboxes, origin, 1000);

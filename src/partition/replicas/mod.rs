@@ -376,7 +376,7 @@ impl Replicas {
         let mut is_removed = false;
         let needs_write = loop {
             let hosted = Hosted::of(&mut self.hosted, id);
-            let Some(effect) = hosted.replica.poll() else { break hosted.has_changed() };
+            let Some(effect) = hosted.replica.poll() else { break hosted.has_unwritten_changes() };
             match effect {
                 Effect::Append(batch) => {
                     let bytes = batch.records.len();
@@ -511,7 +511,7 @@ impl Replicas {
                     self.settle_one(now, id, &mut deliveries, &mut fetches)
                 } else if let Some((node, id)) = self.windows.next_admitted() {
                     self.answer_follower(node, id, Turn::Granted, &mut deliveries)
-                } else if let Some((id, request_id)) = self.mailboxes.next_admitted(now) {
+                } else if let Some((id, request_id)) = self.mailboxes.next_granted_read(now) {
                     self.answer_consumer(id, request_id, Turn::Granted)
                 } else {
                     break;

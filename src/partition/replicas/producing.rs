@@ -276,7 +276,7 @@ impl Replicas {
         self.check_capacity(bytes)?;
         let replica =
             self.replica(partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
-        Ok(replica.may_produce(acks)?)
+        Ok(replica.check_can_produce(acks)?)
     }
 
     fn check_capacity(&self, batch_bytes: usize) -> Result<(), PartitionRequestError> {

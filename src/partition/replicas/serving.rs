@@ -81,7 +81,7 @@ impl Replicas {
             self.send_deliveries(follower, vec![without_records(id, fetched)]);
             return WindowProgress::NothingInFlight;
         };
-        if hosted.replica.is_overtaken(follower, &fetch) {
+        if hosted.replica.is_superseded(follower, &fetch) {
             return WindowProgress::NothingInFlight;
         }
         let fetched = hosted.replica.serve(now, follower, fetch);
@@ -139,11 +139,11 @@ impl Replicas {
         let Answer::OutOfRange { start } = fetched.answer else { return None };
         // A follower that only asks for the start keeps its own tombstones if that has not changed.
         let keeps_own_tombstones =
-            fetched.fetch.at == Fetch::START_QUERY_OFFSET && fetched.fetch.log_start() == start;
+            fetched.fetch.at == Fetch::LOG_START_QUERY_OFFSET && fetched.fetch.log_start() == start;
         if self.feature_level < TOMBSTONES || keeps_own_tombstones {
             return None;
         }
-        let deleted = self.hosted.get(&partition)?.producers.within(Offset::default()..start);
+        let deleted = self.hosted.get(&partition)?.producers.batches_within(Offset::default()..start);
         effort::spend(to_u64(deleted.len()));
         Some(OutOfRangeResponse { partition, fetch: fetched.fetch, start, deleted })
     }
@@ -153,7 +153,7 @@ impl Replicas {
         let mut sent_bytes = 0;
         let mut previous_follower = None;
         while let Some(follower) =
-            self.hosted.get(&id).and_then(|hosted| hosted.next_parked(previous_follower))
+            self.hosted.get(&id).and_then(|hosted| hosted.next_parked_follower(previous_follower))
         {
             sent_bytes += self.answer_follower(follower, id, Turn::NotGranted, deliveries);
             previous_follower = Some(follower);

@@ -90,7 +90,11 @@ impl Tombstones {
         let previous_start = self.start;
         self.start = previous_start.max(start);
         self.has_untimed_deletion = true;
-        if writes_tombstones { self.append(&producers.within(previous_start..start)) } else { Vec::new() }
+        if writes_tombstones {
+            self.append(&producers.batches_within(previous_start..start))
+        } else {
+            Vec::new()
+        }
     }
 
     /// Replaces all tombstones, when the partition's log restarts. Returns the changes of the tombstone log.
