@@ -49,7 +49,7 @@ pub struct Node<S> {
 }
 
 impl<S> Node<S> {
-    pub(super) fn from_parts(cx: Context, state: State, state_machine: S) -> Node<S> {
+    pub(super) fn from_context_and_state(cx: Context, state: State, state_machine: S) -> Node<S> {
         let state_machine_host = Host::new(TypedSlot::new(state_machine));
         Node {
             core: CoreWith {
@@ -100,7 +100,7 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Node<S>, StartError> {
         let (cx, state) =
             route::start::build_parts(options.founding, config, seed, &durable, &state_machine, now)?;
-        let mut node = Node::from_parts(cx, state, state_machine);
+        let mut node = Node::from_context_and_state(cx, state, state_machine);
         node.core_mut().recover(durable)?;
         node.core_mut().apply_options(options);
         Ok(node)

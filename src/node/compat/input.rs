@@ -97,7 +97,7 @@ fn encode(job_id: JobId, from: Caller, tagged: &Tagged) -> Input {
 /// Creates the input that tells `node` that its full disk has free space again: [`StoreResult::SpaceFreed`].
 pub(crate) fn room_is_back(node: NodeId, now: Instant) -> Input {
     // Decoding ignores this job ID, so the current time serves as one.
-    encode(JobId::at(now), Caller::Node(node), &Tagged::SpaceFreed)
+    encode(JobId::started_at(now), Caller::Node(node), &Tagged::SpaceFreed)
 }
 
 impl Input {

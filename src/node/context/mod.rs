@@ -240,7 +240,7 @@ impl Context {
     }
 
     /// Returns whether this node is not a member yet, and may join only the cluster with the expected lineage.
-    pub(super) fn is_joining_lineage(&self) -> bool {
+    pub(super) fn is_joining_expected_lineage(&self) -> bool {
         self.raft.is_none() && self.expected_lineage.is_some()
     }
 
@@ -248,7 +248,7 @@ impl Context {
     /// might not decode it.
     pub(super) fn lineage_for_messages(&self) -> Option<Lineage> {
         let includes_lineage =
-            self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
+            self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_expected_lineage();
         if includes_lineage { self.lineage() } else { None }
     }
 

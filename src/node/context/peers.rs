@@ -56,7 +56,7 @@ impl Context {
         }
         match self.listing_of(node) {
             Some(listing) => Some(listing.address.clone()),
-            None => self.links.address_of(node).cloned(),
+            None => self.links.last_address_of(node).cloned(),
         }
     }
 
@@ -118,7 +118,7 @@ impl Context {
             addresses
                 .extend(former_member_addresses.filter(|address| **address != self.config.address).cloned());
         }
-        self.links.update(addresses, &mut self.outputs);
+        self.links.set_wanted_addresses(addresses, &mut self.outputs);
     }
 
     /// Returns the addresses of members, seeds and temporary peers.

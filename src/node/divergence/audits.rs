@@ -260,7 +260,7 @@ impl Part for Audits {
         }
     }
 
-    fn handle_restored(&mut self, _: &mut Context) {
+    fn handle_snapshot_restored(&mut self, _: &mut Context) {
         if let Some(audit) = &mut self.last_audit {
             audit.is_outdated = true;
         }
@@ -286,7 +286,7 @@ mod tests {
         };
         let mut audits = Audits { last_audit: Some(audit), ..Audits::default() };
         assert_eq!(audits.unpublished_hash(), Some(AuditHash { audit_index: BIRTH.index, hash: 7 }));
-        audits.handle_restored(&mut start(formed(), Instant::ORIGIN).core.cx);
+        audits.handle_snapshot_restored(&mut start(formed(), Instant::ORIGIN).core.cx);
         assert_eq!(audits.unpublished_hash(), None);
     }
 

@@ -315,7 +315,7 @@ impl Symptoms {
         let address = cx.links.temporary_address(node).cloned().or_else(|| cx.address_of(node))?;
         Some(Problem::Unreachable {
             node,
-            reason: cx.links.describe(&address),
+            reason: cx.links.describe_state(&address),
             address,
             is_heard: is_one_way,
         })

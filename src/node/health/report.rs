@@ -91,7 +91,7 @@ impl Core<'_> {
     }
 
     /// Returns why the node has halted. If the halt must be recorded on disk, returns `None` until that final write is durable.
-    pub(in crate::node) fn halted(&self) -> Option<&Halt> {
+    pub(in crate::node) fn reportable_halt(&self) -> Option<&Halt> {
         if self.cx.gate.awaits_final_batch() { None } else { self.halted.as_ref() }
     }
 

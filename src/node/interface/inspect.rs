@@ -132,7 +132,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the reason why the node has halted, if it has.
     #[must_use]
     pub fn halted(&self) -> Option<&Halt> {
-        self.core().halted()
+        self.core().reportable_halt()
     }
 
     /// Returns the lineage of the cluster: its ID, and the generation that a forced recovery or a restore changes.

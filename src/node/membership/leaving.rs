@@ -32,7 +32,7 @@ pub(in crate::node) struct Leaving {
 
 impl Leaving {
     /// Returns whether the node accepts no more commands.
-    pub(in crate::node) fn is_closed(self) -> bool {
+    pub(in crate::node) fn rejects_commands(self) -> bool {
         self.closed_at.is_some()
     }
 
@@ -41,7 +41,7 @@ impl Leaving {
         &mut self,
         cx: &mut Context,
         proposals: &Proposals,
-        tracker: &MemberTracker,
+        member_tracker: &MemberTracker,
     ) {
         let Some(leaving_since) = self.since else { return };
         if !has_left_partitions(cx) && cx.now < leaving_since + PARTITIONS_TIMEOUT {
@@ -51,7 +51,7 @@ impl Leaving {
         let is_done_with_commands = proposals.in_flight() == 0 || cx.now >= closed_at + COMMANDS_TIMEOUT;
         if is_done_with_commands
             && cx.is_leader()
-            && let Some(successor) = tracker.best_successor(cx)
+            && let Some(successor) = member_tracker.best_successor(cx)
         {
             cx.handle_raft(raft::Input::HandOver(successor));
         }

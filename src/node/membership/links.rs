@@ -81,7 +81,7 @@ impl Links {
     pub(in crate::node) fn start(seeds: &BTreeSet<PeerName>) -> Links {
         Links {
             seed_dialing: SeedDialing::Needed,
-            by_address: seeds.iter().map(|address| (address.clone(), not_yet_connected())).collect(),
+            by_address: seeds.iter().map(|address| (address.clone(), unconnected_link())).collect(),
             foreign_addresses: BTreeSet::new(),
             ambiguous_nodes: BTreeSet::new(),
             temporary_peers: SortedMap::new(),
@@ -90,7 +90,7 @@ impl Links {
     }
 
     /// Returns the address at which `node` answered last.
-    pub(in crate::node) fn address_of(&self, node: NodeId) -> Option<&PeerName> {
+    pub(in crate::node) fn last_address_of(&self, node: NodeId) -> Option<&PeerName> {
         let answering_addresses =
             self.by_address.iter().filter(|(_, link)| link.node == Some(node)).map(|(address, _)| address);
         // `false` sorts first, so this prefers a link within this cluster, and then one that is up.
@@ -132,8 +132,12 @@ impl Links {
     }
 
     /// Records whether the node at a link has answered with another lineage. Returns whether that is a change.
-    pub(in crate::node) fn set_foreign(&mut self, address: &PeerName, is_foreign: bool) -> bool {
-        if is_foreign {
+    pub(in crate::node) fn set_leads_to_other_cluster(
+        &mut self,
+        address: &PeerName,
+        leads_to_other_cluster: bool,
+    ) -> bool {
+        if leads_to_other_cluster {
             self.foreign_addresses.insert(address.clone())
         } else {
             self.foreign_addresses.remove(address)
@@ -142,7 +146,7 @@ impl Links {
 
     /// Checks that `node` was connected, and is not any more.
     pub(in crate::node) fn has_lost_connection_to(&self, node: NodeId) -> bool {
-        self.address_of(node).is_some() && !self.is_connected(node)
+        self.last_address_of(node).is_some() && !self.is_connected(node)
     }
 
     /// Extends the time of a temporary peer that is still needed.
@@ -153,7 +157,7 @@ impl Links {
     }
 
     /// Returns the addresses of all links that are up.
-    pub(in crate::node) fn connected(&self) -> impl Iterator<Item = &PeerName> {
+    pub(in crate::node) fn up_addresses(&self) -> impl Iterator<Item = &PeerName> {
         self.by_address
             .iter()
             .filter(|(_, link)| matches!(link.state, LinkState::Up { .. }))
@@ -162,7 +166,7 @@ impl Links {
 
     /// Returns the nodes that are connected.
     pub(in crate::node) fn connected_nodes(&self) -> BTreeSet<NodeId> {
-        self.connected()
+        self.up_addresses()
             .filter(|address| !self.leads_to_other_cluster(address))
             .filter_map(|address| self.node_at(address))
             .collect()
@@ -170,16 +174,16 @@ impl Links {
 
     /// Returns the state of each link. One that leads to another cluster counts as down.
     pub(in crate::node) fn status(&self) -> Vec<PeerStatus> {
-        let status = |(address, link): (&PeerName, &Link)| PeerStatus {
+        let status_of_link = |(address, link): (&PeerName, &Link)| PeerStatus {
             name: address.clone(),
             node: link.node,
             state: if self.leads_to_other_cluster(address) {
-                LinkState::Down { reason: self.describe(address) }
+                LinkState::Down { reason: self.describe_state(address) }
             } else {
                 link.state.clone()
             },
         };
-        self.by_address.iter().map(status).collect()
+        self.by_address.iter().map(status_of_link).collect()
     }
 
     /// Returns the node that is connected at an address.
@@ -189,7 +193,7 @@ impl Links {
     }
 
     /// Describes the state of a link that does not lead to the expected node.
-    pub(in crate::node) fn describe(&self, address: &PeerName) -> String {
+    pub(in crate::node) fn describe_state(&self, address: &PeerName) -> String {
         match self.by_address.get(address).map(|link| &link.state) {
             Some(_) if self.leads_to_other_cluster(address) => {
                 "a node of another cluster answers there".to_owned()
@@ -248,7 +252,7 @@ impl Links {
             .map(|(address, _)| address)
             .collect();
         for address in &due_addresses {
-            self.by_address.insert(address.clone(), not_yet_connected());
+            self.by_address.insert(address.clone(), unconnected_link());
             self.foreign_addresses.remove(address);
             outputs.extend([Output::HangUp(address.clone()), Output::Dial(address.clone())]);
         }
@@ -268,7 +272,7 @@ impl Links {
     }
 
     /// Dials the wanted addresses, and closes all other links.
-    pub(in crate::node) fn update(
+    pub(in crate::node) fn set_wanted_addresses(
         &mut self,
         wanted_addresses: BTreeSet<PeerName>,
         outputs: &mut VecDeque<Output>,
@@ -282,7 +286,7 @@ impl Links {
         }
         for address in wanted_addresses {
             if !self.by_address.contains_key(&address) {
-                self.by_address.insert(address.clone(), not_yet_connected());
+                self.by_address.insert(address.clone(), unconnected_link());
                 outputs.push_back(Output::Dial(address));
             }
         }
@@ -292,7 +296,7 @@ impl Links {
     fn update_ambiguous_nodes(&mut self) {
         let mut seen_nodes = BTreeSet::new();
         let mut ambiguous_nodes = BTreeSet::new();
-        for node in self.connected().filter_map(|address| self.node_at(address)) {
+        for node in self.up_addresses().filter_map(|address| self.node_at(address)) {
             let is_first_link = seen_nodes.insert(node);
             if !is_first_link {
                 ambiguous_nodes.insert(node);
@@ -346,6 +350,6 @@ impl Links {
     }
 }
 
-fn not_yet_connected() -> Link {
+fn unconnected_link() -> Link {
     Link { node: None, state: LinkState::Down { reason: "not yet connected".to_owned() } }
 }

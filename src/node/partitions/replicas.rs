@@ -26,7 +26,9 @@ use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::NodeReply;
-use crate::node::requests::permissions::{TopicAccess, check_records, mailbox, may_still_read};
+use crate::node::requests::permissions::{
+    TopicAccess, check_record_access, internal_exchange_session, may_still_read,
+};
 use crate::node::requests::replies::ReadRequest;
 use crate::node::snapshots::{SnapshotTask, Snapshots};
 use crate::node::{Config, Output, Partitioning, Rejection, Reply};
@@ -122,9 +124,9 @@ impl ReplicaHost {
         let first_remaining = self.changed_partitions.iter().nth(budget).copied();
         let remaining_partitions =
             first_remaining.map(|first| self.changed_partitions.split_off(&first)).unwrap_or_default();
-        let next_partitions = core::mem::replace(&mut self.changed_partitions, remaining_partitions);
-        self.changes_in_turn += next_partitions.len();
-        next_partitions
+        let taken_partitions = core::mem::replace(&mut self.changed_partitions, remaining_partitions);
+        self.changes_in_turn += taken_partitions.len();
+        taken_partitions
     }
 
     /// Records the wall clock, from which the replicas know the age of records.
@@ -211,7 +213,7 @@ impl ReplicaHost {
     ///
     /// So deleted bytes count towards the next snapshot. On a full disk, a snapshot begins as soon as enough was
     /// deleted, and the replicas accept records again after it. Returns whether a snapshot may be due.
-    pub(in crate::node) fn release_deleted(&mut self, cx: &mut Context, snapshots: &Snapshots) -> bool {
+    pub(in crate::node) fn reclaim_deleted_space(&mut self, cx: &mut Context, snapshots: &Snapshots) -> bool {
         let ReplicaHost { replicas: Some(replicas), bytes_to_delete, freeing_index, .. } = self else {
             return false;
         };
@@ -267,11 +269,11 @@ impl ReplicaHost {
         id: RequestId,
         sender: Arc<Sender>,
         partition: PartitionId,
-        epoch: Option<LeaderEpoch>,
+        leader_epoch: Option<LeaderEpoch>,
         request: PartitionRequest,
     ) {
         let access = TopicAccess::of_request(&request);
-        match check_records(cx, &sender, access, partition) {
+        match check_record_access(cx, &sender, access, partition) {
             Ok(()) => {}
             // Clients of earlier releases can decode a denial only as a `Rejection`.
             Err(PartitionRequestError::Denied(reason)) => {
@@ -285,10 +287,10 @@ impl ReplicaHost {
                 if access == TopicAccess::Read {
                     self.readers.single_requests.insert(id, (sender, partition));
                 }
-                replicas.handle_ask(now, id, (partition, epoch), request);
+                replicas.handle_ask(now, id, (partition, leader_epoch), request);
             }
             Some(_) if cx.raft.is_some() => {
-                let answer = Err(partition_leader_error(cx, partition));
+                let answer = Err(no_local_replica_error(cx, partition));
                 reply_to_partition_request(cx, id, answer);
             }
             Some(_) => cx.reject_request(id, Rejection::NotFormed),
@@ -310,10 +312,10 @@ impl ReplicaHost {
         if cx.raft.is_none() {
             return cx.reject_request(id, Rejection::NotFormed);
         }
-        exchange.session = mailbox(cx, &sender, exchange.session);
+        exchange.session = internal_exchange_session(cx, &sender, exchange.session);
         let check_access = |addressed: &Addressed| {
             let access = TopicAccess::of_question(&addressed.question);
-            check_records(cx, &sender, access, addressed.partition)
+            check_record_access(cx, &sender, access, addressed.partition)
         };
         let is_accepted = replicas.handle_exchange(cx.now, id, exchange, check_access);
         if is_accepted {
@@ -331,7 +333,7 @@ impl ReplicaHost {
     }
 
     /// Tells the replicas that a disk read has failed. Returns the position at which it began.
-    pub(in crate::node) fn handle_unreadable(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {
+    pub(in crate::node) fn handle_read_failure(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {
         self.replicas.as_mut()?.handle_unreadable(id)
     }
 }
@@ -365,20 +367,20 @@ impl Part for ReplicaHost {
 
     /// Records the partitions that an executed metadata command has changed. They are passed on before the node waits
     /// for input.
-    fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
+    fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
         if self.replicas.is_none() {
             return;
         }
-        for delta in &ordered.deltas {
+        for delta in &applied_command.deltas {
             self.record_change(cx, delta);
         }
-        if let Command::AlterPartitions(alterations) = &ordered.command
-            && let Ok(Outcome::Each(answers)) = &ordered.answer
+        if let Command::AlterPartitions(alterations) = &applied_command.command
+            && let Ok(Outcome::Each(results)) = &applied_command.answer
             && let Some(replicas) = &mut self.replicas
         {
-            for (alteration, answer) in alterations.iter().zip(answers) {
+            for (alteration, result) in alterations.iter().zip(results) {
                 if alteration.leader == cx.config.id
-                    && let Err(refusal) = answer
+                    && let Err(refusal) = result
                 {
                     replicas.refused(cx.now, alteration, refusal);
                 }
@@ -387,7 +389,7 @@ impl Part for ReplicaHost {
     }
 
     /// Records that the whole metadata was replaced.
-    fn handle_restored(&mut self, _: &mut Context) {
+    fn handle_snapshot_restored(&mut self, _: &mut Context) {
         self.is_metadata_replaced = true;
     }
 
@@ -444,7 +446,7 @@ fn propose_alterations(
     true
 }
 
-fn partition_leader_error(cx: &Context, id: PartitionId) -> PartitionRequestError {
+fn no_local_replica_error(cx: &Context, id: PartitionId) -> PartitionRequestError {
     match cx.metadata().partition(id) {
         None => PartitionRequestError::PartitionUnknown(id),
         Some(record) => PartitionRequestError::NotLeader {
@@ -476,10 +478,10 @@ fn reply_to_partition_request(
 
 /// Sends the replies to exchanges at once. [`REPLICAS_PER_TURN`], against which long records count, has limited their size.
 fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut WaitingReaders) {
-    while let Some((id, exchanged)) = replicas.poll_exchanged(|id, partition| {
+    while let Some((id, exchange_reply)) = replicas.poll_exchanged(|id, partition| {
         readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))
     }) {
         readers.exchanges.remove(&id);
-        cx.reply(id, cx.encode_node_reply(&NodeReply::Exchanged(&exchanged)));
+        cx.reply(id, cx.encode_node_reply(&NodeReply::Exchanged(&exchange_reply)));
     }
 }

@@ -60,20 +60,20 @@ impl Scrub {
     }
 
     /// Schedules the step after one with this result. `None` means that the store has declined it.
-    pub(super) fn end_step(&mut self, now: Instant, step: Option<&Scrubbed>) {
-        let mut charged_bytes = step.map_or(PASS_BYTES_MIN, |step| step.bytes);
-        if let Some(step) = step {
-            self.scrubbed_bytes = self.scrubbed_bytes.saturating_add(step.bytes);
-            self.bytes_of_pass = self.bytes_of_pass.saturating_add(step.bytes);
-            self.remaining_bytes = step.remaining_bytes;
-            if step.ends_pass {
+    pub(super) fn end_step(&mut self, now: Instant, scrubbed: Option<&Scrubbed>) {
+        let mut charged_bytes = scrubbed.map_or(PASS_BYTES_MIN, |scrubbed| scrubbed.bytes);
+        if let Some(scrubbed) = scrubbed {
+            self.scrubbed_bytes = self.scrubbed_bytes.saturating_add(scrubbed.bytes);
+            self.bytes_of_pass = self.bytes_of_pass.saturating_add(scrubbed.bytes);
+            self.remaining_bytes = scrubbed.remaining_bytes;
+            if scrubbed.ends_pass {
                 charged_bytes += PASS_BYTES_MIN.saturating_sub(core::mem::take(&mut self.bytes_of_pass));
                 self.passes += 1;
             }
         }
         // A read that has failed during the step has already scheduled the next one.
         let was_expedited = self.next_step_at.is_some();
-        let is_urgent = was_expedited || step.is_some_and(|step| step.has_suspects);
+        let is_urgent = was_expedited || scrubbed.is_some_and(|scrubbed| scrubbed.has_suspects);
         // A rate of zero schedules no step.
         let delay = charged_bytes
             .saturating_mul(MICROS_PER_SECOND)

@@ -22,7 +22,7 @@ use crate::partition::replicas::Replicas;
 use crate::partition::upkeep::{Capacity, Space, Upkeep};
 
 /// Bytes of records after which a store that has declined a measurement is asked again.
-const RETRY_BYTES: u64 = 64 * 1024 * 1024;
+const RETRY_AFTER_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The schedule of the measurements. A position is a value of [`Replicas::written_total`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -81,7 +81,7 @@ impl DiskSpace {
         self.capacity = space.and_then(|space| space.capacity);
         self.log_sizes = space.iter().flat_map(|space| space.sizes.iter().copied()).collect();
         let Some(space) = space else {
-            self.next_measurement_position = start_position + RETRY_BYTES;
+            self.next_measurement_position = start_position + RETRY_AFTER_BYTES;
             return None;
         };
         if space.shortage.is_some() {
@@ -89,8 +89,8 @@ impl DiskSpace {
             self.next_measurement_position = start_position;
             return Some(start_position);
         }
-        let bytes_until_next = space.step_bytes.min(space.writable_bytes / 2).max(1);
-        self.next_measurement_position = start_position.saturating_add(bytes_until_next);
+        let bytes_until_next_measurement = space.step_bytes.min(space.writable_bytes / 2).max(1);
+        self.next_measurement_position = start_position.saturating_add(bytes_until_next_measurement);
         Some(start_position.saturating_add(space.writable_bytes))
     }
 
@@ -107,13 +107,13 @@ impl DiskSpace {
         &mut self,
         replicas: &Replicas,
         repair: &Repair,
-        is_full: bool,
+        is_disk_full: bool,
     ) -> Option<(NodeId, DiskReport)> {
-        if self.is_query_waiting && !is_full {
+        if self.is_query_waiting && !is_disk_full {
             return None;
         }
         self.is_query_waiting = false;
-        let (controller, query) = self.query.take()?;
+        let (controller_node, query) = self.query.take()?;
         let log_sizes = core::mem::take(&mut self.log_sizes);
         let log_report = |id: PartitionId| {
             // A partition whose creation this node has yet to apply is empty. No move should wait for its size.
@@ -130,11 +130,11 @@ impl DiskSpace {
             .map(|(id, size)| size.saturating_sub(log_report(*id).map_or(0, |log_report| log_report.bytes)));
         let report = DiskReport {
             sent_at: query.sent_at,
-            capacity: if is_full { Some(Capacity::default()) } else { self.capacity },
+            capacity: if is_disk_full { Some(Capacity::default()) } else { self.capacity },
             pending_bytes: missing_bytes.fold(0, u64::saturating_add),
             logs: query.partitions().filter_map(|id| log_report(id).map(|report| (id, report))).collect(),
         };
-        Some((controller, report))
+        Some((controller_node, report))
     }
 }
 

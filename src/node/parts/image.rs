@@ -59,11 +59,11 @@ impl Image {
     /// May panic if the image was deserialized from bytes that no node produced.
     #[must_use]
     pub fn restore<S>(self, state_machine: S) -> Node<S> {
-        let (cx, state) = self.into_parts();
-        Node::from_parts(cx, state, state_machine)
+        let (cx, state) = self.into_context_and_state();
+        Node::from_context_and_state(cx, state, state_machine)
     }
 
-    fn into_parts(self) -> (Context, State) {
+    fn into_context_and_state(self) -> (Context, State) {
         let Image { mut cx, state } = self;
         let raft = cx.raft.take().map(|raft| raft.restore(&cx.config.timing, cx.config.flow));
         (cx.copy_with_raft(raft), state)

@@ -36,13 +36,13 @@ pub(super) trait Part {
     fn handle_soft_state_change(&mut self, _cx: &mut Context, _soft_state: SoftState) {}
 
     /// The members have changed.
-    fn handle_membership(&mut self, _cx: &mut Context) {}
+    fn handle_membership_change(&mut self, _cx: &mut Context) {}
 
     /// A metadata command was applied.
-    fn handle_metadata_applied(&mut self, _cx: &mut Context, _ordered: &Ordered) {}
+    fn handle_metadata_applied(&mut self, _cx: &mut Context, _applied_command: &Ordered) {}
 
     /// A snapshot has replaced the whole replicated state.
-    fn handle_restored(&mut self, _cx: &mut Context) {}
+    fn handle_snapshot_restored(&mut self, _cx: &mut Context) {}
 
     /// Messages to this node may have been lost.
     fn handle_unreachable(&mut self, _cx: &mut Context, _node: NodeId) {}

@@ -80,7 +80,7 @@ impl Core<'_> {
 
     /// Reports the halt, unless its reason has yet to become durable.
     pub(in crate::node) fn report_halt(&mut self) {
-        if let Some(reason) = self.halted().cloned() {
+        if let Some(reason) = self.reportable_halt().cloned() {
             self.cx.emit_event(Event::Halted { reason });
         }
     }

@@ -136,8 +136,8 @@ impl State {
     }
 
     /// Passes an event to all parts.
-    pub(in crate::node) fn for_each_part(&mut self, mut handle: impl FnMut(&mut dyn Part)) {
-        for_each_part!(part in self => handle(part));
+    pub(in crate::node) fn for_each_part(&mut self, mut visit: impl FnMut(&mut dyn Part)) {
+        for_each_part!(part in self => visit(part));
     }
 
     /// Returns the next time at which any part has work.

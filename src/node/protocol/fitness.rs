@@ -9,7 +9,7 @@ use crate::node::Unfitness;
 use crate::raft::Timing;
 
 /// Factor by which a voter must be faster than a slow leader. Equal nodes under the same load never differ by as much for long.
-const SPEED_MARGIN: u32 = 4;
+const SPEED_MARGIN_FACTOR: u32 = 4;
 
 /// How well a voter would lead. The default is a voter without a handicap or a priority.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -58,7 +58,7 @@ impl Fitness {
             self.priority > leader.priority && self.unfitness(timing, queued_commands).is_none();
         let is_faster = leader
             .takeover_delay_max(timing, queued_commands)
-            .is_some_and(|threshold| self.delay(queued_commands) < threshold);
+            .is_some_and(|takeover_delay_max| self.delay(queued_commands) < takeover_delay_max);
         let is_caught_up = self.lag < timing.election_timeout.end;
         is_preferred || (is_faster && is_caught_up)
     }
@@ -79,7 +79,7 @@ impl Fitness {
     /// Returns the delay below which another node should take over, if this one is unfit.
     pub(crate) fn takeover_delay_max(&self, timing: &Timing, queued_commands: usize) -> Option<Duration> {
         let is_unfit = self.unfitness(timing, queued_commands).is_some();
-        is_unfit.then(|| self.delay(queued_commands) / SPEED_MARGIN)
+        is_unfit.then(|| self.delay(queued_commands) / SPEED_MARGIN_FACTOR)
     }
 
     fn apply_time(&self, queued_commands: usize) -> Duration {

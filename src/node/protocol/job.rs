@@ -46,7 +46,7 @@ impl JobId {
     }
 
     /// Returns the ID of a job of which at most one begins at a time.
-    pub(crate) fn at(now: Instant) -> JobId {
+    pub(crate) fn started_at(now: Instant) -> JobId {
         JobId::new(now.as_nanos())
     }
 

@@ -71,7 +71,7 @@ impl MetadataCache {
         if self.readers.is_empty() || self.running_job.is_some() {
             return None;
         }
-        let id = JobId::at(cx.now);
+        let id = JobId::started_at(cx.now);
         let readers = core::mem::take(&mut self.readers);
         self.running_job = Some(EncodeJob {
             id,
@@ -119,7 +119,7 @@ impl Part for MetadataCache {
 
     fn handle_timeout(&mut self, _: &mut Context) {}
 
-    fn handle_restored(&mut self, _: &mut Context) {
+    fn handle_snapshot_restored(&mut self, _: &mut Context) {
         self.encoded = None;
     }
 

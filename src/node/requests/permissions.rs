@@ -191,7 +191,7 @@ impl TopicAccess {
 }
 
 /// Checks a request for the records of a partition.
-pub(in crate::node) fn check_records(
+pub(in crate::node) fn check_record_access(
     cx: &Context,
     sender: &Sender,
     access: TopicAccess,
@@ -212,12 +212,12 @@ pub(in crate::node) fn check_records(
 /// Returns whether a sender may get the records for which it has waited.
 pub(in crate::node) fn may_still_read(cx: &Context, sender: &Sender, partition: PartitionId) -> bool {
     check_sender(cx, sender, Rank::Client).is_ok()
-        && check_records(cx, sender, TopicAccess::Read, partition).is_ok()
+        && check_record_access(cx, sender, TopicAccess::Read, partition).is_ok()
 }
 
 /// Maps the session number that a client has chosen for its exchanges to an internal one. The keyed hash includes the
 /// principal, so no client can reach the session of another.
-pub(in crate::node) fn mailbox(cx: &Context, sender: &Sender, session: u64) -> u64 {
+pub(in crate::node) fn internal_exchange_session(cx: &Context, sender: &Sender, session: u64) -> u64 {
     let mut hasher = SipHasher13::new_with_keys(cx.access.secret, session);
     hasher.write(&codec::encode(&sender.principal));
     hasher.finish()

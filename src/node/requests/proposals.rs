@@ -261,7 +261,7 @@ impl Part for Proposals {
     }
 
     /// A snapshot has replaced the entries that callers still waited for.
-    fn handle_restored(&mut self, cx: &mut Context) {
+    fn handle_snapshot_restored(&mut self, cx: &mut Context) {
         self.abandon_all(cx);
     }
 

@@ -97,7 +97,7 @@ impl Core<'_> {
         };
         let may_have_unapplied_level =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
-        let is_busy = cx.access.in_flight() >= PENDING_CHANGES_MAX || self.state.leaving.is_closed();
+        let is_busy = cx.access.in_flight() >= PENDING_CHANGES_MAX || self.state.leaving.rejects_commands();
         let may_reach_level_soon = may_have_unapplied_level && !has_level;
         if is_busy || may_reach_level_soon {
             return Err(cx.rejection_reply(Rejection::Busy));

@@ -243,7 +243,7 @@ impl Core<'_> {
             ControlEntry::Enroll(_) => state.member_tracker.schedule_review(cx),
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
             ControlEntry::EndSessions(_) => cx.access.on_termination_applied(cx.applied),
-            ControlEntry::SetFactor(change) => self.on_factor_change(change),
+            ControlEntry::SetFactor(change) => self.on_replication_factor_change(change),
             ControlEntry::Identify(_)
             | ControlEntry::BeginLineage(_)
             | ControlEntry::Coexisted(..)

@@ -41,12 +41,12 @@ impl Core<'_> {
                 state.repair.handle_read(cx, read_number, batches)
             }
             StoreResult::ReadFailed { reader: Reader::Replicas(id), reason } => {
-                if let Some((partition, offset)) = state.replica_host.handle_unreadable(id) {
+                if let Some((partition, offset)) = state.replica_host.handle_read_failure(id) {
                     state.repair.handle_damage(cx, partition, offset, reason);
                 }
             }
             StoreResult::ReadFailed { reader: Reader::Repair(read_number), reason } => {
-                state.repair.handle_unreadable(cx, read_number, reason);
+                state.repair.handle_read_failure(cx, read_number, reason);
             }
             StoreResult::SnapshotSaved => self.handle_snapshot_saved(),
             StoreResult::SnapshotFailed { reason } => {

@@ -14,12 +14,12 @@ impl Core<'_> {
     pub(super) fn handle_greeting(&mut self, from: NodeId, greeting: &Greeting) {
         let Core { cx, state, .. } = self;
         match state.lineages.handle_greeting(cx, from, greeting) {
-            GreetingOutcome::Nothing => {}
+            GreetingOutcome::NoAction => {}
             GreetingOutcome::SameLineage => state.sightings.record_coexisting_member(cx, from),
             GreetingOutcome::LaterGeneration { answered_at } => {
-                state.sightings.record_claim(cx, from, greeting, answered_at)
+                state.sightings.record_greeting(cx, from, greeting, answered_at)
             }
-            GreetingOutcome::Claimed => state.other_clusters.handle_claim(cx, from),
+            GreetingOutcome::ClaimedByOtherCluster => state.other_clusters.handle_claim(cx, from),
         }
     }
 
@@ -33,8 +33,8 @@ impl Core<'_> {
         let has_applied_log =
             cx.lacks_state || cx.indexes().is_some_and(|indexes| cx.applied >= indexes.commit);
         let cannot_learn_more = cx.leader().is_none() && has_applied_log;
-        let is_current = state.readiness.check_caught_up(cx).is_ok() || cannot_learn_more;
-        if let Some(superseded) = state.sightings.review(cx, is_current) {
+        let is_caught_up = state.readiness.check_caught_up(cx).is_ok() || cannot_learn_more;
+        if let Some(superseded) = state.sightings.review(cx, is_caught_up) {
             self.halt_as_superseded(superseded);
         }
     }

@@ -114,7 +114,7 @@ impl Core<'_> {
             return;
         }
         let token = listing.token;
-        if let Err(refusal) = state.other_clusters.check_joining(cx, from, token) {
+        if let Err(refusal) = state.other_clusters.check_not_joining_other_cluster(cx, from, token) {
             return cx.send_notice(from, token, Notice::Refused(refusal));
         }
         let compatibility = if cx.is_member(from) {
@@ -150,12 +150,12 @@ impl Core<'_> {
     /// Raft -> links and parts: handles a change of the membership, and notifies removed nodes.
     pub(super) fn on_membership_change(&mut self, membership: Membership) {
         for node in membership.removed().iter().copied().filter(|node| !membership.contains(*node)) {
-            if let Some(address) = self.cx.links.address_of(node).cloned() {
+            if let Some(address) = self.cx.links.last_address_of(node).cloned() {
                 self.cx.links.keep_as_temporary_peer(node, address, self.cx.now);
                 self.cx.notify_removed(node);
             }
         }
-        self.state.for_each_part(|part| part.handle_membership(&mut self.cx));
+        self.state.for_each_part(|part| part.handle_membership_change(&mut self.cx));
         self.cx.emit_event(Event::Membership(membership));
     }
 

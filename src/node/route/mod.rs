@@ -22,7 +22,7 @@ mod stored;
 use super::executor::host::ClientPayload;
 use super::health::readiness::respond_to_probe;
 use super::membership::join::is_addressed_to_this_node;
-use super::membership::lineage::{Source, accepts_from_other_lineage};
+use super::membership::lineage::{SenderCluster, accepts_from_other_lineage};
 use super::parts::Part;
 use super::parts::node_core::Core;
 use super::requests::authority::Rank;
@@ -43,7 +43,7 @@ impl Core<'_> {
     pub(super) fn route(&mut self) {
         self.install_restored();
         let is_executor_behind = self.state.executor.is_behind(&self.cx);
-        let is_leaving = self.state.leaving.is_closed();
+        let is_leaving = self.state.leaving.rejects_commands();
         let timers_in_flight = self.state.lease_timer.timers_in_flight(&self.cx);
         self.state.proposals.release_held(&mut self.cx, timers_in_flight, is_executor_behind, is_leaving);
         let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {
@@ -212,7 +212,8 @@ impl Core<'_> {
     /// Passes metadata changes to the partition replicas, and performs their outputs. Returns whether the Raft log may have new entries.
     fn route_replicas(&mut self) -> bool {
         self.state.replica_host.propagate_metadata_changes(&self.cx);
-        let may_need_snapshot = self.state.replica_host.release_deleted(&mut self.cx, &self.state.snapshots);
+        let may_need_snapshot =
+            self.state.replica_host.reclaim_deleted_space(&mut self.cx, &self.state.snapshots);
         if may_need_snapshot {
             self.state.snapshots.is_wanted |= self.state.replica_host.waits_for_snapshot();
             self.consider_snapshot();
@@ -299,12 +300,12 @@ impl Core<'_> {
     /// Message -> formation, raft, or the part of the node that waits for it.
     pub(super) fn handle_message(&mut self, from: NodeId, lineage: Option<Lineage>, message: PeerMessage) {
         let Core { cx, state, .. } = self;
-        let source = state.lineages.source_of(cx, from, lineage, &message);
-        let is_refused = match source {
-            Source::Foreign if !accepts_from_other_lineage(cx, &message) => true,
+        let sender_cluster = state.lineages.sender_cluster(cx, from, lineage, &message);
+        let is_refused = match sender_cluster {
+            SenderCluster::Foreign if !accepts_from_other_lineage(cx, &message) => true,
             // A node of another cluster may have the same ID. That must not block the messages of this member.
-            Source::Own if cx.is_member(from) => false,
-            Source::Own | Source::Foreign | Source::Unknown => {
+            SenderCluster::Own if cx.is_member(from) => false,
+            SenderCluster::Own | SenderCluster::Foreign | SenderCluster::Unknown => {
                 state.other_clusters.must_drop_as_other_cluster(cx, from, &message)
             }
         };
@@ -325,7 +326,7 @@ impl Core<'_> {
         if may_run_other_state_machine {
             return;
         }
-        if source != Source::Foreign {
+        if sender_cluster != SenderCluster::Foreign {
             state.diagnosis.record_message(from);
         }
         self.route_message(from, message);

@@ -5,7 +5,7 @@ use crate::base::id::{NodeId, PartitionId, RequestId};
 use crate::cluster_state::session::ControlEntry;
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::message::PeerMessage;
-use crate::node::requests::permissions::{TopicAccess, check_records};
+use crate::node::requests::permissions::{TopicAccess, check_record_access};
 use crate::node::upgrades::features::is_raising_initial_feature_level;
 use crate::node::{Event, Rejection};
 use crate::partition::controller::DiskQuery;
@@ -20,7 +20,7 @@ impl Core<'_> {
         let state = &mut self.state;
         if let Some(replicas) = &state.replica_host.replicas
             && !state.replica_host.is_full_for_records()
-            && !state.repair.is_running()
+            && !state.repair.has_running_task()
         {
             state.space.advance(replicas);
         }
@@ -92,7 +92,7 @@ impl Core<'_> {
         let may_have_stale_metadata =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
         if may_have_stale_metadata
-            || state.leaving.is_closed()
+            || state.leaving.rejects_commands()
             || state.proposals.in_flight() >= cx.config.limits.proposals_max
         {
             return cx.reject_request(id, Rejection::Busy);
@@ -100,7 +100,7 @@ impl Core<'_> {
         // The grants of a topic are the same for all of its partitions.
         let any_partition = PartitionId { topic: change.topic, number: 0 };
         if let Err(PartitionRequestError::Denied(reason)) =
-            check_records(cx, sender, TopicAccess::Manage, any_partition)
+            check_record_access(cx, sender, TopicAccess::Manage, any_partition)
         {
             return cx.reject_request(id, Rejection::Denied(reason));
         }
@@ -116,12 +116,12 @@ impl Core<'_> {
     }
 
     /// Reports that the change of a replication factor was applied. Clients cannot replay it, so they fetch the metadata again.
-    pub(super) fn on_factor_change(&mut self, change: FactorChange) {
+    pub(super) fn on_replication_factor_change(&mut self, change: FactorChange) {
         let Core { cx, state, .. } = self;
         let partition_count = cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len());
         cx.count_work(partition_count);
         state.metadata_watchers.restart(cx);
-        state.controller_host.on_factor_change(cx);
+        state.controller_host.on_replication_factor_change(cx);
         cx.emit_event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });
     }
 }

@@ -169,7 +169,7 @@ impl Core<'_> {
         if is_idempotent
             && let Rejection::NotLeader { leader: Some(leader), .. } = &rejection
             && self.state.forwards.waiting() < self.cx.config.limits.proposals_max
-            && !self.state.leaving.is_closed()
+            && !self.state.leaving.rejects_commands()
         {
             return self.state.forwards.forward(&mut self.cx, id, *leader, submitted);
         }
@@ -227,7 +227,7 @@ impl Core<'_> {
         if soft_state.role != Role::Leader {
             return Err(self.cx.not_leader_rejection());
         }
-        if self.state.leaving.is_closed() {
+        if self.state.leaving.rejects_commands() {
             return Err(Rejection::HandingOver);
         }
         let pending_count = self.state.proposals.in_flight() + self.pending_growth_check_count();

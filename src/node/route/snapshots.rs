@@ -317,7 +317,7 @@ impl Core<'_> {
 
     fn on_restored(&mut self, position: Position) {
         self.cx.applied = position.index;
-        self.state.for_each_part(|part| part.handle_restored(&mut self.cx));
+        self.state.for_each_part(|part| part.handle_snapshot_restored(&mut self.cx));
         if self.cx.config.partitioning.is_some() {
             self.cx.emit_event(Event::Metadata { at: self.cx.applied, deltas: Vec::new() });
         }

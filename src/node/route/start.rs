@@ -87,7 +87,7 @@ impl Core<'_> {
     pub(super) fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
         self.host.forget_initial_state();
         self.cx.access.read(&recovered.entries);
-        self.state.sightings.read(&recovered.entries);
+        self.state.sightings.load_coexistence(&recovered.entries);
         self.cx.gate.log_end =
             recovered.entries.last().map_or(recovered.snapshot.at, |last_entry| last_entry.at);
         let Context { config, boot, seed, now, raft, driver, .. } = &mut self.cx;

@@ -251,7 +251,7 @@ fn leader_publishes_no_hash_of_a_state_that_a_snapshot_has_replaced() {
         let core = node.core_mut();
         core.state.audits.begin_hashing(&mut core.cx, core.host.freeze(), None);
         if is_replaced {
-            core.state.audits.handle_restored(&mut core.cx);
+            core.state.audits.handle_snapshot_restored(&mut core.cx);
         }
         node.core_mut().handle_audited(Some(StateDigest { hash: Some(7), length: 0, row_bytes: 0 }));
         settle(&mut node);

@@ -431,7 +431,7 @@ impl Part for StateTransfer {
     }
 
     /// Distrusts the database until a new round has checked it. The check of a running round is for the previous snapshot.
-    fn handle_restored(&mut self, cx: &mut Context) {
+    fn handle_snapshot_restored(&mut self, cx: &mut Context) {
         if cx.has_database {
             cx.lacks_state = true;
             if let Some(kind) = &mut self.running_round {

@@ -452,7 +452,7 @@ impl Part for Transfers {
     }
 
     /// Removes nodes that are not members. One that joins again is admitted again, and gets another snapshot.
-    fn handle_membership(&mut self, cx: &mut Context) {
+    fn handle_membership_change(&mut self, cx: &mut Context) {
         if !cx.is_leader() {
             return;
         }

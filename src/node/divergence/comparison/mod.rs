@@ -313,7 +313,7 @@ impl Part for Comparison {
     }
 
     /// Records that a snapshot has replaced commands, whose answers this node does not know.
-    fn handle_restored(&mut self, _: &mut Context) {
+    fn handle_snapshot_restored(&mut self, _: &mut Context) {
         self.answers = None;
         self.first_answers = None;
         self.is_mark_due = true;

@@ -331,7 +331,7 @@ impl Part for Verdict {
     }
 
     /// Forgets the verdict about a state in memory, which the snapshot has replaced. A database keeps its rows, and so its verdict.
-    fn handle_restored(&mut self, cx: &mut Context) {
+    fn handle_snapshot_restored(&mut self, cx: &mut Context) {
         if !cx.has_database {
             *self = Verdict { supported_versions: self.supported_versions, ..Verdict::default() };
         }

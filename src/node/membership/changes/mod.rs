@@ -686,14 +686,14 @@ impl Part for MemberTracker {
         // Earlier leaders may have appended listings that are not applied here yet, so a new leader waits for its whole log.
         // Other nodes wait for nothing, which index 0 expresses.
         cx.last_decision_index = if cx.is_leader() { cx.last_index() } else { LogIndex::default() };
-        self.handle_membership(cx);
+        self.handle_membership_change(cx);
         if cx.leader().is_some_and(|leader| leader != cx.config.id) {
             self.end_hand_over(cx);
         }
     }
 
     /// Adapts the state to a changed membership.
-    fn handle_membership(&mut self, cx: &mut Context) {
+    fn handle_membership_change(&mut self, cx: &mut Context) {
         if cx.is_leader()
             && let Some(membership) = cx.membership()
         {

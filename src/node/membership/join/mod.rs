@@ -178,13 +178,13 @@ impl JoinState {
 
     /// Sends an announcement over all connections. Without any, dials some members that gossip knows.
     fn broadcast_announcement(&mut self, cx: &mut Context, announcement: &PeerMessage, log_state: Life) {
-        let has_connection = cx.links.connected().next().is_some();
+        let has_connection = cx.links.up_addresses().next().is_some();
         if !has_connection {
             self.dial_gossip_members(cx);
         }
         // These messages wait for no write of Raft.
         let depends_on = None;
-        let connected_addresses: Vec<PeerName> = cx.links.connected().cloned().collect();
+        let connected_addresses: Vec<PeerName> = cx.links.up_addresses().cloned().collect();
         for address in connected_addresses {
             // The greeting names the initial voters, by which the peer detects another cluster of the same name.
             if log_state != Life::Member {
@@ -316,7 +316,7 @@ impl Part for JoinState {
         self.update_announcement_schedule(cx);
     }
 
-    fn handle_membership(&mut self, cx: &mut Context) {
+    fn handle_membership_change(&mut self, cx: &mut Context) {
         self.challenges.retain(|node, _| cx.is_member(*node));
         self.update_links_and_announcements(cx);
     }

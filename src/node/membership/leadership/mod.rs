@@ -192,7 +192,7 @@ impl Leadership {
         let successors = tracker.caught_up_successors(cx);
         // A voter that reaches more members counts only if this node would not take the leadership back for being faster.
         let is_better_connected = |node: NodeId| {
-            self.reach.is_exceeded_by(node)
+            self.reach.reaches_fewer_than_voter(node)
                 && cx.fitness_of(node).could_keep_leadership_from(&own_fitness, timing, queued_commands)
         };
         let is_cut_off = successors.iter().any(|node| is_better_connected(*node));
@@ -304,7 +304,7 @@ impl Part for Leadership {
         }
     }
 
-    fn handle_restored(&mut self, cx: &mut Context) {
+    fn handle_snapshot_restored(&mut self, cx: &mut Context) {
         if cx.lacks_state {
             self.schedule_review_now(cx);
         }

@@ -16,7 +16,7 @@ use crate::node::health::readiness::send_probe;
 use crate::node::protocol::message::PeerMessage;
 
 /// Time for which an answer or a report counts, in longest election timeouts.
-const REPORT_TTL_FACTOR: u32 = 2;
+const MEASUREMENT_TTL_ELECTION_TIMEOUTS: u32 = 2;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reach {
@@ -48,23 +48,24 @@ impl Reach {
     }
 
     /// Measures the reach of this node if that matters, and tells those that have to know. A follower tells its leader only if it
-    /// `may_take_over`.
-    pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_take_over: bool) {
-        self.last_response_at.retain(|_, responded_at| cx.now < *responded_at + report_ttl(cx));
-        self.reports.retain(|_, report| cx.now < report.received_at + report_ttl(cx));
+    /// `may_report_reach`.
+    pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_report_reach: bool) {
+        self.last_response_at.retain(|_, responded_at| cx.now < *responded_at + measurement_ttl(cx));
+        self.reports.retain(|_, report| cx.now < report.received_at + measurement_ttl(cx));
         self.unreached.clear();
         let is_voter = cx.is_voter(cx.config.id);
         // A leader's report of the members that it misses is its request for this node's report.
         let requesting_leader = match cx.leader() {
-            Some(leader) if may_take_over && !cx.is_leader() && self.reports.contains_key(&leader) => {
+            Some(leader) if may_report_reach && !cx.is_leader() && self.reports.contains_key(&leader) => {
                 Some(leader)
             }
             Some(_) | None => None,
         };
         // The first answers to a new leader are on their way.
-        let has_led_for_long = cx.leadership_start.is_some_and(|start| start.at + report_ttl(cx) <= cx.now);
+        let has_led_for_one_ttl =
+            cx.leadership_start.is_some_and(|start| start.at + measurement_ttl(cx) <= cx.now);
         let should_measure =
-            if cx.is_leader() { has_led_for_long } else { has_priority || requesting_leader.is_some() };
+            if cx.is_leader() { has_led_for_one_ttl } else { has_priority || requesting_leader.is_some() };
         if !should_measure || !is_voter || !cx.can_send() {
             return;
         }
@@ -92,7 +93,7 @@ impl Reach {
     }
 
     /// Returns whether a voter reaches all members that this leader does, and another one.
-    pub(super) fn is_exceeded_by(&self, voter: NodeId) -> bool {
+    pub(super) fn reaches_fewer_than_voter(&self, voter: NodeId) -> bool {
         let Some(report) = self.reports.get(&voter) else { return false };
         report.unreached.len() < self.unreached.len() && report.unreached.is_subset(&self.unreached)
     }
@@ -101,11 +102,11 @@ impl Reach {
         let members: Vec<NodeId> = cx.other_members().filter(|node| Some(*node) != cx.leader()).collect();
         for node in members {
             let last_response_at = self.last_response_at.get(&node);
-            let is_lost = cx.links.has_lost_connection_to(node);
-            if is_lost || last_response_at.is_none() {
+            let has_lost_connection = cx.links.has_lost_connection_to(node);
+            if has_lost_connection || last_response_at.is_none() {
                 self.unreached.insert(node);
             }
-            if !is_lost
+            if !has_lost_connection
                 && last_response_at.is_none_or(|responded_at| {
                     *responded_at + cx.config.timing.election_timeout.start <= cx.now
                 })
@@ -123,6 +124,6 @@ pub(super) fn other_voters(cx: &Context) -> Vec<NodeId> {
 }
 
 /// Returns the time for which an answer or a report counts.
-fn report_ttl(cx: &Context) -> Duration {
-    cx.election_timeout_max() * REPORT_TTL_FACTOR
+fn measurement_ttl(cx: &Context) -> Duration {
+    cx.election_timeout_max() * MEASUREMENT_TTL_ELECTION_TIMEOUTS
 }

@@ -41,7 +41,7 @@ use crate::raft;
 /// Time for which a node counts as foreign after its last greeting.
 pub(super) const FOREIGN_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of foreign nodes that are remembered. Further ones are ignored.
-pub(super) const NODES_MAX: usize = 64;
+pub(super) const FOREIGN_NODES_MAX: usize = 64;
 
 /// What this node knows about the lineages of its peers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -65,7 +65,7 @@ struct ForeignLineage {
 
 /// The cluster from which a message comes.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::node) enum Source {
+pub(in crate::node) enum SenderCluster {
     Own,
     Foreign,
     /// The message or this node has no lineage.
@@ -75,7 +75,7 @@ pub(in crate::node) enum Source {
 /// What a greeting means for the rest of the node.
 #[derive(Debug, PartialEq)]
 pub(in crate::node) enum GreetingOutcome {
-    Nothing,
+    NoAction,
     /// The sender has answered with the lineage of this node.
     SameLineage,
     /// The sender has a later generation of this cluster.
@@ -84,7 +84,7 @@ pub(in crate::node) enum GreetingOutcome {
         answered_at: Option<PeerName>,
     },
     /// A cluster with another ID and the same initial voters, which was never recovered, counts this node as a member.
-    Claimed,
+    ClaimedByOtherCluster,
 }
 
 /// How another lineage relates to that of this node: see [`Lineage::is_independent_of`].
@@ -107,27 +107,27 @@ impl Lineages {
     }
 
     /// Returns what a message shows about the cluster of its sender.
-    pub(in crate::node) fn source_of(
+    pub(in crate::node) fn sender_cluster(
         &self,
         cx: &Context,
         from: NodeId,
-        lineage: Option<Lineage>,
+        lineage_in_envelope: Option<Lineage>,
         message: &PeerMessage,
-    ) -> Source {
+    ) -> SenderCluster {
         let lineage_in_greeting =
             if let PeerMessage::Greeting(greeting) = message { Some(greeting.lineage) } else { None };
 
-        let senders_lineage = lineage_in_greeting.or(lineage).or(self.announced_lineage);
-        if let Some(peer_lineage) = senders_lineage
+        let sender_lineage = lineage_in_greeting.or(lineage_in_envelope).or(self.announced_lineage);
+        if let Some(sender_lineage) = sender_lineage
             && let Some(own_lineage) = cx.lineage()
         {
-            return if peer_lineage == own_lineage { Source::Own } else { Source::Foreign };
+            return if sender_lineage == own_lineage { SenderCluster::Own } else { SenderCluster::Foreign };
         }
-        let needs_confirmation = cx.is_joining_lineage() || self.is_known_as_foreign(cx, from);
+        let needs_confirmation = cx.is_joining_expected_lineage() || self.is_known_as_foreign(cx, from);
         if needs_confirmation && !self.has_confirmed_link(cx, from) {
-            Source::Foreign
+            SenderCluster::Foreign
         } else {
-            Source::Unknown
+            SenderCluster::Unknown
         }
     }
 
@@ -147,40 +147,40 @@ impl Lineages {
         from: NodeId,
         greeting: &Greeting,
     ) -> GreetingOutcome {
-        let Some(own_lineage) = cx.lineage() else { return GreetingOutcome::Nothing };
+        let Some(own_lineage) = cx.lineage() else { return GreetingOutcome::NoAction };
         if cx.is_name_revoked(from) {
             // The sender may be a revoked member from before a restore. It halts only if it learns of the later generation, so it
             // still gets an answer.
             let is_left_behind = greeting.lineage != own_lineage && own_lineage.continues(&greeting.lineage);
             if is_left_behind && !greeting.is_response {
-                answer_greeting(cx, from, greeting);
+                respond_to_greeting(cx, from, greeting);
             }
-            return GreetingOutcome::Nothing;
+            return GreetingOutcome::NoAction;
         }
-        let has_own_lineage = greeting.lineage == own_lineage;
+        let is_same_lineage = greeting.lineage == own_lineage;
         let dialed_address = &greeting.dialed;
         let is_response_from_dialed_node =
             greeting.is_response && cx.links.node_at(dialed_address) == Some(from);
         if is_response_from_dialed_node {
-            let has_changed = cx.links.set_foreign(dialed_address, !has_own_lineage);
+            let has_changed = cx.links.set_leads_to_other_cluster(dialed_address, !is_same_lineage);
             if has_changed {
                 cx.update_links();
             }
         }
-        if !has_own_lineage {
+        if !is_same_lineage {
             self.record_foreign(cx, from, greeting);
         } else if self.is_known_as_foreign(cx, from) {
             // A foreign node has the same ID as the sender, so only the greeting shows which address to dial.
             cx.add_temporary_peer(from, &greeting.address);
         }
         if !greeting.is_response {
-            answer_greeting(cx, from, greeting);
+            respond_to_greeting(cx, from, greeting);
         }
-        if has_own_lineage && is_response_from_dialed_node {
+        if is_same_lineage && is_response_from_dialed_node {
             self.unconfirmed_links.remove(dialed_address);
             GreetingOutcome::SameLineage
-        } else if has_own_lineage {
-            GreetingOutcome::Nothing
+        } else if is_same_lineage {
+            GreetingOutcome::NoAction
         } else if greeting.lineage.continues(&own_lineage) {
             GreetingOutcome::LaterGeneration {
                 answered_at: is_response_from_dialed_node.then(|| dialed_address.clone()),
@@ -188,15 +188,15 @@ impl Lineages {
         } else if greeting.lineage.cluster() != own_lineage.cluster()
             && may_be_from_original_cluster(cx, from, greeting)
         {
-            GreetingOutcome::Claimed
+            GreetingOutcome::ClaimedByOtherCluster
         } else {
-            GreetingOutcome::Nothing
+            GreetingOutcome::NoAction
         }
     }
 
     fn record_foreign(&mut self, cx: &mut Context, from: NodeId, greeting: &Greeting) {
         self.foreign_nodes.retain(|_, foreign| cx.now < foreign.expires_at);
-        if self.foreign_nodes.len() < NODES_MAX || self.foreign_nodes.contains_key(&from) {
+        if self.foreign_nodes.len() < FOREIGN_NODES_MAX || self.foreign_nodes.contains_key(&from) {
             self.foreign_nodes
                 .insert(from, ForeignLineage { lineage: greeting.lineage, expires_at: cx.now + FOREIGN_TTL });
         }
@@ -281,7 +281,7 @@ pub(super) fn send_greeting(cx: &mut Context, address: &PeerName) {
 }
 
 /// Answers over each link to a node with that ID, because only one of them may lead to the sender.
-fn answer_greeting(cx: &mut Context, to: NodeId, greeting: &Greeting) {
+fn respond_to_greeting(cx: &mut Context, to: NodeId, greeting: &Greeting) {
     for address in cx.links.addresses_in_any_cluster(to).cloned().collect::<Vec<PeerName>>() {
         send_greeting_over(cx, to, &address, Some(greeting));
     }

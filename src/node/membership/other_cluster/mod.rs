@@ -48,7 +48,7 @@ use crate::node::{Event, Notice, Rejection};
 use crate::raft::{self, Body, Position, SoftState};
 
 /// Factor of the longest election timeout after which an unknown leader that still sends belongs to another cluster.
-const OBSERVATION_FACTOR: u32 = 4;
+const OBSERVATION_ELECTION_TIMEOUTS: u32 = 4;
 /// Time for which a notice about two clusters counts. Its sender repeats it within half of that.
 const NOTICE_TTL: Duration = Duration::from_secs(10);
 /// Difference up to which two cluster times count as equal, because a message takes a while.
@@ -84,7 +84,7 @@ struct ReportedAge {
 
 impl ReportedAge {
     /// Extrapolates the age to `now`.
-    fn at(self, now: Instant) -> ClusterTime {
+    fn extrapolate_to(self, now: Instant) -> ClusterTime {
         self.age.after(now.saturating_since(self.received_at))
     }
 }
@@ -100,7 +100,7 @@ struct Observation {
 
 impl Observation {
     /// Returns whether its leader still sends. Two messages around a pause of this process prove nothing.
-    fn is_running(&self, cx: &Context) -> bool {
+    fn is_active(&self, cx: &Context) -> bool {
         cx.now < self.last_message_at + cx.election_timeout_max()
     }
 }
@@ -216,7 +216,7 @@ impl OtherClusters {
                 }
                 send_cluster_age(cx, from);
                 self.report_tie(cx, from);
-                report_to_leader(cx, from);
+                send_address_to_leader(cx, from);
             }
             // The rest of the older cluster may still run although this node of it was reset.
             _ if self.is_of_older_cluster(from) => {}
@@ -229,7 +229,7 @@ impl OtherClusters {
 
     /// Checks that `node` has not begun to join a cluster with other initial voters on the disk with this token. As a member,
     /// it would take this cluster for another one.
-    pub(in crate::node) fn check_joining(
+    pub(in crate::node) fn check_not_joining_other_cluster(
         &self,
         cx: &Context,
         node: NodeId,
@@ -289,12 +289,12 @@ impl OtherClusters {
     }
 
     fn observe_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
-        self.unknown_leaders.retain(|_, observation| observation.is_running(cx));
+        self.unknown_leaders.retain(|_, observation| observation.is_active(cx));
         if self.unknown_leaders.len() >= FOREIGN_NODES_MAX && !self.unknown_leaders.contains_key(&from) {
             return;
         }
         let new_observation = Observation {
-            ends_at: cx.now + cx.election_timeout_max() * OBSERVATION_FACTOR,
+            ends_at: cx.now + cx.election_timeout_max() * OBSERVATION_ELECTION_TIMEOUTS,
             last_message_at: cx.now,
         };
         let observation = self.unknown_leaders.entry(from).or_insert(new_observation);
@@ -321,7 +321,7 @@ impl OtherClusters {
             self.record_foreign_node(cx, from, ForeignNode::Older);
             announce_verdict(cx, from);
         } else {
-            report_to_leader(cx, from);
+            send_address_to_leader(cx, from);
         }
     }
 
@@ -349,7 +349,7 @@ impl OtherClusters {
     }
 
     /// Returns a node of a cluster with other initial voters that is older. Only a leader can compare the ages.
-    fn node_of_older_cluster(&self, cx: &Context) -> Option<NodeId> {
+    fn older_cluster_by_age(&self, cx: &Context) -> Option<NodeId> {
         let has_other_initial_voters =
             |foreign_node: &ForeignNode| matches!(foreign_node, ForeignNode::OtherInitialVoters(..));
         let mut foreign_nodes =
@@ -368,12 +368,12 @@ impl OtherClusters {
         }
     }
 
-    fn record_foreign_node(&mut self, cx: &mut Context, from: NodeId, foreign_node: ForeignNode) {
-        if self.foreign_nodes.len() >= FOREIGN_NODES_MAX && !self.foreign_nodes.contains_key(&from) {
+    fn record_foreign_node(&mut self, cx: &mut Context, node: NodeId, foreign_node: ForeignNode) {
+        if self.foreign_nodes.len() >= FOREIGN_NODES_MAX && !self.foreign_nodes.contains_key(&node) {
             return;
         }
         let previous_refusal = self.split_brain_refusal(cx);
-        self.foreign_nodes.insert(from, foreign_node);
+        self.foreign_nodes.insert(node, foreign_node);
         if let Some(refusal) = self.split_brain_refusal(cx)
             && previous_refusal.as_ref() != Some(&refusal)
         {
@@ -388,9 +388,9 @@ impl OtherClusters {
         from: NodeId,
         cluster_age: ClusterTime,
     ) {
-        let had_won_tie = self.wins_tie(cx, from);
+        let was_winning_tie = self.wins_tie(cx, from);
         self.record_cluster_age(cx, from, cluster_age);
-        if had_won_tie && !self.wins_tie(cx, from) {
+        if was_winning_tie && !self.wins_tie(cx, from) {
             // The actual age replaces the earlier `EqualAges` at the other leader. Otherwise both clusters could yield.
             send_cluster_age(cx, from);
         }
@@ -405,9 +405,9 @@ impl OtherClusters {
     }
 
     fn record_cluster_age(&mut self, cx: &mut Context, from: NodeId, cluster_age: ClusterTime) {
-        if let Some(ForeignNode::OtherInitialVoters(initial_voters, _)) = self.foreign_nodes.get(&from) {
+        if let Some(ForeignNode::OtherInitialVoters(their_voters, _)) = self.foreign_nodes.get(&from) {
             let foreign_node = ForeignNode::OtherInitialVoters(
-                initial_voters.clone(),
+                their_voters.clone(),
                 Some(ReportedAge { age: cluster_age, received_at: cx.now }),
             );
             self.record_foreign_node(cx, from, foreign_node);
@@ -431,7 +431,8 @@ impl OtherClusters {
         else {
             return false;
         };
-        is_tie(age.at(cx.now), cx.cluster_time()) && is_other_cluster_older(cx, foreign_node) == Some(false)
+        is_tie(age.extrapolate_to(cx.now), cx.cluster_time())
+            && is_other_cluster_older(cx, foreign_node) == Some(false)
     }
 
     /// Returns the message for operators about another cluster, if there is one.
@@ -440,8 +441,9 @@ impl OtherClusters {
         let foreign_nodes = self.foreign_nodes.iter().filter(|(node, _)| self.is_foreign(**node, cx.now));
         let refusals = foreign_nodes.map(|(peer, foreign_node)| {
             let their_voters = match foreign_node {
-                ForeignNode::OtherInitialVoters(initial_voters, _)
-                | ForeignNode::Uncompared(initial_voters) => initial_voters.clone(),
+                ForeignNode::OtherInitialVoters(their_voters, _) | ForeignNode::Uncompared(their_voters) => {
+                    their_voters.clone()
+                }
                 ForeignNode::Older | ForeignNode::Younger { .. } | ForeignNode::Joining(_) => {
                     our_voters.clone()
                 }
@@ -468,40 +470,40 @@ impl OtherClusters {
             return Err(Rejection::YoungerCluster { member });
         }
         let is_observing =
-            cx.is_leader() && self.unknown_leaders.values().any(|observation| observation.is_running(cx));
+            cx.is_leader() && self.unknown_leaders.values().any(|observation| observation.is_active(cx));
         if is_observing { Err(Rejection::Busy) } else { Ok(()) }
     }
 }
 
 impl Part for OtherClusters {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let knows_older_cluster = self.node_of_older_cluster(cx).is_some();
+        let knows_older_cluster = self.older_cluster_by_age(cx).is_some();
         knows_older_cluster.then(|| self.next_report_at.max(cx.now))
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.next_report_at <= cx.now
-            && let Some(node) = self.node_of_older_cluster(cx)
+            && let Some(node) = self.older_cluster_by_age(cx)
         {
             self.next_report_at = cx.now + cx.election_timeout_max().min(NOTICE_TTL / 2);
-            send_to_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
+            send_to_other_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
         }
     }
 
     /// Compares the initial voters that nodes have named so far, because they do not greet this node again.
     fn handle_raft_started(&mut self, cx: &mut Context) {
         let our_voters = cx.formation.standing().cluster();
-        let is_of_this_cluster = |node: &ForeignNode| matches!(node, ForeignNode::Uncompared(their_voters) if Some(their_voters) == our_voters);
-        self.foreign_nodes.retain(|_, node| !is_of_this_cluster(node));
-        for node in self.foreign_nodes.values_mut() {
-            if let ForeignNode::Uncompared(their_voters) = node {
-                *node = ForeignNode::OtherInitialVoters(their_voters.clone(), None);
+        let is_of_this_cluster = |foreign_node: &ForeignNode| matches!(foreign_node, ForeignNode::Uncompared(their_voters) if Some(their_voters) == our_voters);
+        self.foreign_nodes.retain(|_, foreign_node| !is_of_this_cluster(foreign_node));
+        for foreign_node in self.foreign_nodes.values_mut() {
+            if let ForeignNode::Uncompared(their_voters) = foreign_node {
+                *foreign_node = ForeignNode::OtherInitialVoters(their_voters.clone(), None);
             }
         }
     }
 
     /// Forgets the nodes that have become members. One with other initial voters counts until its greeting says otherwise.
-    fn handle_membership(&mut self, cx: &mut Context) {
+    fn handle_membership_change(&mut self, cx: &mut Context) {
         let Some(membership) = cx.membership() else { return };
         self.unknown_leaders.retain(|node, _| !membership.has_known(*node));
         self.foreign_nodes.retain(|node, foreign_node| {
@@ -514,13 +516,13 @@ impl Part for OtherClusters {
     /// The new leader may not know which nodes belong to another cluster, and they may not know the new leader.
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         for observation in self.unknown_leaders.values_mut() {
-            observation.ends_at = cx.now + cx.election_timeout_max() * OBSERVATION_FACTOR;
+            observation.ends_at = cx.now + cx.election_timeout_max() * OBSERVATION_ELECTION_TIMEOUTS;
         }
-        let foreign_nodes: Vec<NodeId> = self.foreign_nodes.keys().copied().collect();
-        for node in foreign_nodes {
+        let foreign_ids: Vec<NodeId> = self.foreign_nodes.keys().copied().collect();
+        for node in foreign_ids {
             send_cluster_age(cx, node);
             self.report_tie(cx, node);
-            report_to_leader(cx, node);
+            send_address_to_leader(cx, node);
         }
     }
 }
@@ -532,27 +534,27 @@ fn announce_verdict(cx: &mut Context, older_cluster_node: NodeId) {
     let reason = "this node leads another cluster of the same name".to_owned();
     let notice = Notice::Refused(Refusal::NotTakenIn { peer: own_id, reason });
     cx.send_to(older_cluster_node, PeerMessage::Notice { to: older_cluster_node, token: None, notice });
-    send_to_members(cx, &PeerMessage::OlderCluster { node: older_cluster_node, is_final: true });
+    send_to_other_members(cx, &PeerMessage::OlderCluster { node: older_cluster_node, is_final: true });
 }
 
-fn send_to_members(cx: &mut Context, verdict: &PeerMessage) {
+fn send_to_other_members(cx: &mut Context, message: &PeerMessage) {
     let Some(membership) = cx.membership() else { return };
     let other_members: Vec<NodeId> = membership.members().filter(|member| *member != cx.config.id).collect();
     for member in other_members {
-        cx.send_to(member, verdict.clone());
+        cx.send_to(member, message.clone());
     }
 }
 
 /// Sends the address of a node of another cluster to the leader.
 ///
 /// The leader decides whether its cluster accepts writes, so it has to connect to that node itself.
-fn report_to_leader(cx: &mut Context, foreign_node: NodeId) {
-    let address = cx.links.addresses_in_any_cluster(foreign_node).next().cloned();
+fn send_address_to_leader(cx: &mut Context, foreign_id: NodeId) {
+    let address = cx.links.addresses_in_any_cluster(foreign_id).next().cloned();
     if let Some(address) = address
-        && let Some(to) = cx.leader()
-        && to != cx.config.id
+        && let Some(leader) = cx.leader()
+        && leader != cx.config.id
     {
-        cx.send_address(to, foreign_node, address);
+        cx.send_address(leader, foreign_id, address);
     }
 }
 
@@ -575,19 +577,15 @@ fn is_other_cluster_older(cx: &Context, foreign_node: &ForeignNode) -> Option<bo
         ForeignNode::Joining(_) | ForeignNode::Uncompared(_) => None,
         ForeignNode::Older => Some(true),
         ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
-        ForeignNode::OtherInitialVoters(initial_voters, age) => {
+        ForeignNode::OtherInitialVoters(their_voters, age) => {
             if !cx.is_leader() {
                 return None;
             }
             let Some(reported_age) = age else { return None };
-            let their_age = reported_age.at(cx.now);
+            let their_age = reported_age.extrapolate_to(cx.now);
             let our_age = cx.cluster_time();
-            let our_initial_voters = cx.formation.standing().cluster()?;
-            Some(if is_tie(their_age, our_age) {
-                initial_voters < our_initial_voters
-            } else {
-                their_age > our_age
-            })
+            let our_voters = cx.formation.standing().cluster()?;
+            Some(if is_tie(their_age, our_age) { their_voters < our_voters } else { their_age > our_age })
         }
     }
 }

@@ -348,5 +348,5 @@ fn start_of_raft_keeps_what_is_known_of_a_node_that_joins_another_cluster() {
     let mut others = OtherClusters::default();
     others.foreign_nodes.insert(id(9), ForeignNode::Joining(Token::new(5)));
     others.handle_raft_started(&mut cx);
-    assert!(others.check_joining(&cx, id(9), Token::new(5)).is_err());
+    assert!(others.check_not_joining_other_cluster(&cx, id(9), Token::new(5)).is_err());
 }

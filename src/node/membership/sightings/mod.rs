@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use self::verdict::{Evidence, IdStatus, Verdict, classify};
-use super::lineage::{FOREIGN_TTL, NODES_MAX, send_greeting};
+use super::lineage::{FOREIGN_NODES_MAX, FOREIGN_TTL, send_greeting};
 use crate::base::features::COPIES_RECORDED;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
@@ -103,7 +103,7 @@ struct Suspicion {
 
 impl Sightings {
     /// Loads the coexisting members from the log of a node that starts. Uncommitted entries count, because they record observations.
-    pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
+    pub(in crate::node) fn load_coexistence(&mut self, entries: &[Entry]) {
         for command in entries.iter().filter_map(Entry::command) {
             if let Some(ControlEntry::Coexisted(generation, members)) = ControlEntry::read(command) {
                 self.coexistence.record(generation, members);
@@ -121,7 +121,7 @@ impl Sightings {
     }
 
     /// Records the greeting of a node of a later generation.
-    pub(in crate::node) fn record_claim(
+    pub(in crate::node) fn record_greeting(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -130,7 +130,7 @@ impl Sightings {
     ) {
         let expires_at = cx.now + FOREIGN_TTL;
         let Some(later_generation) = self.track_generation(cx, greeting.lineage.generation()) else { return };
-        if later_generation.greeting_nodes.len() < NODES_MAX
+        if later_generation.greeting_nodes.len() < FOREIGN_NODES_MAX
             || later_generation.greeting_nodes.contains_key(&from)
         {
             let new_greeting_node =
@@ -158,7 +158,7 @@ impl Sightings {
 
     /// Handles what another member knows, and responds if this node knows more.
     pub(in crate::node) fn handle_report(&mut self, cx: &mut Context, from: NodeId, report: Sighting) {
-        let Sighting { generation, coexisting, displaced } = report;
+        let Sighting { generation, coexisting: reported_coexisting, displaced } = report;
         let Some(later_generation) = self.track_generation(cx, generation) else { return };
         if let Some(member) = displaced {
             later_generation.reported_displacement =
@@ -166,17 +166,19 @@ impl Sightings {
         }
         // The sender may have missed the removal of the displaced member. Listing that member as coexisting refutes the report.
         let removed_member = displaced.filter(|member| was_removed_by_operator(cx, *member));
-        let is_known = |node: &NodeId| cx.was_ever_member(*node);
-        self.coexistence
-            .record(generation, coexisting.iter().copied().chain(removed_member).filter(is_known));
-        let known_coexisting = self.coexisting_members(cx, generation);
-        if !known_coexisting.is_subset(&coexisting) && cx.can_send() {
-            send(
+        let was_ever_member = |node: &NodeId| cx.was_ever_member(*node);
+        self.coexistence.record(
+            generation,
+            reported_coexisting.iter().copied().chain(removed_member).filter(was_ever_member),
+        );
+        let own_coexisting = self.coexisting_members(cx, generation);
+        if !own_coexisting.is_subset(&reported_coexisting) && cx.can_send() {
+            send_sighting(
                 cx,
                 from,
                 Sighting {
                     generation,
-                    coexisting: known_coexisting.union(&coexisting).copied().collect(),
+                    coexisting: own_coexisting.union(&reported_coexisting).copied().collect(),
                     displaced: None,
                 },
             );
@@ -201,8 +203,8 @@ impl Sightings {
 
     /// Gathers and shares the evidence. Returns the reason to halt, if there is one.
     ///
-    /// `is_current` says whether this node has applied all entries that it can get.
-    pub(in crate::node) fn review(&mut self, cx: &mut Context, is_current: bool) -> Option<Superseded> {
+    /// `is_caught_up` says whether this node has applied all entries that it can get.
+    pub(in crate::node) fn review(&mut self, cx: &mut Context, is_caught_up: bool) -> Option<Superseded> {
         self.later_generations.retain(|_, later_generation| {
             later_generation.greeting_nodes.retain(|_, greeting_node| cx.now < greeting_node.expires_at);
             cx.now < later_generation.expires_at
@@ -213,14 +215,14 @@ impl Sightings {
             return None;
         }
         for generation in self.later_generations.keys().copied().collect::<Vec<Generation>>() {
-            let own_suspicion = if is_current { self.displacement(cx, generation) } else { None };
-            let suspicion = own_suspicion.or_else(|| self.unrefuted_halt(cx, generation));
-            let seems_displaced = self.seems_displaced(cx, generation);
+            let own_suspicion = if is_caught_up { self.own_suspicion(cx, generation) } else { None };
+            let suspicion = own_suspicion.or_else(|| self.suspicion_from_halted_peer(cx, generation));
+            let seems_to_displace_member = self.seems_to_displace_member(cx, generation);
             let is_suspected = suspicion.is_some() || self.is_displacement_reported(cx, generation);
             self.share_evidence(cx, generation, suspicion.and_then(|suspicion| suspicion.displaced));
-            self.probe_unproven_members(cx, generation);
+            self.greet_members_not_known_to_coexist(cx, generation);
             let later_generation = self.later_generations.get_mut(&generation)?;
-            if !seems_displaced {
+            if !seems_to_displace_member {
                 later_generation.suspicious_reviews = 0;
             } else if is_suspected {
                 later_generation.suspicious_reviews = later_generation.suspicious_reviews.saturating_add(1);
@@ -242,14 +244,14 @@ impl Sightings {
             return None;
         }
         if !self.later_generations.contains_key(&generation) {
-            if self.later_generations.len() >= NODES_MAX {
+            if self.later_generations.len() >= FOREIGN_NODES_MAX {
                 return None;
             }
             if self.later_generations.is_empty() {
                 self.next_review_at = cx.now + REVIEW_INTERVAL;
             }
             self.coexistence.record(generation, [cx.config.id]);
-            self.probe_unproven_members(cx, generation);
+            self.greet_members_not_known_to_coexist(cx, generation);
         }
         let later_generation = self.later_generations.entry(generation).or_default();
         later_generation.expires_at = cx.now + FOREIGN_TTL;
@@ -259,7 +261,7 @@ impl Sightings {
     /// Recomputes `expects_halt`. If it becomes true, a review is due at once, which tells the other members.
     fn update_expects_halt(&mut self, cx: &Context) {
         let expects_halt =
-            self.later_generations.keys().any(|generation| self.seems_displaced(cx, *generation));
+            self.later_generations.keys().any(|generation| self.seems_to_displace_member(cx, *generation));
         if expects_halt && !self.expects_halt {
             self.next_review_at = cx.now;
         }
@@ -267,17 +269,17 @@ impl Sightings {
     }
 
     /// Checks whether a generation seems to have taken the place of a member, according to this node or another one.
-    fn seems_displaced(&self, cx: &Context, generation: Generation) -> bool {
-        self.displacement(cx, generation).is_some()
-            || self.unrefuted_halt(cx, generation).is_some()
+    fn seems_to_displace_member(&self, cx: &Context, generation: Generation) -> bool {
+        self.own_suspicion(cx, generation).is_some()
+            || self.suspicion_from_halted_peer(cx, generation).is_some()
             || self.is_displacement_reported(cx, generation)
     }
 
     /// Returns a place that this node itself finds taken.
-    fn displacement(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
+    fn own_suspicion(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
         self.verdicts(cx, generation).into_iter().find_map(|(witness, verdict)| match verdict {
             Verdict::Displaces(member) => Some(Suspicion { witness, displaced: Some(member) }),
-            Verdict::Copy | Verdict::Unrelated => None,
+            Verdict::CoexistingCopy | Verdict::Unrelated => None,
         })
     }
 
@@ -293,7 +295,7 @@ impl Sightings {
     }
 
     /// Returns the halt of another member, unless this node has an objection.
-    fn unrefuted_halt(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
+    fn suspicion_from_halted_peer(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
         let later_generation = self.later_generations.get(&generation)?;
         let suspicion = Suspicion {
             witness: later_generation.halted_member?,
@@ -301,7 +303,9 @@ impl Sightings {
         };
         let is_refuted = match suspicion.displaced {
             Some(member) => self.coexisting_members(cx, generation).contains(&member),
-            None => self.verdicts(cx, generation).iter().any(|(_, verdict)| *verdict == Verdict::Copy),
+            None => {
+                self.verdicts(cx, generation).iter().any(|(_, verdict)| *verdict == Verdict::CoexistingCopy)
+            }
         };
         (!is_refuted).then_some(suspicion)
     }
@@ -324,10 +328,10 @@ impl Sightings {
     }
 
     /// Greets the members that are not known to have run beside a generation.
-    fn probe_unproven_members(&self, cx: &mut Context, generation: Generation) {
+    fn greet_members_not_known_to_coexist(&self, cx: &mut Context, generation: Generation) {
         let coexisting = self.coexisting_members(cx, generation);
-        let unproven_members = cx.other_members().filter(|member| !coexisting.contains(member));
-        for address in unproven_members
+        let members_to_greet = cx.other_members().filter(|member| !coexisting.contains(member));
+        for address in members_to_greet
             .flat_map(|member| cx.links.addresses_in_cluster(member))
             .cloned()
             .collect::<Vec<PeerName>>()
@@ -339,17 +343,17 @@ impl Sightings {
     /// Asks all members for an objection if a place is taken, and otherwise sees to it that the log has what this node knows.
     fn share_evidence(&self, cx: &mut Context, generation: Generation, displaced: Option<NodeId>) {
         let coexisting = self.coexisting_members(cx, generation);
-        let is_unrecorded = cx.metadata().feature_level() >= COPIES_RECORDED
+        let is_missing_from_log = cx.metadata().feature_level() >= COPIES_RECORDED
             && cx.cluster_state.coexistence().members_beside(generation).count() < coexisting.len();
         if displaced.is_some() {
             for member in connected_members(cx) {
-                send(cx, member, Sighting { generation, coexisting: coexisting.clone(), displaced });
+                send_sighting(cx, member, Sighting { generation, coexisting: coexisting.clone(), displaced });
             }
-        } else if is_unrecorded && cx.is_leader() {
+        } else if is_missing_from_log && cx.is_leader() {
             let entry = ControlEntry::Coexisted(generation, coexisting).seal(cx.cluster_time());
             cx.handle_raft(raft::Input::Note(entry));
-        } else if is_unrecorded && let Some(leader) = cx.leader() {
-            send(cx, leader, Sighting { generation, coexisting, displaced });
+        } else if is_missing_from_log && let Some(leader) = cx.leader() {
+            send_sighting(cx, leader, Sighting { generation, coexisting, displaced });
         }
     }
 }
@@ -358,19 +362,19 @@ impl GreetingNode {
     fn evidence(&self, cx: &Context, node: NodeId) -> Evidence {
         let id_status = if cx.is_name_revoked(node) || was_removed_by_operator(cx, node) {
             IdStatus::RemovedOrRevoked
-        } else if was_left_behind(cx, node) || cx.was_ever_member(node) {
+        } else if was_removed_by_recovery(cx, node) || cx.was_ever_member(node) {
             IdStatus::Member(node)
         } else {
-            IdStatus::Unknown
+            IdStatus::NeverMember
         };
-        let has_claimed_address = |member: &NodeId| {
+        let is_at_answering_address = |member: &NodeId| {
             known_address_of(cx, *member).is_some_and(|address| self.addresses.contains(address))
                 && !was_removed_by_operator(cx, *member)
         };
         Evidence {
             origin: self.origin,
             id_status,
-            member_at_address: cx.other_members().find(has_claimed_address),
+            member_at_address: cx.other_members().find(is_at_answering_address),
         }
     }
 }
@@ -391,7 +395,7 @@ pub(in crate::node) fn announce_superseded(cx: &mut Context, superseding_lineage
     }
 }
 
-fn send(cx: &mut Context, to: NodeId, sighting: Sighting) {
+fn send_sighting(cx: &mut Context, to: NodeId, sighting: Sighting) {
     cx.send_to(to, PeerMessage::Sighting(Box::new(sighting)));
 }
 
@@ -413,12 +417,12 @@ fn known_address_of(cx: &Context, member: NodeId) -> Option<&PeerName> {
 
 /// Checks whether a node was removed, other than by a recovery. After a restart, the removal may not count as committed yet.
 fn was_removed_by_operator(cx: &Context, node: NodeId) -> bool {
-    let is_pending = cx.raft.as_ref().is_some_and(|raft| raft.has_pending_removal(node));
-    (cx.was_removed(node) || is_pending) && !was_left_behind(cx, node)
+    let is_removal_pending = cx.raft.as_ref().is_some_and(|raft| raft.has_pending_removal(node));
+    (cx.was_removed(node) || is_removal_pending) && !was_removed_by_recovery(cx, node)
 }
 
 /// Checks whether this cluster's own recovery or restore has left a node behind.
-fn was_left_behind(cx: &Context, node: NodeId) -> bool {
+fn was_removed_by_recovery(cx: &Context, node: NodeId) -> bool {
     cx.cluster_state.forced_recovery().is_some_and(|recovery| recovery.former_members.contains_key(&node))
 }
 

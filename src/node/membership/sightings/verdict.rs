@@ -22,7 +22,7 @@ pub(super) enum IdStatus {
     Member(NodeId),
     /// An operator has removed or revoked it.
     RemovedOrRevoked,
-    Unknown,
+    NeverMember,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -30,7 +30,7 @@ pub(super) enum Verdict {
     /// It has taken the place of this member.
     Displaces(NodeId),
     /// It is in the place of a member that has run beside its generation.
-    Copy,
+    CoexistingCopy,
     /// It is in no member's place.
     Unrelated,
 }
@@ -41,10 +41,10 @@ pub(super) fn classify(evidence: Evidence, coexisting: &BTreeSet<NodeId>) -> Ver
     let recovered_member = match evidence.id_status {
         IdStatus::RemovedOrRevoked => return Verdict::Unrelated,
         IdStatus::Member(member) if evidence.origin == Origin::Recovery => Some(member),
-        IdStatus::Member(_) | IdStatus::Unknown => None,
+        IdStatus::Member(_) | IdStatus::NeverMember => None,
     };
     match recovered_member.or(evidence.member_at_address) {
-        Some(member) if coexisting.contains(&member) => Verdict::Copy,
+        Some(member) if coexisting.contains(&member) => Verdict::CoexistingCopy,
         Some(member) => Verdict::Displaces(member),
         None => Verdict::Unrelated,
     }
@@ -52,8 +52,8 @@ pub(super) fn classify(evidence: Evidence, coexisting: &BTreeSet<NodeId>) -> Ver
 
 #[cfg(test)]
 mod tests {
-    use super::IdStatus::{Member, RemovedOrRevoked, Unknown};
-    use super::Verdict::{Copy, Displaces, Unrelated};
+    use super::IdStatus::{Member, NeverMember, RemovedOrRevoked};
+    use super::Verdict::{CoexistingCopy, Displaces, Unrelated};
     use super::*;
     use crate::cluster_state::lineage::Origin::{Recovery, Restore};
 
@@ -71,24 +71,36 @@ mod tests {
                 Some(running),
                 Displaces(lost),
             ),
-            ("a new node of the survivor on a lost host", Recovery, Unknown, Some(lost), Displaces(lost)),
-            ("a new node of the survivor elsewhere", Recovery, Unknown, None, Unrelated),
-            ("a recovered copy", Recovery, Member(running), None, Copy),
-            ("a recovered copy on a lost host", Recovery, Member(running), Some(lost), Copy),
+            ("a new node of the survivor on a lost host", Recovery, NeverMember, Some(lost), Displaces(lost)),
+            ("a new node of the survivor elsewhere", Recovery, NeverMember, None, Unrelated),
+            ("a recovered copy", Recovery, Member(running), None, CoexistingCopy),
+            ("a recovered copy on a lost host", Recovery, Member(running), Some(lost), CoexistingCopy),
             ("a recovered node that was removed", Recovery, RemovedOrRevoked, None, Unrelated),
             ("a restore in place", Restore, Member(lost), Some(lost), Displaces(lost)),
             ("a restore on another lost host", Restore, Member(running), Some(lost), Displaces(lost)),
-            ("a new node of the restore on a lost host", Restore, Unknown, Some(lost), Displaces(lost)),
+            ("a new node of the restore on a lost host", Restore, NeverMember, Some(lost), Displaces(lost)),
             ("a drill with the ID of a lost member", Restore, Member(lost), None, Unrelated),
             ("a drill with the ID of a running member", Restore, Member(running), None, Unrelated),
-            ("a drill on a host that was stopped later", Restore, Member(lost), Some(running), Copy),
-            ("a new node of a drill on a retired host", Restore, Unknown, None, Unrelated),
-            ("a new node of a drill on a host that was stopped later", Restore, Unknown, Some(running), Copy),
+            (
+                "a drill on a host that was stopped later",
+                Restore,
+                Member(lost),
+                Some(running),
+                CoexistingCopy,
+            ),
+            ("a new node of a drill on a retired host", Restore, NeverMember, None, Unrelated),
+            (
+                "a new node of a drill on a host that was stopped later",
+                Restore,
+                NeverMember,
+                Some(running),
+                CoexistingCopy,
+            ),
             ("a revoked node on a lost host", Restore, RemovedOrRevoked, Some(lost), Unrelated),
         ];
-        for (case, origin, id_status, listed_there, verdict) in table {
+        for (case, origin, id_status, member_at_address, verdict) in table {
             assert_eq!(
-                classify(Evidence { origin, id_status, member_at_address: listed_there }, &[running].into()),
+                classify(Evidence { origin, id_status, member_at_address }, &[running].into()),
                 verdict,
                 "{case}"
             );

@@ -93,7 +93,7 @@ impl ControllerHost {
     }
 
     /// Reviews the placement soon, because the replication factor of a topic has changed.
-    pub(in crate::node) fn on_factor_change(&mut self, cx: &Context) {
+    pub(in crate::node) fn on_replication_factor_change(&mut self, cx: &Context) {
         if let Some(controller) = &mut self.controller {
             controller.search_soon(cx.now);
         }
@@ -154,12 +154,12 @@ impl Part for ControllerHost {
         let commit_index = cx.indexes().map_or(cx.applied, |indexes| indexes.commit);
         controller.record_indexes(cx.now, cx.applied, commit_index);
         controller.set_superseded(superseded_learners(cx));
-        controller.record_fitness(cx.now, &|node| speed(cx, node));
+        controller.record_fitness(cx.now, &|node| fitness_report(cx, node));
         let metadata = cx.cluster_state.metadata();
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
         self.next_review_at = Some(cx.now.next_period(controller.interval()));
         if controller.wants_search() {
-            self.search_job.get_or_insert(JobId::at(cx.now));
+            self.search_job.get_or_insert(JobId::started_at(cx.now));
         }
         if review.is_braking && !self.is_circuit_breaker_open {
             cx.emit_event(Event::ManySeemGone);
@@ -188,9 +188,9 @@ impl Part for ControllerHost {
         }
     }
 
-    fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
+    fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
         let metadata = cx.cluster_state.metadata();
-        let Ordered { command, answer, deltas, .. } = ordered;
+        let Ordered { command, answer, deltas, .. } = applied_command;
         if let Some(controller) = &mut self.controller {
             controller.note(cx.now, command, answer, deltas, metadata);
         }
@@ -209,7 +209,7 @@ fn rejection_without_controller(cx: &Context) -> Rejection {
 }
 
 /// Returns how fast a node is according to its fitness report, for the choice of partition leaders.
-fn speed(cx: &Context, node: NodeId) -> FitnessReport {
+fn fitness_report(cx: &Context, node: NodeId) -> FitnessReport {
     let fitness = cx.fitness_of(node);
     let queued_commands = 0;
     FitnessReport {
@@ -222,10 +222,10 @@ fn speed(cx: &Context, node: NodeId) -> FitnessReport {
 /// Returns what Raft, the directory and gossip know of a node, apart from its own heartbeats.
 fn observe(cx: &Context, node: NodeId) -> NodeObservation {
     let is_member = cx.is_member(node);
-    let member = cx.swim.as_deref().and_then(|swim| swim.member(node));
-    let hint = member.map(|member| Hint {
-        boot: member.record.boot,
-        life: match member.state {
+    let gossip_member = cx.swim.as_deref().and_then(|swim| swim.member(node));
+    let hint = gossip_member.map(|gossip_member| Hint {
+        boot: gossip_member.record.boot,
+        life: match gossip_member.state {
             State::Alive => Life::Alive,
             State::Suspect => Life::Suspect,
             State::Dead => Life::Dead,

@@ -44,7 +44,7 @@ impl HeartbeatTimer {
             return None;
         }
         let leader = cx.leader()?;
-        let registration = registration(cx)?;
+        let registration = own_registration(cx)?;
         let heartbeat = Heartbeat { registration, applied: cx.applied, is_leaving: self.is_leaving };
         if leader == cx.config.id {
             return Some(heartbeat);
@@ -79,9 +79,9 @@ impl Part for HeartbeatTimer {
         self.send_soon();
     }
 
-    fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
+    fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
         let own_id = cx.config.id;
-        if ordered
+        if applied_command
             .deltas
             .iter()
             .any(|delta| *delta == Delta::Node(own_id) || *delta == Delta::NodeGone(own_id))
@@ -90,7 +90,7 @@ impl Part for HeartbeatTimer {
         }
     }
 
-    fn handle_restored(&mut self, cx: &mut Context) {
+    fn handle_snapshot_restored(&mut self, cx: &mut Context) {
         self.handle_raft_started(cx);
     }
 
@@ -102,7 +102,7 @@ impl Part for HeartbeatTimer {
 }
 
 /// Returns the registration of this node: its identity, address, weight and features.
-fn registration(cx: &Context) -> Option<Registration> {
+fn own_registration(cx: &Context) -> Option<Registration> {
     let partitioning = cx.config.partitioning.as_ref()?;
     let node = cx.config.id;
     Some(Registration {

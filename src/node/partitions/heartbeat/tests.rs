@@ -73,7 +73,7 @@ fn topic(assignment: &[NodeId]) -> Command {
 
 /// What node 2 says of a node.
 fn beat_of(node: &Node<KeyValue>, of: u64) -> Message {
-    let mut registration = registration(&node.core.cx).unwrap();
+    let mut registration = own_registration(&node.core.cx).unwrap();
     registration.node = id(of);
     registration.known = None;
     Message::Beat(Box::new(Heartbeat { registration, applied: node.core.cx.applied, is_leaving: false }))
@@ -164,15 +164,15 @@ fn formed_with_a_topic() -> Durable {
         index = index.next();
         let at = Position { index, term: Term::new(1) };
         let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
-        let Applied::Metadata(ordered) = cluster_state.apply(at, &entry, |_| unreachable!()) else {
+        let Applied::Metadata(applied_command) = cluster_state.apply(at, &entry, |_| unreachable!()) else {
             unreachable!()
         };
-        ordered.answer.unwrap()
+        applied_command.answer.unwrap()
     };
     let blank = leader();
     for node in [1, 2] {
         let registration =
-            Registration { node: id(node), known: None, ..registration(&blank.core.cx).unwrap() };
+            Registration { node: id(node), known: None, ..own_registration(&blank.core.cx).unwrap() };
         let Outcome::Registered(epoch) = run(&mut cluster_state, Command::RegisterNode(registration)) else {
             panic!()
         };
@@ -230,7 +230,7 @@ fn clients_change_topics_operators_change_nodes_neither_acts_as_a_node() {
     let forbidden = |replies: Vec<(u64, Reply)>| replies == [(7, Reply::Rejected(Rejection::Forbidden))];
     assert!(forbidden(ask(&mut node, Caller::Client, order(drain.clone()))));
     assert!(forbidden(ask(&mut node, Caller::Node(id(2)), order(drain.clone()))));
-    let register = Command::RegisterNode(registration(&node.core.cx).unwrap());
+    let register = Command::RegisterNode(own_registration(&node.core.cx).unwrap());
     assert!(forbidden(ask(&mut node, Caller::Operator, order(register))));
     let epoch = record.epoch;
     let seen = record.changed;

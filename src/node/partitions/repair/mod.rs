@@ -51,7 +51,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after all ranges were tried.
 const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 /// Delay after a range for which no request is sent, so that one step of the node handles at most one range.
-const SKIP_DELAY: Duration = Duration::from_millis(1);
+const SKIPPED_RANGE_DELAY: Duration = Duration::from_millis(1);
 /// Time after which damage is reported again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of damaged ranges. Further ones are dropped, and recorded when they are found again.
@@ -152,7 +152,7 @@ impl Repair {
     }
 
     /// Returns whether the store has a task of the scrub or the repair.
-    pub(in crate::node) fn is_running(&self) -> bool {
+    pub(in crate::node) fn has_running_task(&self) -> bool {
         self.running_task.is_some()
     }
 
@@ -250,7 +250,7 @@ impl Repair {
             return None;
         };
         self.cursor = Some((partition, offsets.end));
-        self.next_request_at = Some(cx.now + SKIP_DELAY);
+        self.next_request_at = Some(cx.now + SKIPPED_RANGE_DELAY);
         let Some(replica) = replicas.replica(partition) else {
             if !replicas.has_log(partition) {
                 self.damaged_ranges.remove(partition, offsets);
@@ -289,7 +289,7 @@ impl Repair {
         match message {
             RepairMessage::Request(request) => self.begin_read(cx, replicas, from, request),
             RepairMessage::Answer(request, batches) => {
-                self.handle_response(cx, replicas, from, &request, batches)
+                self.handle_answer(cx, replicas, from, &request, batches)
             }
         }
     }
@@ -321,19 +321,24 @@ impl Repair {
 
     /// Answers the request for which the read with this number has ended.
     pub(in crate::node) fn handle_read(&mut self, cx: &mut Context, read_number: u64, batches: Vec<Batch>) {
-        if let Some((requester, request)) = self.end_read(read_number) {
+        if let Some((requester, request)) = self.take_pending_read(read_number) {
             self.answer_request(cx, requester, request, batches);
         }
     }
 
-    pub(in crate::node) fn handle_unreadable(&mut self, cx: &mut Context, read_number: u64, reason: String) {
-        if let Some((requester, request)) = self.end_read(read_number) {
+    pub(in crate::node) fn handle_read_failure(
+        &mut self,
+        cx: &mut Context,
+        read_number: u64,
+        reason: String,
+    ) {
+        if let Some((requester, request)) = self.take_pending_read(read_number) {
             self.handle_damage(cx, request.partition, request.offsets.start, reason);
             self.answer_request(cx, requester, request, Vec::new());
         }
     }
 
-    fn end_read(&mut self, read_number: u64) -> Option<(NodeId, RepairRequest)> {
+    fn take_pending_read(&mut self, read_number: u64) -> Option<(NodeId, RepairRequest)> {
         let (requester, read) =
             self.reads_by_requester.extract_if(.., |_, read| read.number == read_number).next()?;
         Some((requester, read.request))
@@ -350,14 +355,14 @@ impl Repair {
         if requester != cx.config.id {
             return cx.send_to(requester, PeerMessage::Repair(RepairMessage::Answer(request, batches)));
         }
-        match offsets_of(&batches) {
+        match covered_offsets(&batches) {
             Some(readable_offsets) => self.mark_readable(cx, request.partition, readable_offsets),
             None => self.on_source_failed(cx, requester, &request),
         }
     }
 
     /// Handles the answer of another replica.
-    fn handle_response(
+    fn handle_answer(
         &mut self,
         cx: &Context,
         replicas: &Replicas,
@@ -380,7 +385,7 @@ impl Repair {
             usable_count += 1;
         }
         batches.truncate(usable_count);
-        match offsets_of(&batches) {
+        match covered_offsets(&batches) {
             Some(offsets) if self.damaged_ranges.overlaps(partition, offsets.clone()) => {
                 self.fetched_batches = Some((BatchSource { partition, offsets, from }, batches));
                 self.next_request_at = None;
@@ -489,7 +494,7 @@ fn describe_damage(partition: PartitionId, offsets: &Range<Offset>) -> String {
 }
 
 /// Returns the offsets that consecutive batches cover, or `None` if there is no batch.
-fn offsets_of(batches: &[Batch]) -> Option<Range<Offset>> {
+fn covered_offsets(batches: &[Batch]) -> Option<Range<Offset>> {
     Some(batches.first()?.first..batches.last()?.end())
 }
 

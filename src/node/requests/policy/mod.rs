@@ -34,7 +34,7 @@ pub(in crate::node) struct LoggedPolicy {
     pub(in crate::node) is_in_use: bool,
     /// The sender that the driver has announced last.
     pub(in crate::node) sender: Option<Arc<Sender>>,
-    /// Key of the hash that keeps the exchange sessions of callers apart: see [`mailbox`](super::permissions::mailbox).
+    /// Key of the hash that keeps the exchange sessions of callers apart: see [`internal_exchange_session`](super::permissions::internal_exchange_session).
     pub(in crate::node) secret: u64,
     pub(in crate::node) seen: SeenCallers,
 }

@@ -270,7 +270,7 @@ impl Part for Reads {
     }
 
     /// Ends the lease. The round in progress does not renew it.
-    fn handle_membership(&mut self, _: &mut Context) {
+    fn handle_membership_change(&mut self, _: &mut Context) {
         self.lease = None;
         if let Some(round) = &mut self.round {
             round.lease = None;

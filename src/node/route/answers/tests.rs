@@ -198,7 +198,7 @@ fn encoded_metadata_is_cached_until_it_changes() {
     let first = encoded(&mut node);
     let again = encoded(&mut node);
     assert_eq!(first.as_ptr(), again.as_ptr());
-    node.core.state.for_each_part(|part| part.handle_restored(&mut node.core.cx));
+    node.core.state.for_each_part(|part| part.handle_snapshot_restored(&mut node.core.cx));
     let other = encoded(&mut node);
     assert_eq!(first, other);
     assert_ne!(first.as_ptr(), other.as_ptr(), "the state was replaced: it is not taken for the same");
@@ -266,7 +266,7 @@ fn grow_again(node: &mut Node<KeyValue>) {
     let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
     let assignments = vec![vec![node.core.cx.config.id]];
     order(node, metadata::Command::CreateTopic { spec, assignments });
-    node.core.state.for_each_part(|part| part.handle_restored(&mut node.core.cx));
+    node.core.state.for_each_part(|part| part.handle_snapshot_restored(&mut node.core.cx));
 }
 
 #[test]
