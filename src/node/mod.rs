@@ -13,13 +13,16 @@
 //!  Message ───────┼─► formation / raft ──Persist─► gate                          │
 //!  Request ───────┼─► queue ─► raft ──Send─► gate ──(when durable)──────── Send ─┼──► peers
 //!                 │     └──► reads ◄──ReadAt───┘                                 │
-//!  Gossip ────────┼─► swim ──hints─► raft, links ──────────────────────── Gossip ─┼──► members
+//!  Gossip ────────┼─► swim ──hints─► raft, links ─────────────────────── Gossip ─┼──► members
 //!  Beat ──────────┼─► controller ──commands─► raft                               │
-//!  Records, Ask ──┼─► replicas ──changes─► gate ──────────────────────────── Send ─┼──► peers
+//!  Records, Ask ──┼─► replicas ──changes─► gate ────────────────────────── Send ─┼──► peers
 //!  Written ───────┼─► gate ─► raft, swim                                         │
 //!                 │            └─Commit─► state machine ────────────────── Reply ─┼──► callers
 //!                 └──────────────────────────────────────────────────────────────┘
 //! ```
+//!
+//! In the diagram, `Beat` is a heartbeat for the partition controller, `Ask` a produce or consume request, and `ReadAt` a
+//! confirmed read index.
 //!
 //! The node queues proposals and appends them together when the driver drains its outputs, so a burst of commands
 //! becomes a single append.
@@ -32,32 +35,32 @@
 //!
 //! # Source layout
 //!
-//! Each kind of pending work is a *part*: a type in its own file that implements the trait in `parts`. A part may read other
-//! parts, but changes only itself and the context.
+//! Each kind of pending work is a *part*: a type in its own file that implements the private trait `parts::Part`, which is
+//! unrelated to the exported [`Part`]. A part may read other parts, but changes only itself and the context.
 //!
-//! | Structure | Responsibility |
+//! | Core module | Responsibility |
 //! |---|---|
 //! | `instance` | [`Node`], and how it starts |
 //! | `interface` | [`NodeMachine`], and the adapter that makes [`Node`] a `Machine` |
-//! | `api` | The released types |
+//! | `api` | The public types, which must stay compatible |
 //! | `protocol` | The private types that the node works on |
-//! | `compat` | The translation between the two, and the wire format |
-//! | `parts` | The trait of the parts, their list, the core that owns and advances them, and images of them |
+//! | `compat` | The translation between `api` and `protocol`, and the wire format |
+//! | `parts` | The trait of the parts, their list, the core that owns and advances them, and their checkpoints ([`Image`]) |
 //! | `context` | What the parts share: time, protocols, replicated state and outputs |
 //! | `route` | The wiring: every input, and every output of an inner protocol, passes through it |
 //!
-//! | Subject | Responsibility |
+//! | Feature module | Responsibility |
 //! |---|---|
 //! | `gate` | Holding each message until the writes that it depends on are durable |
 //! | `requests` | Permissions, pending proposals and reads, forwarding, waiting queries, and scheduling replies |
 //! | `executor` | Running the state machine on another thread |
 //! | `snapshots` | Building, saving and transferring snapshots, and the transfer of a state on disk |
-//! | `membership` | Joining, promoting learners, connections, gossip, fitness to lead, graceful shutdown, lineages, and detecting a second cluster |
+//! | `membership` | Joining, promoting learners, connections, gossip, leader selection, graceful shutdown, cluster identity ([`Lineage`]), and detecting a second cluster |
 //! | `partitions` | Controller heartbeats, the controller, the local replicas, and the scrub and repair of their records |
 //! | `time` | Cluster time, and expiring sessions and firing timers in an idle cluster |
 //! | `upgrades` | Feature levels, and negotiating the version of the state machine |
 //! | `divergence` | Comparing the state machines of the nodes |
-//! | `health` | Readiness, lasting problems, and the reports about both |
+//! | `health` | Readiness, persistent problems, and the reports about both |
 //! | `backup` | Exporting the state for a backup |
 //! | `recovery` | Forced recovery from one node after the permanent loss of a quorum |
 

@@ -34,7 +34,7 @@ use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::lineage::Lineage;
 use crate::cluster_state::session::{ClusterTime, ControlEntry, Proposal};
-use crate::formation::Formation;
+use crate::formation::{Formation, VoterSet};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, Metadata};
 use crate::raft::{self, Raft, Refusal, Role, Snapshot};
 use crate::swim::Swim;
@@ -232,6 +232,11 @@ impl Context {
     /// Returns whether the name of a node is revoked, and the node is neither a member nor a removed one.
     pub(super) fn is_revoked_non_member(&self, node: NodeId) -> bool {
         !self.is_member(node) && !self.was_removed(node) && self.is_name_revoked(node)
+    }
+
+    /// Returns the initial voters of this node's cluster, or `None` if it belongs to no cluster.
+    pub(super) fn initial_voters(&self) -> Option<&VoterSet> {
+        self.formation.standing().cluster()
     }
 
     /// Returns the lineage of this node's cluster, or of the one that it is to join.

@@ -24,19 +24,18 @@ const COMMANDS_TIMEOUT: Duration = Duration::from_millis(200);
 /// Progress of a node that is about to stop.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Leaving {
-    /// Time at which the node began to leave.
+    /// Time at which the shutdown began, or `None` if it has not.
     pub(in crate::node) since: Option<Instant>,
-    /// Time at which it stopped accepting commands.
+    /// Time at which the node was *closed*: it stopped accepting commands.
     closed_at: Option<Instant>,
 }
 
 impl Leaving {
-    /// Returns whether the node accepts no more commands.
     pub(in crate::node) fn rejects_commands(self) -> bool {
         self.closed_at.is_some()
     }
 
-    /// Takes the next step, if the node leaves.
+    /// Continues a shutdown: closes the node once it has left its partitions, and then transfers the Raft leadership.
     pub(in crate::node) fn advance(
         &mut self,
         cx: &mut Context,
@@ -44,7 +43,8 @@ impl Leaving {
         member_tracker: &MemberTracker,
     ) {
         let Some(leaving_since) = self.since else { return };
-        if !has_left_partitions(cx) && cx.now < leaving_since + PARTITIONS_TIMEOUT {
+        let is_done_with_partitions = has_left_partitions(cx) || cx.now >= leaving_since + PARTITIONS_TIMEOUT;
+        if !is_done_with_partitions {
             return;
         }
         let closed_at = *self.closed_at.get_or_insert(cx.now);
@@ -59,19 +59,20 @@ impl Leaving {
 }
 
 impl Part for Leaving {
-    /// Returns when the next timeout ends.
+    /// Returns the timeout of the current stage of the shutdown, unless it has passed.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let leaving_since = self.since?;
         let expires_at = match self.closed_at {
             Some(closed_at) => closed_at + COMMANDS_TIMEOUT,
-            None => self.since? + PARTITIONS_TIMEOUT,
+            None => leaving_since + PARTITIONS_TIMEOUT,
         };
         (expires_at > cx.now).then_some(expires_at)
     }
 
-    /// The next step depends on other parts, so the node asks for it after each input and timeout.
+    /// Does nothing: the shutdown depends on other parts, so the node calls [`Leaving::advance`] after each input and timeout.
     fn handle_timeout(&mut self, _: &mut Context) {}
 
-    /// Begins to leave, because the node is about to stop.
+    /// Begins the shutdown, unless it has begun already.
     fn handle_leave(&mut self, cx: &mut Context) {
         self.since.get_or_insert(cx.now);
     }

@@ -4,20 +4,21 @@
 //! an answer from it:
 //!
 //! - the members of the cluster, at the addresses in the directory;
-//! - members that SWIM reports at another address, there as well;
+//! - the members again, at the addresses that SWIM reports, if those differ;
 //! - temporary peers: other nodes that have sent a message with their address, such as a new
 //!   node, or a removed one that does not know about its removal yet;
-//! - the former members, on the survivor of a recovery, so that they learn of it if they return;
-//! - itself, before it founds a cluster alone (see [`formation`](crate::formation));
-//! - the configured peers, until it is a member and has reached all others for 30 s, and again whenever one is missing.
+//! - the former members, if this node is the survivor of a recovery, so that they learn of the recovery when they return;
+//! - itself, before it bootstraps a cluster alone (see [`formation`](crate::formation));
+//! - the configured peers, until it is a member and has reached all other members for 30 s, and again whenever one is unreached.
 //!
 //! The configured peers are only *seeds*: a host may have been retired since, and may now run a test system with the ID of a
-//! member. If several links lead to one ID, the node therefore selects the link itself, and prefers the listed address. A link
-//! at which another [lineage](super::lineage) has answered reaches no member.
+//! member. If several links lead to one ID, the node therefore selects the link itself, and prefers the address in the directory.
+//! A link is *foreign* if a node of another [lineage](super::lineage) has answered there. It is up, but no node counts as
+//! *connected* through it.
 //!
-//! A stale DNS record can lead a member's address to another node, and that connection would last for ever. While the member
-//! is reached at most as a temporary peer, the link is therefore closed and dialled again every 4 s. So is the link
-//! to an unreached temporary peer.
+//! A stale DNS record can make the address of a member or a temporary peer lead to another node, and that connection would last
+//! for ever. Such a *misdirected* link is therefore closed and dialled again every 4 s, unless the intended node is connected
+//! elsewhere.
 //!
 //! A node resolves a peer's DNS name each time it connects. While a lookup is slow, for example because a DNS server is
 //! down, the node uses the addresses that it already knows. A joining node can list a service name that also resolves
@@ -33,8 +34,10 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::{LinkState, Output, PeerStatus};
 
-/// Time after which the link to a silent temporary peer is closed, or to a seed that is not needed.
+/// Time after which the link to a silent temporary peer is closed.
 const TEMPORARY_PEER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which the seeds stay connected after they are no longer needed.
+const SEED_LINGER_TIME: Duration = Duration::from_secs(30);
 /// Time after which a link that leads to the wrong node is dialled again.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(4);
 /// Maximum number of temporary peers, with one address each. Further ones are not dialled.
@@ -45,18 +48,18 @@ const TEMPORARY_PEERS_MAX: usize = 32;
 pub(in crate::node) struct Links {
     seed_dialing: SeedDialing,
     by_address: SortedMap<PeerName, Link>,
-    /// Links that are up, and at which another lineage has answered.
+    /// Links that are up, but lead to another cluster: a node of another lineage has answered there.
     foreign_addresses: BTreeSet<PeerName>,
     /// IDs to which several links lead.
     ambiguous_nodes: BTreeSet<NodeId>,
     temporary_peers: SortedMap<NodeId, TemporaryPeer>,
-    /// Links that lead to the wrong node, each with the time at which it is dialled again.
+    /// The misdirected links, each with the time at which it is dialled again.
     redial_times: SortedMap<PeerName, Instant>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Link {
-    /// The node that last answered there.
+    /// The node that last answered at this address. It is kept while the link is down.
     node: Option<NodeId>,
     state: LinkState,
 }
@@ -89,33 +92,32 @@ impl Links {
         }
     }
 
-    /// Returns the address at which `node` answered last.
+    /// Returns an address at which `node` has answered, even if that link is down now.
     pub(in crate::node) fn last_address_of(&self, node: NodeId) -> Option<&PeerName> {
-        let answering_addresses =
+        let addresses =
             self.by_address.iter().filter(|(_, link)| link.node == Some(node)).map(|(address, _)| address);
         // `false` sorts first, so this prefers a link within this cluster, and then one that is up.
-        answering_addresses.min_by_key(|address| {
+        addresses.min_by_key(|address| {
             let is_down = self.node_at(address).is_none();
             (self.leads_to_other_cluster(address), is_down)
         })
     }
 
-    /// Returns the address at which `node` is connected.
+    /// Returns the first address at which `node` is connected.
     pub(in crate::node) fn connected_address_of(&self, node: NodeId) -> Option<&PeerName> {
         self.addresses_in_cluster(node).next()
     }
 
-    /// Returns all addresses at which `node` is connected.
+    /// Returns all addresses at which `node` is connected, which excludes links to other clusters.
     pub(in crate::node) fn addresses_in_cluster(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
         self.addresses_in_any_cluster(node).filter(|address| !self.leads_to_other_cluster(address))
     }
 
-    /// Checks that `node` is connected at this address.
     pub(in crate::node) fn is_connected_at(&self, address: &PeerName, node: NodeId) -> bool {
         self.node_at(address) == Some(node) && !self.leads_to_other_cluster(address)
     }
 
-    /// Returns all addresses at which a node of any cluster is connected with this ID.
+    /// Returns the addresses of all links that are up and lead to this ID, including links to other clusters.
     pub(in crate::node) fn addresses_in_any_cluster(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
         self.by_address
             .iter()
@@ -123,6 +125,7 @@ impl Links {
             .map(|(address, _)| address)
     }
 
+    /// Returns whether several links lead to this ID.
     pub(in crate::node) fn is_ambiguous(&self, node: NodeId) -> bool {
         self.ambiguous_nodes.contains(&node)
     }
@@ -144,12 +147,12 @@ impl Links {
         }
     }
 
-    /// Checks that `node` was connected, and is not any more.
+    /// Returns whether `node` has answered at some link, but is not connected now.
     pub(in crate::node) fn has_lost_connection_to(&self, node: NodeId) -> bool {
         self.last_address_of(node).is_some() && !self.is_connected(node)
     }
 
-    /// Extends the time of a temporary peer that is still needed.
+    /// Postpones the expiry of a temporary peer that is still needed.
     pub(in crate::node) fn extend_temporary_peer(&mut self, node: NodeId, now: Instant) {
         if let Some(peer) = self.temporary_peers.get_mut(&node) {
             peer.expires_at = now + TEMPORARY_PEER_TIMEOUT;
@@ -164,7 +167,7 @@ impl Links {
             .map(|(address, _)| address)
     }
 
-    /// Returns the nodes that are connected.
+    /// Returns the nodes that are connected, which excludes those of other clusters.
     pub(in crate::node) fn connected_nodes(&self) -> BTreeSet<NodeId> {
         self.up_addresses()
             .filter(|address| !self.leads_to_other_cluster(address))
@@ -186,7 +189,7 @@ impl Links {
         self.by_address.iter().map(status_of_link).collect()
     }
 
-    /// Returns the node that is connected at an address.
+    /// Returns the node at the other end of a link that is up, even if it belongs to another cluster.
     pub(in crate::node) fn node_at(&self, address: &PeerName) -> Option<NodeId> {
         let LinkState::Up { node } = &self.by_address.get(address)?.state else { return None };
         Some(*node)
@@ -224,19 +227,21 @@ impl Links {
         if is_needed {
             self.seed_dialing = SeedDialing::Needed;
         } else if self.seed_dialing == SeedDialing::Needed {
-            self.seed_dialing = SeedDialing::Until(now + TEMPORARY_PEER_TIMEOUT);
+            self.seed_dialing = SeedDialing::Until(now + SEED_LINGER_TIME);
         }
     }
 
     /// Returns the time at which the next link expires, or is dialled again.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        let seeds_expire_at =
-            if let SeedDialing::Until(until) = &self.seed_dialing { Some(until) } else { None };
+        let seed_expiry = match &self.seed_dialing {
+            SeedDialing::Until(until) => Some(until),
+            SeedDialing::Needed | SeedDialing::Unused => None,
+        };
         let peer_expiries = self.temporary_peers.values().map(|peer| &peer.expires_at);
-        peer_expiries.chain(seeds_expire_at).chain(self.redial_times.values()).min().copied()
+        peer_expiries.chain(seed_expiry).chain(self.redial_times.values()).min().copied()
     }
 
-    /// Sets the links that lead to the wrong node.
+    /// Sets the links that lead to the wrong node. One that was misdirected before keeps its redial time.
     pub(in crate::node) fn set_misdirected(&mut self, addresses: BTreeSet<PeerName>, now: Instant) {
         self.redial_times.retain(|address, _| addresses.contains(address));
         for address in addresses {
@@ -305,8 +310,8 @@ impl Links {
         self.ambiguous_nodes = ambiguous_nodes;
     }
 
-    /// Adds `node` as a temporary peer at `address`, unless it is connected already or there are too many. Returns whether it
-    /// was added.
+    /// Adds or renews a temporary peer, and returns whether it did. A new one is refused if it is connected already, or if there
+    /// are too many.
     pub(in crate::node) fn add_temporary_peer(
         &mut self,
         node: NodeId,
@@ -344,7 +349,6 @@ impl Links {
         self.temporary_peers.len() < previous_peer_count || self.seed_dialing != previous_seed_dialing
     }
 
-    /// Checks that `node` is connected.
     fn is_connected(&self, node: NodeId) -> bool {
         self.connected_address_of(node).is_some()
     }

@@ -42,7 +42,7 @@ use crate::partition::replicas::io::{
 };
 use crate::partition::replicas::message::{Action, ReplicaMessage};
 
-/// Maximum number of changed partitions that are passed to the replicas in one turn.
+/// Maximum number of changed partitions that are passed to the replicas in one *turn*, the work for one input or timeout.
 const CHANGES_PER_TURN: usize = 500;
 /// Maximum number of replicas that are processed in one turn.
 const REPLICAS_PER_TURN: usize = 2000;
@@ -73,15 +73,16 @@ pub(in crate::node) struct ReplicaHost {
 /// The senders of the requests that may wait for records. A sender can lose its access meanwhile, so it is checked again.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct WaitingReaders {
-    /// Requests for many partitions.
+    /// *Exchanges*: requests that produce to or consume from many partitions at once.
     exchanges: SortedMap<RequestId, Arc<Sender>>,
-    /// Requests for one partition.
+    /// Requests for one partition, each with its sender and that partition.
     single_requests: SortedMap<RequestId, (Arc<Sender>, PartitionId)>,
 }
 
 impl ReplicaHost {
     /// Starts the replicas with the logs that are on the disk.
     pub(in crate::node) fn start(config: &Config, logs: &Logs<()>) -> ReplicaHost {
+        // `missing` is `None` unless the disk is full.
         let bytes_to_delete = logs.room().missing;
         let start_replicas = |partitioning: &Partitioning| {
             let mut replicas =
@@ -106,7 +107,7 @@ impl ReplicaHost {
         self.bytes_to_delete == Some(0)
     }
 
-    /// Checks whether replicas wait until enough was deleted from a full disk.
+    /// Checks whether this node has replicas, and they accept no records because the disk is full.
     pub(in crate::node) fn is_full_for_records(&self) -> bool {
         self.replicas.is_some() && self.bytes_to_delete.is_some()
     }
@@ -120,10 +121,12 @@ impl ReplicaHost {
 
     /// Takes the changed partitions that are passed on in this turn.
     fn take_changed_partitions(&mut self) -> BTreeSet<PartitionId> {
+        // The knob lets the simulator lower the limit.
         let budget = Knob::PartitionsPerStep.or(CHANGES_PER_TURN) - self.changes_in_turn;
-        let first_remaining = self.changed_partitions.iter().nth(budget).copied();
-        let remaining_partitions =
-            first_remaining.map(|first| self.changed_partitions.split_off(&first)).unwrap_or_default();
+        let remaining_partitions = match self.changed_partitions.iter().nth(budget).copied() {
+            Some(first_remaining) => self.changed_partitions.split_off(&first_remaining),
+            None => BTreeSet::new(),
+        };
         let taken_partitions = core::mem::replace(&mut self.changed_partitions, remaining_partitions);
         self.changes_in_turn += taken_partitions.len();
         taken_partitions
@@ -136,6 +139,7 @@ impl ReplicaHost {
         }
     }
 
+    /// Marks the local partitions that a change of the metadata affects.
     fn record_change(&mut self, cx: &Context, delta: &Delta) {
         let own_id = cx.config.id;
         let metadata = cx.cluster_state.metadata();
@@ -155,9 +159,10 @@ impl ReplicaHost {
                 changed_partitions.extend(metadata.partitions_of(*node).filter(is_assigned_here));
             }
             Delta::Topic(topic) | Delta::TopicGone(topic) => {
-                changed_partitions
-                    .extend(self.replicas.iter().flat_map(|replicas| replicas.of_topic(*topic)));
-                let partition_count = metadata.topic(*topic).map_or(0, |topic| topic.partitions.len());
+                if let Some(replicas) = &self.replicas {
+                    changed_partitions.extend(replicas.of_topic(*topic));
+                }
+                let partition_count = metadata.topic(*topic).map_or(0, |record| record.partitions.len());
                 let topic_partitions =
                     (0..).take(partition_count).map(|number| PartitionId { topic: *topic, number });
                 changed_partitions.extend(topic_partitions.filter(is_assigned_here));
@@ -172,7 +177,9 @@ impl ReplicaHost {
             return false;
         };
         let budget = Knob::PartitionsPerStep.or(REPLICAS_PER_TURN) - *replicas_in_turn;
-        *replicas_in_turn += replicas.settle_some(cx.now, budget);
+        // To settle is to do the pending work of the replicas, which produces their outputs.
+        let used_budget = replicas.settle_some(cx.now, budget);
+        *replicas_in_turn += used_budget;
         let mut has_proposed = false;
         while let Some(action) = replicas.poll_action() {
             let output = match action {
@@ -197,6 +204,7 @@ impl ReplicaHost {
                     let has_lost_access =
                         reader.is_some_and(|(sender, partition)| !may_still_read(cx, &sender, partition));
                     if has_lost_access {
+                        // The client retries, and then learns that access is denied.
                         cx.reject_request(request, Rejection::Busy);
                     } else {
                         reply_to_partition_request(cx, request, answer);
@@ -219,14 +227,17 @@ impl ReplicaHost {
         };
         let deleted_bytes = replicas.take_deleted();
         cx.bytes_since_snapshot = cx.bytes_since_snapshot.saturating_add(deleted_bytes);
-        *bytes_to_delete = bytes_to_delete.map(|missing_bytes| missing_bytes.saturating_sub(deleted_bytes));
+        if let Some(missing_bytes) = bytes_to_delete {
+            *missing_bytes = missing_bytes.saturating_sub(deleted_bytes);
+        }
         let has_deleted_enough = *bytes_to_delete == Some(0);
         if has_deleted_enough {
             let snapshot_index_min = *freeing_index.get_or_insert(cx.applied);
+            let is_snapshot_recent_enough =
+                cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= snapshot_index_min);
+            // `Recording` lasts until the record that names the latest snapshot is durable.
             let is_snapshot_durable = !matches!(snapshots.task, Some(SnapshotTask::Recording));
-            if is_snapshot_durable
-                && cx.snapshot.as_ref().is_some_and(|snapshot| snapshot_index_min <= snapshot.at.index)
-            {
+            if is_snapshot_recent_enough && is_snapshot_durable {
                 *bytes_to_delete = None;
                 *freeing_index = None;
                 replicas.set_disk_full(false);
@@ -246,19 +257,22 @@ impl ReplicaHost {
         let metadata = cx.cluster_state.metadata();
         replicas.note_cluster(cx.cluster_state.id());
         replicas.set_feature_level(metadata.feature_level());
+        // The session of the replicas is the node epoch under which they run.
         if let Some(node_epoch) = node_epoch
             && replicas.session() != Some(node_epoch)
         {
-            changed_partitions.extend(replicas.begin(node_epoch, metadata));
+            let affected_partitions = replicas.begin(node_epoch, metadata);
+            changed_partitions.extend(affected_partitions);
         } else if *is_metadata_replaced {
-            changed_partitions.extend(replicas.all(metadata));
+            let local_partitions = replicas.all(metadata);
+            changed_partitions.extend(local_partitions);
         }
         *is_metadata_replaced = false;
-        let changed_partitions = self.take_changed_partitions();
-        if !changed_partitions.is_empty()
+        let partitions_of_turn = self.take_changed_partitions();
+        if !partitions_of_turn.is_empty()
             && let Some(replicas) = &mut self.replicas
         {
-            replicas.observe(cx.now, cx.cluster_state.metadata(), &changed_partitions);
+            replicas.observe(cx.now, cx.cluster_state.metadata(), &partitions_of_turn);
         }
     }
 
@@ -281,20 +295,19 @@ impl ReplicaHost {
             }
             Err(error) => return reply_to_partition_request(cx, id, Err(error)),
         }
-        let now = cx.now;
-        match &mut self.replicas {
-            Some(replicas) if replicas.replica(partition).is_some() => {
-                if access == TopicAccess::Read {
-                    self.readers.single_requests.insert(id, (sender, partition));
-                }
-                replicas.handle_ask(now, id, (partition, leader_epoch), request);
+        let Some(replicas) = &mut self.replicas else {
+            return cx.reject_request(id, Rejection::NoPartitions);
+        };
+        if replicas.replica(partition).is_some() {
+            if access == TopicAccess::Read {
+                self.readers.single_requests.insert(id, (sender, partition));
             }
-            Some(_) if cx.raft.is_some() => {
-                let answer = Err(no_local_replica_error(cx, partition));
-                reply_to_partition_request(cx, id, answer);
-            }
-            Some(_) => cx.reject_request(id, Rejection::NotFormed),
-            None => cx.reject_request(id, Rejection::NoPartitions),
+            replicas.handle_ask(cx.now, id, (partition, leader_epoch), request);
+        } else if cx.raft.is_some() {
+            let answer = Err(no_local_replica_error(cx, partition));
+            reply_to_partition_request(cx, id, answer);
+        } else {
+            cx.reject_request(id, Rejection::NotFormed);
         }
     }
 
@@ -340,8 +353,9 @@ impl ReplicaHost {
 
 impl Part for ReplicaHost {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let replicas = self.replicas.as_ref()?;
         let next_id_proposal_at = must_propose_cluster_id(cx).then_some(self.next_id_proposal_at);
-        self.replicas.as_ref()?.deadline().into_iter().chain(next_id_proposal_at).min()
+        [replicas.deadline(), next_id_proposal_at].into_iter().flatten().min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
@@ -349,7 +363,6 @@ impl Part for ReplicaHost {
         replicas.handle_timeout(cx.now);
         if must_propose_cluster_id(cx) && self.next_id_proposal_at <= cx.now {
             self.next_id_proposal_at = cx.now + cx.election_timeout_max();
-            // The ID has only 48 bits, so that every JSON parser reads it exactly.
             let cluster_id = random_cluster_id(cx.seed);
             cx.propose_control_entry(ControlEntry::Identify(cluster_id));
         }
@@ -365,8 +378,7 @@ impl Part for ReplicaHost {
         self.is_metadata_replaced = true;
     }
 
-    /// Records the partitions that an executed metadata command has changed. They are passed on before the node waits
-    /// for input.
+    /// Marks the partitions that a metadata command has changed, and tells the replicas which of their ISR changes it has refused.
     fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
         if self.replicas.is_none() {
             return;
@@ -418,10 +430,9 @@ impl Part for ReplicaHost {
 
 /// Returns whether this node leads a cluster that needs an ID.
 fn must_propose_cluster_id(cx: &Context) -> bool {
-    // From the level `LINEAGE` on, the lineage supplies the ID.
-    cx.cluster_state.id().is_none()
-        && (CLUSTER_ID..LINEAGE).contains(&cx.metadata().feature_level())
-        && cx.is_leader()
+    // Below the feature level `CLUSTER_ID`, a cluster has no ID. From `LINEAGE` on, the lineage supplies it.
+    let level_needs_proposal = (CLUSTER_ID..LINEAGE).contains(&cx.metadata().feature_level());
+    cx.cluster_state.id().is_none() && level_needs_proposal && cx.is_leader()
 }
 
 /// Returns the epoch under which this process is registered in the metadata, if it is.
@@ -451,6 +462,7 @@ fn no_local_replica_error(cx: &Context, id: PartitionId) -> PartitionRequestErro
         None => PartitionRequestError::PartitionUnknown(id),
         Some(record) => PartitionRequestError::NotLeader {
             leader: record.leader,
+            // `reply_to_partition_request` fills this in.
             address: None,
             epoch: record.leader_epoch,
         },
@@ -468,19 +480,22 @@ fn reply_to_partition_request(
         *address = registered_address.or_else(|| cx.address_of(*leader));
     }
     let reply = Reply::Told(answer);
-    let has_records = reply.bulk() > 0;
-    if has_records {
-        // A large reply waits for its turn.
+    let record_bytes = reply.bulk();
+    if record_bytes > 0 {
+        // A reply with records is queued, because each turn may send only a limited number of bytes.
         return cx.replies.push(id, ReadRequest::Answered(Box::new(reply)));
     }
     cx.reply(id, reply);
 }
 
-/// Sends the replies to exchanges at once. [`REPLICAS_PER_TURN`], against which long records count, has limited their size.
+/// Sends the replies to exchanges without queuing them. Their size is limited already, because the bytes of records count
+/// against [`REPLICAS_PER_TURN`].
 fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut WaitingReaders) {
-    while let Some((id, exchange_reply)) = replicas.poll_exchanged(|id, partition| {
-        readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))
-    }) {
+    loop {
+        let may_read = |id: RequestId, partition: PartitionId| {
+            readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))
+        };
+        let Some((id, exchange_reply)) = replicas.poll_exchanged(may_read) else { break };
         readers.exchanges.remove(&id);
         cx.reply(id, cx.encode_node_reply(&NodeReply::Exchanged(&exchange_reply)));
     }

@@ -1,10 +1,11 @@
-//! The pace of the scrub, which reads the whole store again and again in order to find decay before a reader does.
+//! The pace of the scrub, which reads the whole store again and again in order to find bit rot before a consumer does.
 //!
-//! The store decides what a step reads. The node pauses after each step in proportion to its bytes.
+//! A *pass* reads the store once, in many *steps*. The store decides what a step reads. The node pauses after each step in
+//! proportion to its bytes.
 //!
-//! The scrub begins 10 s after startup. A pass counts as at least 256 MiB, so a small store is read every 32 s. The
-//! first segment of a pass, the current one, a suspected one and the snapshot are read on the disk thread, which delays
-//! writes.
+//! The scrub begins 10 s after startup. A pass is charged at least 256 MiB, so at the default rate a small store is read every
+//! 32 s. Some steps run on the disk thread and delay writes: those for the first segment of a pass, the active segment, a segment
+//! with suspected damage, and the snapshot.
 
 use core::time::Duration;
 
@@ -16,24 +17,28 @@ use crate::partition::upkeep::{SCRUB_RATE, Scrubbed};
 
 /// Time from the start of a node to the first step. The disk is busy with catching up meanwhile.
 const INITIAL_DELAY: Duration = Duration::from_secs(10);
-/// Number of bytes that a pass counts for at least, so that a small store is not read all the time.
+/// Minimum number of bytes that a pass is charged, so that a small store is not read all the time.
 const PASS_BYTES_MIN: u64 = 256 * 1024 * 1024;
-/// Pause between steps that look at suspected damage. They ignore the rate.
+/// Minimum pause before an *urgent* step: one that examines suspected damage, and so ignores the rate.
 const URGENT_INTERVAL: Duration = Duration::from_secs(1);
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// The schedule and the progress of the scrub.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Scrub {
-    /// Time of the next step.
+    /// Time of the next step. `None` while a step runs, and if the rate is zero, unless the next step is urgent.
     pub(super) next_step_at: Option<Instant>,
     /// Time before which no urgent step follows.
     earliest_urgent_step_at: Instant,
-    /// Bytes per second. With 0, only suspected damage is looked at.
+    /// The rate. With 0, only urgent steps run.
     bytes_per_second: u64,
+    /// Bytes read since the node started.
     scrubbed_bytes: u64,
+    /// Bytes read in the current pass.
     bytes_of_pass: u64,
+    /// Bytes left in the current pass.
     remaining_bytes: u64,
+    /// Number of completed passes.
     passes: u64,
 }
 
@@ -42,7 +47,8 @@ impl Scrub {
         Scrub { next_step_at: Some(now + INITIAL_DELAY), bytes_per_second: SCRUB_RATE, ..Scrub::default() }
     }
 
-    /// Changes the rate, and ends the present delay. A step that is due already still runs, because it may be urgent.
+    /// Changes the rate, and makes the next step due at once. A rate of zero cancels the next step instead, unless that step is due
+    /// already: it may be urgent.
     pub(super) fn set_rate(&mut self, now: Instant, bytes_per_second: u64) {
         self.bytes_per_second = bytes_per_second;
         if bytes_per_second > 0 {
@@ -55,38 +61,51 @@ impl Scrub {
     /// Brings the next step forward, because the store suspects damage.
     pub(super) fn expedite(&mut self, now: Instant) {
         let urgent_step_at = now.max(self.earliest_urgent_step_at);
-        self.next_step_at =
-            Some(self.next_step_at.map_or(urgent_step_at, |due_at| due_at.min(urgent_step_at)));
+        if self.next_step_at.is_none_or(|due_at| urgent_step_at < due_at) {
+            self.next_step_at = Some(urgent_step_at);
+        }
     }
 
-    /// Schedules the step after one with this result. `None` means that the store has declined it.
+    /// Records the result of a step, which is `None` if the store has declined it, and schedules the next step.
     pub(super) fn end_step(&mut self, now: Instant, scrubbed: Option<&Scrubbed>) {
-        let mut charged_bytes = scrubbed.map_or(PASS_BYTES_MIN, |scrubbed| scrubbed.bytes);
-        if let Some(scrubbed) = scrubbed {
-            self.scrubbed_bytes = self.scrubbed_bytes.saturating_add(scrubbed.bytes);
-            self.bytes_of_pass = self.bytes_of_pass.saturating_add(scrubbed.bytes);
-            self.remaining_bytes = scrubbed.remaining_bytes;
-            if scrubbed.ends_pass {
-                charged_bytes += PASS_BYTES_MIN.saturating_sub(core::mem::take(&mut self.bytes_of_pass));
-                self.passes += 1;
-            }
-        }
-        // A read that has failed during the step has already scheduled the next one.
+        let charged_bytes = match scrubbed {
+            Some(scrubbed) => self.record_progress(scrubbed),
+            // After a declined step, the scrub pauses as long as after the shortest pass.
+            None => PASS_BYTES_MIN,
+        };
+        // If a consumer's or replica's read has failed during the step, `expedite` has already scheduled the next step.
         let was_expedited = self.next_step_at.is_some();
         let is_urgent = was_expedited || scrubbed.is_some_and(|scrubbed| scrubbed.has_suspects);
-        // A rate of zero schedules no step.
-        let delay = charged_bytes
-            .saturating_mul(MICROS_PER_SECOND)
-            .checked_div(self.bytes_per_second)
-            .map(Duration::from_micros);
-        self.next_step_at = delay.map(|delay| now + delay);
+        self.next_step_at = self.pause_for(charged_bytes).map(|pause| now + pause);
         self.earliest_urgent_step_at = now + URGENT_INTERVAL;
         if is_urgent {
             self.expedite(now);
         }
     }
 
-    /// Returns the progress, without anything about repairs.
+    /// Adds a step to the counters. Returns the bytes that it is charged: the last step also pays what its pass lacks of the minimum.
+    fn record_progress(&mut self, scrubbed: &Scrubbed) -> u64 {
+        self.scrubbed_bytes = self.scrubbed_bytes.saturating_add(scrubbed.bytes);
+        self.bytes_of_pass = self.bytes_of_pass.saturating_add(scrubbed.bytes);
+        self.remaining_bytes = scrubbed.remaining_bytes;
+        if !scrubbed.ends_pass {
+            return scrubbed.bytes;
+        }
+        let shortfall_bytes = PASS_BYTES_MIN.saturating_sub(self.bytes_of_pass);
+        self.bytes_of_pass = 0;
+        self.passes += 1;
+        scrubbed.bytes + shortfall_bytes
+    }
+
+    /// Returns the pause that keeps the scrub at its rate, or `None` if the rate is zero.
+    fn pause_for(&self, charged_bytes: u64) -> Option<Duration> {
+        if self.bytes_per_second == 0 {
+            return None;
+        }
+        Some(Duration::from_micros(charged_bytes.saturating_mul(MICROS_PER_SECOND) / self.bytes_per_second))
+    }
+
+    /// Returns the progress of the scrub. The fields about repairs are zero.
     pub(super) fn progress(&self) -> Integrity {
         let Scrub { bytes_per_second: scrub_rate, scrubbed_bytes, remaining_bytes, passes, .. } = *self;
         Integrity { scrub_rate, scrubbed_bytes, remaining_bytes, passes, ..Integrity::default() }

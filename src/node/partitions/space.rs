@@ -1,12 +1,12 @@
-//! Measures the space of the disk: the replicas accept only the records that fit, and the controller learns what else does.
+//! Measures the free disk space, so that the replicas accept only records that fit, and the controller moves only replicas that fit.
 //!
 //! A write cannot be refused after the fact, because a leader has sent its records to the followers by then. So the store says
 //! in advance how many bytes it can take, and the node asks again well before they are used up.
 //!
 //! ```text
-//!   records written ─┐                            ┌─► limit of the replicas
+//!   records written ─┐                            ┌─► write limit of the replicas
 //!   DiskQuery ───────┴─► Upkeep::Measure ─► store ┼─► DiskReport
-//!                                                 └─► the disk is full, as if the node had started with it
+//!                                                 └─► full disk: handled like one that is full at startup
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,10 @@ use crate::partition::upkeep::{Capacity, Space, Upkeep};
 /// Bytes of records after which a store that has declined a measurement is asked again.
 const RETRY_AFTER_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The schedule of the measurements. A position is a value of [`Replicas::written_total`].
+/// The schedule of the measurements, and the latest result.
+///
+/// The schedule runs on written bytes, not on time. A *position* is the total size in bytes of the records that this process has
+/// written: see [`Replicas::written_total`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct DiskSpace {
     /// Position at which the next measurement is due.
@@ -36,7 +39,7 @@ pub(in crate::node) struct DiskSpace {
     capacity: Option<Capacity>,
     /// Bytes of the queried logs at the last measurement.
     log_sizes: SortedMap<PartitionId, u64>,
-    /// The controller's last query, until it is answered.
+    /// The controller's node and its last query, until that query is answered.
     query: Option<(NodeId, DiskQuery)>,
     /// Whether that query waits for a measurement.
     is_query_waiting: bool,
@@ -46,6 +49,7 @@ pub(in crate::node) struct DiskSpace {
 struct Measurement {
     /// Position at which it began.
     start_position: u64,
+    /// Whether a query was waiting when the measurement began, so that the result is fresh enough for it.
     is_for_query: bool,
 }
 
@@ -57,12 +61,15 @@ impl DiskSpace {
     /// Begins a measurement if one is due.
     pub(in crate::node) fn advance(&mut self, replicas: &Replicas) {
         let start_position = replicas.written_total();
-        if self.is_measuring() || (start_position < self.next_measurement_position && !self.is_query_waiting)
-        {
+        let is_due = start_position >= self.next_measurement_position || self.is_query_waiting;
+        if self.is_measuring() || !is_due {
             return;
         }
         self.running_measurement = Some(Measurement { start_position, is_for_query: self.is_query_waiting });
-        let logs = self.query.iter().flat_map(|(_, query)| query.partitions()).collect();
+        let logs = match &self.query {
+            Some((_, query)) => query.partitions().collect(),
+            None => Vec::new(),
+        };
         self.task_for_driver = Some(Upkeep::Measure { logs });
     }
 
@@ -78,17 +85,21 @@ impl DiskSpace {
         if is_for_query {
             self.is_query_waiting = false;
         }
-        self.capacity = space.and_then(|space| space.capacity);
-        self.log_sizes = space.iter().flat_map(|space| space.sizes.iter().copied()).collect();
         let Some(space) = space else {
+            self.capacity = None;
+            self.log_sizes = SortedMap::new();
             self.next_measurement_position = start_position + RETRY_AFTER_BYTES;
             return None;
         };
-        if space.shortage.is_some() {
-            // The first records after a full disk wait for a measurement.
+        self.capacity = space.capacity;
+        self.log_sizes = space.sizes.iter().copied().collect();
+        let is_disk_full = space.shortage.is_some();
+        if is_disk_full {
+            // The replicas may write nothing more until another measurement, which is due as soon as space was freed.
             self.next_measurement_position = start_position;
             return Some(start_position);
         }
+        // Measure again after the interval that the store asks for, or when half of the space is used, but not before a write.
         let bytes_until_next_measurement = space.step_bytes.min(space.writable_bytes / 2).max(1);
         self.next_measurement_position = start_position.saturating_add(bytes_until_next_measurement);
         Some(start_position.saturating_add(space.writable_bytes))
@@ -96,6 +107,7 @@ impl DiskSpace {
 
     /// Handles a query of the controller. It waits for a new measurement only if the driver and the store have supplied one before.
     pub(in crate::node) fn handle_query(&mut self, from: NodeId, mut query: DiskQuery) {
+        // These are the partitions that this node leads, and those that are being copied to it.
         query.led.truncate(QUERIED_MAX);
         query.incoming.truncate(QUERIED_MAX);
         self.query = Some((from, query));
@@ -109,6 +121,7 @@ impl DiskSpace {
         repair: &Repair,
         is_disk_full: bool,
     ) -> Option<(NodeId, DiskReport)> {
+        // A full disk is not measured, so the query would wait in vain.
         if self.is_query_waiting && !is_disk_full {
             return None;
         }
@@ -120,24 +133,25 @@ impl DiskSpace {
             if !replicas.has_log(id) {
                 return Some(LogReport::default());
             }
-            let (estimated_bytes, end) = replicas.footprint(id)?;
-            let is_damaged = repair.has_damage(id, replicas.replica(id)?.log().start..end);
-            Some(LogReport { bytes: log_sizes.get(&id).copied().unwrap_or(estimated_bytes), end, is_damaged })
+            let (estimated_bytes, log_end) = replicas.footprint(id)?;
+            let log_start = replicas.replica(id)?.log().start;
+            let bytes = log_sizes.get(&id).copied().unwrap_or(estimated_bytes);
+            Some(LogReport { bytes, end: log_end, is_damaged: repair.has_damage(id, log_start..log_end) })
         };
-        let missing_bytes = query
-            .incoming
-            .iter()
-            .map(|(id, size)| size.saturating_sub(log_report(*id).map_or(0, |log_report| log_report.bytes)));
-        let report = DiskReport {
-            sent_at: query.sent_at,
-            capacity: if is_disk_full { Some(Capacity::default()) } else { self.capacity },
-            pending_bytes: missing_bytes.fold(0, u64::saturating_add),
-            logs: query.partitions().filter_map(|id| log_report(id).map(|report| (id, report))).collect(),
-        };
-        Some((controller_node, report))
+        // The bytes that the incoming replicas have yet to copy.
+        let mut pending_bytes: u64 = 0;
+        for (id, total_bytes) in &query.incoming {
+            let copied_bytes = log_report(*id).map_or(0, |log| log.bytes);
+            pending_bytes = pending_bytes.saturating_add(total_bytes.saturating_sub(copied_bytes));
+        }
+        // A full disk reports a capacity of zero.
+        let capacity = if is_disk_full { Some(Capacity::default()) } else { self.capacity };
+        let logs = query.partitions().filter_map(|id| log_report(id).map(|log| (id, log))).collect();
+        Some((controller_node, DiskReport { sent_at: query.sent_at, capacity, pending_bytes, logs }))
     }
 }
 
+/// Written bytes and queries trigger the measurements, so this part has no timer.
 impl Part for DiskSpace {
     fn deadline(&self, _: &Context) -> Option<Instant> {
         None

@@ -21,7 +21,9 @@ use crate::raft;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[doc(alias = "Checkpoint")]
 pub struct Image {
+    /// The context, with an image in place of Raft, and `()` in place of the jobs, which cannot be serialized.
     cx: Context<raft::Image, ()>,
+    /// The parts of the node.
     state: State,
 }
 
@@ -33,7 +35,8 @@ impl<S> Node<S> {
     #[must_use]
     pub fn image(&self) -> Option<Image> {
         let core = &self.core;
-        if !core.cx.outputs.is_empty() || core.cx.jobs.has_waiting() || core.halted.is_some() {
+        let is_drained = core.cx.outputs.is_empty() && !core.cx.jobs.has_waiting();
+        if !is_drained || core.halted.is_some() {
             return None;
         }
         Image::capture(&core.cx, &core.state)
@@ -41,13 +44,16 @@ impl<S> Node<S> {
 }
 
 impl Image {
-    /// Not generic, so that the code that clones the parts is compiled only once.
+    /// Returns `None` if Raft has outputs that were not polled yet.
+    ///
+    /// Unlike its caller, this is not generic, so the code that clones the parts is compiled only once.
     fn capture(cx: &Context, state: &State) -> Option<Image> {
-        let raft = match &cx.raft {
+        let raft_image = match &cx.raft {
             Some(raft) => Some(raft.image()?),
+            // The node has not joined a cluster yet.
             None => None,
         };
-        Some(Image { cx: cx.copy_with_raft(raft), state: state.clone() })
+        Some(Image { cx: cx.copy_with_raft(raft_image), state: state.clone() })
     }
 
     /// Restores the node from the image.
@@ -65,7 +71,7 @@ impl Image {
 
     fn into_context_and_state(self) -> (Context, State) {
         let Image { mut cx, state } = self;
-        let raft = cx.raft.take().map(|raft| raft.restore(&cx.config.timing, cx.config.flow));
+        let raft = cx.raft.take().map(|raft_image| raft_image.restore(&cx.config.timing, cx.config.flow));
         (cx.copy_with_raft(raft), state)
     }
 

@@ -12,19 +12,20 @@ use crate::node::context::work::Work;
 use crate::node::executor::host::Host;
 use crate::node::executor::slot::Slot;
 use crate::node::protocol::{Incoming, LocalInput};
+use crate::partition::ring::VIRTUAL_NODES;
 use crate::raft::Raft;
 
 /// A node without the type of its state machine. It has all the logic, which is therefore compiled only once.
 pub(in crate::node) type Core<'a> = CoreWith<dyn Slot + 'a>;
 
-/// A node with the slot `T` for its state machine.
+/// A node whose state machine is held by `T`, a [`Slot`]: either a concrete one, or `dyn Slot` in a [`Core`].
 pub(in crate::node) struct CoreWith<T: ?Sized> {
     pub(in crate::node) cx: Context,
     /// The parts of the node.
     pub(in crate::node) state: State,
     /// Why the node has halted, or `None` while it runs.
     pub(in crate::node) halted: Option<Halt>,
-    /// Election timeout after the bootstrap, if a test cluster has shortened it. It is no part of a flight recording.
+    /// Election timeout after the bootstrap, if a test cluster has shortened it. An [`Image`](super::image::Image) omits it.
     pub(in crate::node) first_election_timeout: Option<Duration>,
     /// The state machine, and the code that calls it.
     ///
@@ -34,6 +35,7 @@ pub(in crate::node) struct CoreWith<T: ?Sized> {
 
 impl Core<'_> {
     pub(in crate::node) fn apply_options(&mut self, options: &StartOptions) {
+        // Only a node that has yet to join needs an expected lineage.
         if self.cx.raft.is_none() {
             self.cx.expected_lineage = options.lineage;
         }
@@ -41,9 +43,9 @@ impl Core<'_> {
             self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
         }
         self.state.leadership.priority = options.priority;
-        // The default size of the ring is not recorded.
-        self.cx.virtual_nodes =
-            options.virtual_nodes.filter(|count| *count != crate::partition::ring::VIRTUAL_NODES);
+        // The default number of virtual nodes on the hash ring is stored as `None`, like no choice.
+        let is_default_ring = options.virtual_nodes == Some(VIRTUAL_NODES);
+        self.cx.virtual_nodes = if is_default_ring { None } else { options.virtual_nodes };
         self.first_election_timeout = options.first_election_timeout;
     }
 
@@ -58,7 +60,7 @@ impl Core<'_> {
         if let Some(replicas) = &self.state.replica_host.replicas {
             replicas.assert_invariants();
         }
-        // Changes of the access policy have a limit of their own.
+        // Changes of the access policy have a limit of their own, so they are not counted.
         let in_flight = self.state.proposals.in_flight().saturating_sub(self.cx.access.in_flight());
         // One membership change may exceed the limit within a batch of inputs, because it counts only once it is appended.
         assert!(
@@ -91,17 +93,18 @@ impl Core<'_> {
             "time went back from {} to {now}, against duty 1 of docs/develop/custom-driver.md",
             self.cx.now
         );
+        // A timer that fires very late shows the bootstrap protocol that the process was paused.
         if self.cx.formation.watches_for_pauses()
             && let Some(deadline) = self.next_deadline()
         {
-            // The delay up to the last call has been counted already.
+            // The lateness up to `cx.now`, the time of the previous call, has been reported already.
             let lateness = now.saturating_since(deadline.max(self.cx.now));
             self.cx.formation.on_timer_lateness(now, lateness);
         }
         self.cx.now = now;
     }
 
-    /// Begins a *turn*, also called a step: the work for one input or timeout. Each turn has full budgets of work.
+    /// Begins a *turn*: the work for one input or timeout. This resets the budgets that limit the work per turn.
     fn begin_turn(&mut self) {
         self.cx.replies.begin_turn();
         self.state.for_each_part(|part| part.begin_turn(&mut self.cx));
@@ -118,10 +121,11 @@ impl Core<'_> {
             return self.handle_local(input);
         }
         if self.halted.is_some() {
-            if let Incoming::Request { id, .. } = incoming {
-                self.cx.reject_request(id, Rejection::Halted);
-            } else if let Incoming::Local(LocalInput::Store(result)) = incoming {
-                self.continue_final_write(&result);
+            match incoming {
+                Incoming::Request { id, .. } => self.cx.reject_request(id, Rejection::Halted),
+                // The reason of the halt may still have to become durable.
+                Incoming::Local(LocalInput::Store(result)) => self.continue_final_write(&result),
+                Incoming::Message { .. } | Incoming::Local(_) | Incoming::JobDone(_) => {}
             }
             return;
         }
@@ -141,6 +145,7 @@ impl Core<'_> {
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.member_tracker);
     }
 
+    /// Handles a timeout: first in the protocols, then in each part, and then does the work that involves several parts.
     pub(in crate::node) fn fire_timers(&mut self, now: Instant) {
         self.advance_clock(now);
         if self.halted.is_some() {
@@ -149,21 +154,23 @@ impl Core<'_> {
         self.begin_turn();
         self.cx.formation.handle_timeout(now);
         let soft_state_before = self.cx.soft_state();
-        let may_lead = !self.cx.lacks_state && !self.state.leadership.should_defer_campaign(&self.cx);
+        let may_campaign = !self.cx.lacks_state && !self.state.leadership.should_defer_campaign(&self.cx);
         if let Some(raft) = &mut self.cx.raft {
-            raft.advance_clock(now, may_lead);
+            raft.advance_clock(now, may_campaign);
         }
         self.route_soft_state(soft_state_before);
         self.state.for_each_part(|part| part.handle_timeout(&mut self.cx));
         self.reject_overdue_read_only_calls();
         self.send_disk_queries();
         self.review_leadership();
+        // This halts the node if a later generation of the cluster has superseded it.
         self.review_sightings();
         if self.halted.is_some() {
             return;
         }
         if let Some(replicas) = &self.state.replica_host.replicas {
-            self.state.readiness.track_copy_progress(&self.cx, replicas.copied_total());
+            let copied_bytes = replicas.copied_total();
+            self.state.readiness.track_copy_progress(&self.cx, copied_bytes);
         }
         if self.state.diagnosis.is_review_due(&self.cx) {
             let readiness = self.readiness();
@@ -177,6 +184,7 @@ impl Core<'_> {
     }
 
     pub(in crate::node) fn next_output(&mut self) -> Option<Output> {
+        // A state machine that keeps its state in a database needs the executor, so that its I/O does not block the node.
         let runs_database_inline = self.cx.has_database && !self.cx.driver.runs_executor;
         if runs_database_inline && self.halted.is_none() {
             let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
@@ -187,6 +195,7 @@ impl Core<'_> {
             self.route();
         }
         if self.may_produce_more() {
+            // A waiting query is *released* when the change that it has waited for happens. It must then run again.
             self.repeat_released_queries();
             self.answer_queued_reads();
         }
@@ -216,8 +225,8 @@ impl Core<'_> {
         if self.halted.is_some() {
             return None;
         }
-        if self.cx.replies.waiting() > 0 || self.state.replica_host.has_more_work() || self.may_repeat_query()
-        {
+        let has_queued_replies = self.cx.replies.waiting() > 0;
+        if has_queued_replies || self.state.replica_host.has_more_work() || self.may_repeat_query() {
             return Some(self.cx.now);
         }
         let raft_deadline = self.cx.raft.as_ref().and_then(Raft::deadline);

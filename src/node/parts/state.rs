@@ -46,30 +46,34 @@ use crate::raft::Entry;
 /// State of all parts.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct State {
-    /// Cluster time.
+    /// The cluster time, which leaders write into the log.
     pub(in crate::node) time_keeper: TimeKeeper,
     pub(in crate::node) proposals: Proposals,
     /// Reads that wait for a read index, or for it to be applied.
     pub(in crate::node) reads: Reads,
+    /// Queries that wait for a change of the state machine.
     pub(in crate::node) waiting_queries: WaitingQueries,
     /// Proposals that are forwarded to the leader.
     pub(in crate::node) forwards: Forwards,
     /// Snapshot transfers, in both directions.
     pub(in crate::node) transfers: Transfers,
     pub(in crate::node) join: JoinState,
+    /// Detection of a second cluster with the same name (split brain).
     pub(in crate::node) other_clusters: OtherClusters,
-    /// The lineages of peers.
+    /// The lineages of peers: the ID and the generation of their clusters.
     pub(in crate::node) lineages: Lineages,
-    /// What the members know about a later generation of the cluster.
+    /// Evidence that a recovery or a restore has superseded this node's cluster.
     pub(in crate::node) sightings: Sightings,
+    /// The leader's work on membership changes, such as promoting learners.
     pub(in crate::node) member_tracker: MemberTracker,
     pub(in crate::node) gossip: GossipState,
     /// Heartbeats to the controller.
     pub(in crate::node) heartbeat: HeartbeatTimer,
+    /// The partition controller, while this node leads.
     pub(in crate::node) controller_host: ControllerHost,
     pub(in crate::node) metadata_watchers: MetadataWatchers,
     pub(in crate::node) lease_timer: LeaseTimer,
-    /// The registrations that raising the feature level needs.
+    /// The registrations in which nodes state their feature levels, so that the leader can raise the level of the cluster.
     pub(in crate::node) registrations: Registrations,
     /// The state machine versions that the binary of each node supports.
     pub(in crate::node) binary_versions: BinaryVersions,
@@ -79,27 +83,31 @@ pub(in crate::node) struct State {
     pub(in crate::node) audits: Audits,
     /// The vote on which node has diverged.
     pub(in crate::node) verdict: Verdict,
+    /// Running the state machine on another thread.
     pub(in crate::node) executor: Executor,
     pub(in crate::node) snapshots: Snapshots,
     /// Transfer of a state that is kept in a database.
     pub(in crate::node) state_transfer: StateTransfer,
     /// Exports of the state for backups.
     pub(in crate::node) exports: Exports,
+    /// The partition replicas on this node.
     pub(in crate::node) replica_host: ReplicaHost,
     /// Scrub and repair of records.
     pub(in crate::node) repair: Repair,
     pub(in crate::node) space: DiskSpace,
     pub(in crate::node) metadata_cache: MetadataCache,
     pub(in crate::node) readiness: Readiness,
-    /// Lasting problems.
+    /// Persistent problems that the health report shows.
     pub(in crate::node) diagnosis: Diagnosis,
-    /// Fitness to lead, and resigning in favor of a fitter voter.
+    /// Leadership transfer to a voter that is faster, better connected, or has a higher priority.
     pub(in crate::node) leadership: Leadership,
     /// Graceful shutdown.
     pub(in crate::node) leaving: Leaving,
 }
 
-/// Evaluates an expression for each part of a state, in this order. It does not compile if a field of [`State`] is missing.
+/// Evaluates `$body` for each part in the listed order, and returns an array of the results.
+///
+/// The first rule supplies the list of fields. The second destructures [`State`], so it does not compile if the list lacks a field.
 macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
@@ -116,6 +124,9 @@ macro_rules! for_each_part {
 
 impl State {
     /// Starts the parts with what an earlier process has left on the disk.
+    ///
+    /// `logs` describes the partition logs, without their records, and the free space. `entries` is the Raft log. `rules` has the
+    /// name and the supported versions of the state machine.
     pub(in crate::node) fn start(
         config: &Config,
         logs: &Logs<()>,

@@ -22,34 +22,40 @@ use crate::partition::replicas::message::ReplicaMessage;
 use crate::raft::Position;
 use crate::{formation, raft};
 
-/// A message from one node to another. [`Message`](crate::node::Message) documents the variants that it shares.
+/// A message from one node to another. The public [`Message`](crate::node::Message) has details on the variants of the same name.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum PeerMessage {
+    /// A message of the bootstrap protocol.
     Formation(formation::Message),
     Raft(raft::Message),
+    /// Forwards one proposal from a follower to the leader of `term`.
     Forward {
         call: CallId,
         term: Term,
         proposal: Proposal,
     },
+    /// Forwards a batch of proposals from a follower to the leader of `term`.
     Forwards {
         term: Term,
         proposals: Vec<(CallId, Submitted)>,
     },
+    /// The leader's response to one forwarded proposal.
     Forwarded {
         call: CallId,
         reply: Box<Reply>,
     },
     Snapshot(SnapshotMessage),
     StateTransfer(StateMessage),
+    /// Asks the leader for a read index.
     ReadIndex(CallId),
+    /// The response to `ReadIndex`. It has no index if the sender cannot determine one.
     ReadIndexAt {
         call: CallId,
         index: Option<LogIndex>,
     },
     /// Asks for the commit index, to learn whether the sender has caught up and whether the recipient hears it.
     Probe(Probe),
-    /// Only a leader answers with an index.
+    /// The response to `Probe`. Only a leader includes its commit index.
     ProbeResponse {
         probe: Probe,
         commit: Option<LogIndex>,
@@ -60,9 +66,10 @@ pub(crate) enum PeerMessage {
         listing: Listing,
         /// Whether the sender's log is intact, new or lost.
         life: Life,
-        /// The challenge of the leader to which this responds.
+        /// The leader's challenge that this repeats, to prove that the announcement is not a delayed duplicate.
         proves: Option<CallId>,
     },
+    /// The response to `Announce`, or an unsolicited refusal.
     Notice {
         to: NodeId,
         /// The disk token from the announcement, or `None` if the notice responds to no announcement.
@@ -73,7 +80,7 @@ pub(crate) enum PeerMessage {
     Meet {
         address: SocketAddr,
     },
-    /// Tells a node that it was removed.
+    /// Tells `node` that it was removed from the cluster.
     Dismissed {
         node: NodeId,
     },
@@ -92,15 +99,17 @@ pub(crate) enum PeerMessage {
     Behind,
     /// Tells the leader, or another voter, how well the sender would lead.
     Fitness(Fitness),
-    /// The length of the longest command that the sender's full disk has space for, or `None` for no limit. It follows a `Fitness`.
+    /// The length of the longest command that the sender's full disk has space for, or `None` for no limit. It is sent right
+    /// after a `Fitness`.
     CommandLimit(Option<u64>),
-    /// The members that do not answer the sender. A leader sends its set to the voters unless it is empty, and each voter responds with its own set.
+    /// The members that do not answer the sender. A leader sends its set to the voters unless it is empty, and each voter responds
+    /// with its own set.
     Unreached(BTreeSet<NodeId>),
     HashPoll(HashPoll),
-    /// Tells a follower that this node leads an older cluster of the same name.
+    /// Tells a follower that `node` belongs to an older cluster of the same name, so the follower must reject writes.
     OlderCluster {
         node: NodeId,
-        /// Whether the verdict lasts until a restart. Otherwise the leader repeats it for as long as it holds.
+        /// Whether this holds until a restart. Otherwise the leader repeats it for as long as it holds.
         is_final: bool,
     },
     /// Tells a node of another cluster for how long the sender's cluster has had a leader.
@@ -118,7 +127,7 @@ pub(crate) enum PeerMessage {
     Sighting(Box<Sighting>),
     /// Tells a member that the sender stops, because it has learned of this later generation.
     Superseded(Lineage),
-    /// A message of a later release.
+    /// A message that only a later release can decode.
     Unknown,
 }
 
@@ -136,7 +145,7 @@ impl PeerMessage {
     }
 }
 
-/// The handshake in which a node tells a peer its lineage.
+/// The handshake in which a node tells a peer its lineage: the ID and the generation of its cluster.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Greeting {
     pub(crate) lineage: Lineage,
@@ -156,18 +165,18 @@ pub(crate) struct Greeting {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Sighting {
     pub(crate) generation: Generation,
-    /// The members that the later generation cannot have replaced.
+    /// The members that have run at the same time as the later generation, which therefore cannot have replaced them.
     pub(crate) coexisting: BTreeSet<NodeId>,
     /// A member that the later generation seems to have replaced. The sender halts unless the recipient objects.
     pub(crate) displaced: Option<NodeId>,
 }
 
-/// A message about a state on disk. The database decides what requests and chunks contain.
+/// A message that transfers the database of a state machine. The database decides what requests and chunks contain.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum StateMessage {
-    /// A numbered request for the next chunk.
+    /// A request for the next chunk: its sequence number, and its content.
     Request(u64, Bytes),
-    /// The answer to the request with this number.
+    /// The response: the sequence number of the request, and the chunk.
     Chunk(u64, Bytes),
     /// The sender needs a snapshot at or after this index.
     WantsSnapshot(LogIndex),
@@ -176,7 +185,7 @@ pub(crate) enum StateMessage {
 /// The recent hashes of the sender's state machine, by which the members find out which of them has diverged.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct HashPoll {
-    /// The oldest and the latest version that its binary supports.
+    /// The oldest and the latest state machine version that the sender's binary supports.
     pub(crate) versions: (u16, u16),
     /// The hashes, each with the log index at which they were computed.
     pub(crate) hashes: Vec<(LogIndex, Hashes)>,
@@ -188,18 +197,19 @@ pub(crate) struct HashPoll {
 /// A readiness probe.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Probe {
-    /// The process that has sent it.
+    /// The node that has sent the probe.
     pub(crate) node: NodeId,
+    /// The process of that node.
     pub(crate) boot: BootId,
-    /// Time on the clock of that process, in microseconds.
+    /// Time of sending on the clock of that process, in microseconds.
     pub(crate) sent_micros: u64,
 }
 
-/// A message that replaces damaged records.
+/// A message by which a node fetches intact copies of its damaged records.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RepairMessage {
     Request(RepairRequest),
-    /// The first batches of the range, or none if the sender cannot supply them.
+    /// Repeats the request, with the first batches of its range, or none if the sender cannot supply them.
     Answer(RepairRequest, Vec<Batch>),
 }
 
@@ -216,9 +226,9 @@ pub(crate) struct RepairRequest {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Introduction {
     pub(crate) boot: BootId,
-    /// The name and versions that its binary supports.
+    /// The name of the state machine, and the versions of it that the sender's binary supports.
     pub(crate) rules: Rules,
-    /// Hash of its initial state, if it may bootstrap a cluster.
+    /// Hash of the initial state of the state machine, if the sender may bootstrap a cluster.
     pub(crate) initial_state: Option<u64>,
     /// Whether the recipient is asked to introduce itself, too.
     pub(crate) wants_reply: bool,

@@ -1,4 +1,4 @@
-//! The types that a node works on. Each variant says what it is, and any of them may grow.
+//! The private types that a node works on. Unlike the public ones, they have a variant for each meaning, and may gain variants.
 //!
 //! ```text
 //!   a peer     ─► PeerMessage ───┐
@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The source of an input decides its type, so a caller cannot send what only a job or the driver may. These types have no
-//! encoding of their own: [`compat`](super::compat) translates them from and to the released types and the wire.
+//! encoding of their own: [`compat`](super::compat) translates them from and to the public types and the wire.
 
 pub(crate) mod fitness;
 pub(crate) mod job;
@@ -31,9 +31,9 @@ use crate::swim;
 /// A decoded input of a node.
 #[derive(Debug)]
 pub(crate) enum Incoming {
-    /// `lineage` is that of the sender, if the message has it.
     Message {
         from: NodeId,
+        /// The ID and the generation of the sender's cluster, if the message carries them.
         lineage: Option<Lineage>,
         message: PeerMessage,
     },
@@ -51,17 +51,19 @@ pub(crate) enum Incoming {
 pub(crate) enum Requester {
     /// Only the role is known. If the last [`LocalInput::Sender`] named a sender with this role, that sender is the caller.
     Role(Caller),
+    /// The driver has authenticated this sender.
     Named(Arc<Sender>),
 }
 
 /// An input that only the node's own driver can produce.
 #[derive(Debug)]
 pub(crate) enum LocalInput {
+    /// The connection to the peer address `name` has come up or gone down.
     Link {
         name: PeerName,
         state: LinkState,
     },
-    /// The transport has dropped a message to this node.
+    /// The transport has dropped a message to the given peer.
     Unreachable(NodeId),
     Gossip(swim::Input),
     WallClock(WallSeconds),
@@ -69,7 +71,7 @@ pub(crate) enum LocalInput {
     Leave,
     /// The following requests come from this sender.
     Sender(Arc<Sender>),
-    /// The senders of the following messages have this lineage, or name none.
+    /// The following messages come from a cluster with this lineage. `None` if their sender has not stated one.
     PeerLineage(Option<Lineage>),
     Store(StoreResult),
 }
@@ -94,14 +96,17 @@ pub(crate) enum StoreResult {
     SnapshotFailed {
         reason: String,
     },
+    /// A maintenance task has ended: a step of the scrub, a repair, or a measurement of the free space.
     Upkeep(UpkeepResult),
     /// The disk, which was full, has free space again.
     SpaceFreed,
 }
 
-/// The part that waits for a read of records, with its own number for that read.
+/// The component that has requested a read of records, with the ID that it has given to the read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Reader {
+    /// The partition replicas, for a consumer or a follower.
     Replicas(ReadId),
+    /// The repair of damaged records, which numbers its reads consecutively.
     Repair(u64),
 }

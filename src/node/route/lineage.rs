@@ -26,7 +26,7 @@ impl Core<'_> {
     /// Readiness -> sightings -> the halt.
     pub(in crate::node) fn review_sightings(&mut self) {
         let Core { cx, state, .. } = self;
-        if !state.sightings.is_due(cx) {
+        if !state.sightings.is_review_due(cx) {
             return;
         }
         // An outdated directory may list a member that has moved or left.

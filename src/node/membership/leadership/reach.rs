@@ -1,7 +1,8 @@
-//! Measures which members answer this node, and remembers what other voters have measured.
+//! Measures which members respond to this node, and remembers what other voters have measured.
 //!
-//! A connection proves nothing about the way back, so only an answer counts: to a heartbeat, or else to a
-//! [probe](crate::node::health::readiness). A follower probes only if it has a priority, or while its leader misses a member.
+//! A connection proves nothing about the opposite direction, so a member is *reached* only if it responds: to a heartbeat, or else
+//! to a [probe](crate::node::health::readiness). A follower probes only if it has a leadership priority, or while its leader
+//! reports an unreached member.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -15,19 +16,21 @@ use crate::node::context::Context;
 use crate::node::health::readiness::send_probe;
 use crate::node::protocol::message::PeerMessage;
 
-/// Time for which an answer or a report counts, in longest election timeouts.
+/// Time for which a response or a report stays valid, as a multiple of the longest election timeout.
 const MEASUREMENT_TTL_ELECTION_TIMEOUTS: u32 = 2;
 
+/// The connectivity of this node and of the other voters.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reach {
-    /// Time of the last answer of each member.
+    /// Time of the last response of each member.
     last_response_at: SortedMap<NodeId, Instant>,
+    /// The latest report of each other voter.
     reports: SortedMap<NodeId, ReachReport>,
-    /// The members that this node has missed at its last review, if it has measured them.
+    /// The members that this node did not reach at its last review. Empty if that review did not measure.
     unreached: BTreeSet<NodeId>,
 }
 
-/// The members that another node has last missed.
+/// The members that another voter does not reach.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct ReachReport {
     unreached: BTreeSet<NodeId>,
@@ -47,21 +50,23 @@ impl Reach {
         }
     }
 
-    /// Measures the reach of this node if that matters, and tells those that have to know. A follower tells its leader only if it
+    /// Measures the reach of this node if the choice of the leader can depend on it, and reports the result.
+    ///
+    /// A leader with an unreached member reports to the voters that it reaches. A follower responds to that report if it
     /// `may_report_reach`.
     pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_report_reach: bool) {
         self.last_response_at.retain(|_, responded_at| cx.now < *responded_at + measurement_ttl(cx));
         self.reports.retain(|_, report| cx.now < report.received_at + measurement_ttl(cx));
         self.unreached.clear();
         let is_voter = cx.is_voter(cx.config.id);
-        // A leader's report of the members that it misses is its request for this node's report.
+        // A report from the leader is also its request for this node's report.
         let requesting_leader = match cx.leader() {
             Some(leader) if may_report_reach && !cx.is_leader() && self.reports.contains_key(&leader) => {
                 Some(leader)
             }
             Some(_) | None => None,
         };
-        // The first answers to a new leader are on their way.
+        // A new leader does not measure yet, because the first responses are still in flight.
         let has_led_for_one_ttl =
             cx.leadership_start.is_some_and(|start| start.at + measurement_ttl(cx) <= cx.now);
         let should_measure =
@@ -80,25 +85,27 @@ impl Reach {
         }
     }
 
-    /// Returns whether this follower misses a member that its leader reaches.
+    /// Returns whether this node is a follower, and does not reach a member that its leader reaches.
     pub(super) fn reaches_fewer_than_leader(&self, cx: &Context) -> bool {
         if cx.is_leader() {
             return false;
         }
-        // A leader reports only if it misses a member.
+        // A leader that sends no report reaches all members.
         match cx.leader().and_then(|leader| self.reports.get(&leader)) {
             Some(leader_report) => !self.unreached.is_subset(&leader_report.unreached),
             None => !self.unreached.is_empty(),
         }
     }
 
-    /// Returns whether a voter reaches all members that this leader does, and another one.
+    /// Returns whether `voter` reaches all members that this leader reaches, and at least one more.
     pub(super) fn reaches_fewer_than_voter(&self, voter: NodeId) -> bool {
         let Some(report) = self.reports.get(&voter) else { return false };
         report.unreached.len() < self.unreached.len() && report.unreached.is_subset(&self.unreached)
     }
 
+    /// Fills `unreached`, and probes the members without a recent response. A follower skips its leader, which Raft monitors.
     fn measure(&mut self, cx: &mut Context) {
+        let probe_interval = cx.config.timing.election_timeout.start;
         let members: Vec<NodeId> = cx.other_members().filter(|node| Some(*node) != cx.leader()).collect();
         for node in members {
             let last_response_at = self.last_response_at.get(&node);
@@ -106,11 +113,9 @@ impl Reach {
             if has_lost_connection || last_response_at.is_none() {
                 self.unreached.insert(node);
             }
-            if !has_lost_connection
-                && last_response_at.is_none_or(|responded_at| {
-                    *responded_at + cx.config.timing.election_timeout.start <= cx.now
-                })
-            {
+            let has_recent_response =
+                last_response_at.is_some_and(|responded_at| cx.now < *responded_at + probe_interval);
+            if !has_lost_connection && !has_recent_response {
                 send_probe(cx, node);
             }
         }
@@ -123,7 +128,7 @@ pub(super) fn other_voters(cx: &Context) -> Vec<NodeId> {
     membership.voters().iter().copied().filter(|voter| *voter != cx.config.id).collect()
 }
 
-/// Returns the time for which an answer or a report counts.
+/// Returns the time for which a response or a report stays valid.
 fn measurement_ttl(cx: &Context) -> Duration {
     cx.election_timeout_max() * MEASUREMENT_TTL_ELECTION_TIMEOUTS
 }

@@ -1,15 +1,16 @@
 //! Compares the [lineage](crate::cluster_state::lineage) of this node with those of its peers, and filters their messages.
 //!
-//! A node greets each link until an answer with its own lineage has arrived. If the lineages differ, it drops the messages of
-//! that peer and reports a problem. Whether a later generation stops this node is decided by its
-//! [sightings](super::sightings).
+//! A lineage is a cluster ID and a generation, which each recovery or restore raises. Nodes exchange theirs in a handshake, the
+//! [`Greeting`]. A node greets each link until a response with its own lineage *confirms* the link. If the lineages differ, the
+//! peer is *foreign*: the node drops its messages and reports a problem. The [sightings](super::sightings) decide whether a later
+//! generation stops this node.
 //!
 //! # Two nodes with one ID
 //!
-//! A test system has the ID of a real member, so the ID of a sender does not show its cluster. Its lineage does: the one
-//! that QUIC streams have, and from feature level 7 each [`OpaqueMessage`](crate::node::OpaqueMessage). Without that, the
-//! node drops the messages of an ID that has greeted it with another lineage, unless it is connected to a member with that ID.
-//! A joining node that expects a lineage treats every ID in that way.
+//! A node of a test system can have the ID of a real member, so only the lineage of a sender shows its cluster. QUIC streams carry
+//! the lineage, and from feature level 7 so does each [`OpaqueMessage`](crate::node::OpaqueMessage). A message without one is
+//! dropped if its sender's ID has greeted this node with another lineage, and no confirmed link leads to that ID. A joining node
+//! that expects a lineage requires a confirmed link for every ID.
 //!
 //! # How the generations meet
 //!
@@ -17,8 +18,8 @@
 //!
 //! # Clients
 //!
-//! Commands read the lineage from `node.lineage`, which the node writes within a second of learning it. From then on,
-//! `access issue` writes it into a client's file. Such commands and clients refuse a node with another ID or an earlier
+//! CLI commands read the lineage from the file `node.lineage`, which the node writes within a second of learning it. From then on,
+//! `access issue` writes it into a client's file. Such commands and clients refuse a node with another cluster ID or an earlier
 //! generation. `Client::expect_lineage` does the same for any other client.
 
 use core::time::Duration;
@@ -46,7 +47,7 @@ pub(super) const FOREIGN_NODES_MAX: usize = 64;
 /// What this node knows about the lineages of its peers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Lineages {
-    /// Lineage of the senders of messages without a lineage of their own, as the driver has announced it.
+    /// The lineage that the driver has announced for the following messages. It applies to those that carry none.
     pub(in crate::node) announced_lineage: Option<Lineage>,
     /// Links that are up, and have not shown the lineage of this node yet.
     unconfirmed_links: BTreeSet<PeerName>,
@@ -76,21 +77,23 @@ pub(in crate::node) enum SenderCluster {
 #[derive(Debug, PartialEq)]
 pub(in crate::node) enum GreetingOutcome {
     NoAction,
-    /// The sender has answered with the lineage of this node.
+    /// The sender has responded with the lineage of this node.
     SameLineage,
     /// The sender has a later generation of this cluster.
     LaterGeneration {
-        /// The address at which it has answered, if the greeting is an answer.
+        /// The address that this node has dialed, if the greeting is the response from there.
         answered_at: Option<PeerName>,
     },
-    /// A cluster with another ID and the same initial voters, which was never recovered, counts this node as a member.
+    /// A cluster with another cluster ID and the same initial voters, which was never recovered, counts this node as a member.
     ClaimedByOtherCluster,
 }
 
 /// How another lineage relates to that of this node: see [`Lineage::is_independent_of`].
 #[derive(Clone, Copy, PartialEq)]
 enum Relation {
+    /// Another generation of this cluster, or a second bootstrap.
     Related,
+    /// A copy that an operator has deliberately given a new cluster ID, such as a test system.
     Independent,
 }
 
@@ -98,8 +101,10 @@ impl Lineages {
     /// Greets the node at a link that has come up, as soon as this node can send.
     pub(in crate::node) fn on_connected(&mut self, cx: &mut Context, address: &PeerName) {
         if !cx.can_send() {
+            // The greeting below is dropped, so it must be repeated as soon as possible.
             self.next_greeting_at = cx.now;
         } else if self.unconfirmed_links.is_empty() {
+            // The retry timer is not running yet.
             self.next_greeting_at = cx.now + cx.election_timeout_max();
         }
         self.unconfirmed_links.insert(address.clone());
@@ -150,9 +155,10 @@ impl Lineages {
         let Some(own_lineage) = cx.lineage() else { return GreetingOutcome::NoAction };
         if cx.is_name_revoked(from) {
             // The sender may be a revoked member from before a restore. It halts only if it learns of the later generation, so it
-            // still gets an answer.
-            let is_left_behind = greeting.lineage != own_lineage && own_lineage.continues(&greeting.lineage);
-            if is_left_behind && !greeting.is_response {
+            // still gets a response.
+            let is_earlier_generation =
+                greeting.lineage != own_lineage && own_lineage.continues(&greeting.lineage);
+            if is_earlier_generation && !greeting.is_response {
                 respond_to_greeting(cx, from, greeting);
             }
             return GreetingOutcome::NoAction;
@@ -176,12 +182,11 @@ impl Lineages {
         if !greeting.is_response {
             respond_to_greeting(cx, from, greeting);
         }
+        let is_later_generation = !is_same_lineage && greeting.lineage.continues(&own_lineage);
         if is_same_lineage && is_response_from_dialed_node {
             self.unconfirmed_links.remove(dialed_address);
             GreetingOutcome::SameLineage
-        } else if is_same_lineage {
-            GreetingOutcome::NoAction
-        } else if greeting.lineage.continues(&own_lineage) {
+        } else if is_later_generation {
             GreetingOutcome::LaterGeneration {
                 answered_at: is_response_from_dialed_node.then(|| dialed_address.clone()),
             }
@@ -194,6 +199,7 @@ impl Lineages {
         }
     }
 
+    /// Remembers a node of another lineage, and dials it if this node needs a link to it.
     fn record_foreign(&mut self, cx: &mut Context, from: NodeId, greeting: &Greeting) {
         self.foreign_nodes.retain(|_, foreign| cx.now < foreign.expires_at);
         if self.foreign_nodes.len() < FOREIGN_NODES_MAX || self.foreign_nodes.contains_key(&from) {
@@ -201,13 +207,15 @@ impl Lineages {
                 .insert(from, ForeignLineage { lineage: greeting.lineage, expires_at: cx.now + FOREIGN_TTL });
         }
         // Clusters with different initial voters compare their ages, which needs a link in each direction.
-        let has_other_initial_voters = greeting.initial_voters.is_some()
-            && greeting.initial_voters.as_ref() != cx.formation.standing().cluster();
-        if (!cx.is_member(from) || has_other_initial_voters) && !has_other_route(cx, from, &greeting.address)
-        {
+        let has_other_initial_voters =
+            greeting.initial_voters.is_some() && greeting.initial_voters.as_ref() != cx.initial_voters();
+        let needs_link = !cx.is_member(from) || has_other_initial_voters;
+        let is_own_id = from == cx.config.id;
+        if needs_link && !is_own_id && !has_other_route(cx, from, &greeting.address) {
             cx.add_temporary_peer(from, &greeting.address);
-        } else if has_other_initial_voters && cx.is_member(from) && from != cx.config.id {
-            // The ID counts as foreign until the member names its initial voters again.
+        } else if has_other_initial_voters && cx.is_member(from) && !is_own_id {
+            // A member has the same ID, which counts as foreign until that member names its initial voters again. This message of
+            // the bootstrap protocol asks for them.
             cx.send_to(from, PeerMessage::Formation(cx.formation.greeting()));
         }
     }
@@ -238,20 +246,26 @@ impl Lineages {
 impl Part for Lineages {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         if cx.lineage().is_some() {
-            (!self.unconfirmed_links.is_empty() && cx.can_send()).then_some(self.next_greeting_at)
+            let must_greet = !self.unconfirmed_links.is_empty() && cx.can_send();
+            must_greet.then_some(self.next_greeting_at)
         } else {
-            (cx.metadata().feature_level() >= LINEAGE && cx.is_leader()).then_some(self.next_proposal_at)
+            let must_propose_lineage = cx.metadata().feature_level() >= LINEAGE && cx.is_leader();
+            must_propose_lineage.then_some(self.next_proposal_at)
         }
     }
 
+    /// Proposes a lineage if the cluster has none, and otherwise greets the unconfirmed links again.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.deadline(cx).is_none_or(|due_at| cx.now < due_at) {
+        let is_due = self.deadline(cx).is_some_and(|due_at| due_at <= cx.now);
+        if !is_due {
             return;
         }
         if cx.lineage().is_none() {
             self.next_proposal_at = cx.now + cx.election_timeout_max();
             let entry = ControlEntry::BeginLineage(random_cluster_id(cx.seed)).seal(cx.cluster_time());
-            return cx.handle_raft(raft::Input::Note(entry));
+            // A `Note` appends an internal entry, for which no client waits.
+            cx.handle_raft(raft::Input::Note(entry));
+            return;
         }
         self.next_greeting_at = cx.now + cx.election_timeout_max();
         self.unconfirmed_links.retain(|address| cx.links.node_at(address).is_some());
@@ -270,8 +284,9 @@ fn former_member_problem(cx: &Context) -> Option<Problem> {
 
 /// Checks whether this node handles a message from another lineage.
 pub(in crate::node) fn accepts_from_other_lineage(cx: &Context, message: &PeerMessage) -> bool {
-    // A joining node would take the initial voters of the other cluster for those of its own.
-    if cx.raft.is_none() { matches!(message, PeerMessage::Greeting(_)) } else { message.may_cross_lineages() }
+    // A joining node would mistake the initial voters of the other cluster for those of its own.
+    let is_joining = cx.raft.is_none();
+    if is_joining { matches!(message, PeerMessage::Greeting(_)) } else { message.may_cross_lineages() }
 }
 
 /// Greets the node at a link that is up.
@@ -280,7 +295,7 @@ pub(super) fn send_greeting(cx: &mut Context, address: &PeerName) {
     send_greeting_over(cx, node, address, None);
 }
 
-/// Answers over each link to a node with that ID, because only one of them may lead to the sender.
+/// Responds over each link that leads to the ID `to`, because it is unknown which of them leads to the sender.
 fn respond_to_greeting(cx: &mut Context, to: NodeId, greeting: &Greeting) {
     for address in cx.links.addresses_in_any_cluster(to).cloned().collect::<Vec<PeerName>>() {
         send_greeting_over(cx, to, &address, Some(greeting));
@@ -290,41 +305,50 @@ fn respond_to_greeting(cx: &mut Context, to: NodeId, greeting: &Greeting) {
 /// Sends a greeting over the link to `address`. It is a response if `responds_to` is given, and otherwise a request.
 fn send_greeting_over(cx: &mut Context, to: NodeId, address: &PeerName, responds_to: Option<&Greeting>) {
     let Some(lineage) = cx.lineage() else { return };
+    let origin = match cx.cluster_state.generation_info() {
+        Some(generation_info) => generation_info.origin,
+        // A joining node does not know the origin. `Restore` is the safe choice: a restored node displaces no member by its ID.
+        None => Origin::Restore,
+    };
+    let dialed = match responds_to {
+        Some(request) => request.dialed.clone(),
+        None => address.clone(),
+    };
     let greeting = Greeting {
         lineage,
-        // A joining node does not know the origin. It names a restore, whose ID alone displaces no member.
-        origin: cx
-            .cluster_state
-            .generation_info()
-            .map_or(Origin::Restore, |generation_info| generation_info.origin),
-        initial_voters: cx.formation.standing().cluster().cloned(),
+        origin,
+        initial_voters: cx.initial_voters().cloned(),
         address: cx.config.address.clone(),
-        dialed: responds_to.map_or(address, |greeting| &greeting.dialed).clone(),
+        dialed,
         is_response: responds_to.is_some(),
         knows_recipient: cx.is_member(to),
     };
     if cx.can_send() {
-        cx.send_when_durable(Peer::Address(address.clone()), PeerMessage::Greeting(Box::new(greeting)), None);
+        let depends_on = None;
+        cx.send_when_durable(
+            Peer::Address(address.clone()),
+            PeerMessage::Greeting(Box::new(greeting)),
+            depends_on,
+        );
     }
 }
 
-/// Checks whether a greeting may come from the cluster of which this one is a second bootstrap.
+/// Checks whether a greeting may come from the original cluster, whose initial voters have bootstrapped this one by mistake.
 fn may_be_from_original_cluster(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
     let counts_this_node_as_member = greeting.knows_recipient && !cx.was_removed(from);
     let is_this_cluster_unrestored = cx
         .cluster_state
         .generation_info()
         .is_some_and(|generation_info| generation_info.origin != Origin::Restore);
-    let has_same_bootstrap = greeting.origin == Origin::Bootstrap
-        && greeting.initial_voters.as_ref() == cx.formation.standing().cluster();
+    let has_same_bootstrap =
+        greeting.origin == Origin::Bootstrap && greeting.initial_voters.as_ref() == cx.initial_voters();
     counts_this_node_as_member && is_this_cluster_unrestored && has_same_bootstrap
 }
 
-/// Returns whether `node` needs no link at `address`: it is this node, or it is connected or a temporary peer at another
-/// address, at which no other lineage has answered.
+/// Returns whether `node` is connected or a temporary peer at an address besides `address`, where no other lineage has responded.
 fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
     let mut routes = cx.links.addresses_in_cluster(node).chain(cx.links.temporary_address(node));
-    node == cx.config.id || routes.any(|route| route != address && !cx.links.leads_to_other_cluster(route))
+    routes.any(|route| route != address && !cx.links.leads_to_other_cluster(route))
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@
 //!
 //! Both sides report the conflict in their status and their logs, and ignore each other's entries, records and votes.
 //! The younger cluster accepts no request that changes it, until its nodes are restarted or the nodes of the other cluster
-//! join it. Silence of the other cluster does not end that. The leader passes its verdict on to its followers, which may lead
-//! partitions. The verdict is not stored, so a restarted node reaches it again
+//! join it, even if the other cluster falls silent. The decision that the other cluster is older is the *verdict*. The leader
+//! passes it on to its followers, which may lead partitions. The verdict is not stored, so a restarted node reaches it again
 //! when it hears the other leader.
 //!
 //! In the first case, the younger cluster is the one with the lower cluster time (see [`crate::session`]), and the
@@ -47,10 +47,12 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::{Event, Notice, Rejection};
 use crate::raft::{self, Body, Position, SoftState};
 
-/// Factor of the longest election timeout after which an unknown leader that still sends belongs to another cluster.
+/// Length of the observation of an unknown leader, as a multiple of the longest election timeout.
 const OBSERVATION_ELECTION_TIMEOUTS: u32 = 4;
-/// Time for which a notice about two clusters counts. Its sender repeats it within half of that.
+/// Time for which a notice or a report about two clusters stays valid.
 const NOTICE_TTL: Duration = Duration::from_secs(10);
+/// Maximum time after which the sender repeats such a notice or report: half of [`NOTICE_TTL`].
+const NOTICE_REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Difference up to which two cluster times count as equal, because a message takes a while.
 const AGE_TOLERANCE: Duration = Duration::from_secs(1);
 /// Maximum number of nodes of other clusters that are remembered. Further ones are ignored.
@@ -89,17 +91,16 @@ impl ReportedAge {
     }
 }
 
-/// The messages of an unknown leader.
+/// The period in which this node watches whether an unknown leader keeps sending.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Observation {
-    /// Time from which its next message leads to a verdict, or to a repetition of the verdict.
+    /// Time from which the next message of that leader leads to a verdict, or to a repetition of the verdict.
     ends_at: Instant,
-    /// Time of its last message.
     last_message_at: Instant,
 }
 
 impl Observation {
-    /// Returns whether its leader still sends. Two messages around a pause of this process prove nothing.
+    /// Returns whether the observed leader still sends. A longer gap, even from a pause of this process, ends the observation.
     fn is_active(&self, cx: &Context) -> bool {
         cx.now < self.last_message_at + cx.election_timeout_max()
     }
@@ -112,12 +113,19 @@ enum ForeignNode {
     OtherInitialVoters(VoterSet, Option<ReportedAge>),
     /// The cluster has the same initial voters, and is the older one.
     Older,
-    /// The cluster has the same initial voters, and is the younger one. This expires, because the node has the ID of a member.
+    /// The cluster has the same initial voters, and its leader says that it is the younger one. This expires, because it also
+    /// blocks the real member with the node's ID.
     Younger { until: Instant },
-    /// The node is no member yet. With this disk, it has begun to join a cluster with other initial voters.
+    /// The node is no member yet. On the disk with this token, it has begun to join a cluster with other initial voters.
     Joining(Token),
-    /// The node has named these initial voters before this one became a member, so they have yet to be compared.
+    /// The node named these initial voters while the local node was no member yet, so they have yet to be compared.
     Uncompared(VoterSet),
+}
+
+impl ForeignNode {
+    fn of_unknown_age(initial_voters: VoterSet) -> ForeignNode {
+        ForeignNode::OtherInitialVoters(initial_voters, None)
+    }
 }
 
 /// Returns whether a message is of a kind that only members of one cluster send each other.
@@ -161,6 +169,7 @@ pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
 }
 
 impl OtherClusters {
+    /// Returns whether a node currently counts as a member of another cluster.
     fn is_foreign(&self, node: NodeId, now: Instant) -> bool {
         match self.foreign_nodes.get(&node) {
             Some(ForeignNode::OtherInitialVoters(..) | ForeignNode::Older) => true,
@@ -173,7 +182,7 @@ impl OtherClusters {
         matches!(self.foreign_nodes.get(&node), Some(ForeignNode::Older))
     }
 
-    /// Returns whether a node is known to be of another cluster, by more than its own notice.
+    /// Like [`is_foreign`](Self::is_foreign), but excludes a younger cluster, for which the only evidence is its own notice.
     fn is_proved_foreign(&self, node: NodeId) -> bool {
         matches!(
             self.foreign_nodes.get(&node),
@@ -188,31 +197,26 @@ impl OtherClusters {
         from: NodeId,
         peer_formation: &FormationState,
     ) {
-        let Some(our_voters) = cx.formation.standing().cluster() else {
-            match peer_formation.cluster() {
-                Some(their_voters) => {
-                    self.record_foreign_node(cx, from, ForeignNode::Uncompared(their_voters.clone()))
-                }
-                None => {
-                    self.foreign_nodes.remove(&from);
-                }
+        let peer_voters = peer_formation.cluster();
+        let Some(our_voters) = cx.initial_voters() else {
+            if let Some(their_voters) = peer_voters {
+                self.record_foreign_node(cx, from, ForeignNode::Uncompared(their_voters.clone()));
+            } else {
+                self.foreign_nodes.remove(&from);
             }
             return;
         };
-        if let FormationState::Joining { cluster, token, .. } = peer_formation
-            && cluster != our_voters
+        if let FormationState::Joining { cluster: their_voters, token, .. } = peer_formation
+            && their_voters != our_voters
             && !self.is_of_older_cluster(from)
         {
-            return self.record_foreign_node(cx, from, ForeignNode::Joining(*token));
+            self.record_foreign_node(cx, from, ForeignNode::Joining(*token));
+            return;
         }
-        match peer_formation.cluster() {
+        match peer_voters {
             Some(their_voters) if their_voters != our_voters => {
                 if !self.is_proved_foreign(from) {
-                    self.record_foreign_node(
-                        cx,
-                        from,
-                        ForeignNode::OtherInitialVoters(their_voters.clone(), None),
-                    );
+                    self.record_foreign_node(cx, from, ForeignNode::of_unknown_age(their_voters.clone()));
                 }
                 send_cluster_age(cx, from);
                 self.report_tie(cx, from);
@@ -220,6 +224,7 @@ impl OtherClusters {
             }
             // The rest of the older cluster may still run although this node of it was reset.
             _ if self.is_of_older_cluster(from) => {}
+            // A younger cluster has the same initial voters, so a match does not show that the node belongs to this one.
             Some(_) if matches!(self.foreign_nodes.get(&from), Some(ForeignNode::Younger { .. })) => {}
             Some(_) | None => {
                 self.foreign_nodes.remove(&from);
@@ -228,14 +233,15 @@ impl OtherClusters {
     }
 
     /// Checks that `node` has not begun to join a cluster with other initial voters on the disk with this token. As a member,
-    /// it would take this cluster for another one.
+    /// it would treat this cluster as foreign.
     pub(in crate::node) fn check_not_joining_other_cluster(
         &self,
         cx: &Context,
         node: NodeId,
         token: Token,
     ) -> Result<(), Refusal> {
-        if matches!(self.foreign_nodes.get(&node), Some(ForeignNode::Joining(joining_token)) if *joining_token == token)
+        if let Some(ForeignNode::Joining(joining_token)) = self.foreign_nodes.get(&node)
+            && *joining_token == token
         {
             let reason = "this node has begun to join another cluster of the same name: correct its peers, and join with a new directory and ID";
             return Err(Refusal::NotTakenIn { peer: cx.config.id, reason: reason.to_owned() });
@@ -250,9 +256,11 @@ impl OtherClusters {
         from: NodeId,
         message: &PeerMessage,
     ) -> bool {
-        if let FormationState::Joining { cluster, .. } = cx.formation.standing()
-            && matches!(self.foreign_nodes.get(&from), Some(ForeignNode::Uncompared(their_voters)) if their_voters != cluster)
+        if let FormationState::Joining { cluster: our_voters, .. } = cx.formation.standing()
+            && let Some(ForeignNode::Uncompared(their_voters)) = self.foreign_nodes.get(&from)
+            && their_voters != our_voters
         {
+            // With `Noted`, a leader accepts a request to join.
             let is_admission = matches!(message, PeerMessage::Notice { notice: Notice::Noted { .. }, .. });
             return is_admission || is_between_members(message);
         }
@@ -260,7 +268,7 @@ impl OtherClusters {
             return false;
         }
         if self.is_of_older_cluster(from) {
-            // The observation continues, and so repeats the verdict.
+            // The message is dropped in any case. Screening it continues the observation, which repeats the verdict.
             self.screen_unknown_member(cx, from, message);
             return true;
         }
@@ -270,19 +278,21 @@ impl OtherClusters {
     /// Returns whether the sender acts as a member of this cluster but has never been one. If it acts as the leader, this
     /// begins or continues its observation.
     ///
-    /// Only a leader and the only member of a cluster can know that: any other node may be behind.
+    /// Only a leader that has committed in its term, or the sole member of a cluster, can tell. Any other node may lack the entry
+    /// that added the sender.
     fn screen_unknown_member(&mut self, cx: &mut Context, from: NodeId, message: &PeerMessage) -> bool {
         let Some(raft) = &cx.raft else { return false };
-        let PeerMessage::Raft(message) = message else { return false };
+        let PeerMessage::Raft(raft_message) = message else { return false };
         let own_id = cx.config.id;
         let membership = raft.membership();
-        if membership.has_known(from) {
+        let was_ever_member = membership.has_known(from);
+        if was_ever_member {
             return false;
         }
         let knows_all_members = raft.has_committed_in_its_term() || membership.members().eq([own_id]);
-        let is_message_of_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. });
-        let acts_as_own_leader = is_message_of_leader && message.to == own_id;
-        if knows_all_members && acts_as_own_leader && raft::is_well_formed(message) {
+        let is_message_of_leader = matches!(raft_message.body, Body::Append { .. } | Body::Heartbeat { .. });
+        let acts_as_our_leader = is_message_of_leader && raft_message.to == own_id;
+        if knows_all_members && acts_as_our_leader && raft::is_well_formed(raft_message) {
             self.observe_unknown_leader(cx, from);
         }
         knows_all_members
@@ -300,16 +310,16 @@ impl OtherClusters {
         let observation = self.unknown_leaders.entry(from).or_insert(new_observation);
         observation.last_message_at = cx.now;
         if !cx.raft.as_ref().is_some_and(raft::Raft::has_committed_in_its_term) {
-            // The rest of the log may add the sender as a member.
+            // The rest of the log may add the sender as a member, so the observation starts over.
             *observation = new_observation;
         } else if observation.ends_at <= cx.now {
-            observation.ends_at = cx.now + NOTICE_TTL / 2;
+            observation.ends_at = cx.now + NOTICE_REPEAT_INTERVAL;
             self.record_foreign_node(cx, from, ForeignNode::Older);
             announce_verdict(cx, from);
         }
     }
 
-    /// Handles that `from`, whose cluster has another ID and the same initial voters, counts this node as a member.
+    /// Handles that `from`, whose cluster has another cluster ID and the same initial voters, counts this node as a member.
     ///
     /// That cluster is the older one if this one has never known the sender.
     pub(in crate::node) fn handle_claim(&mut self, cx: &mut Context, from: NodeId) {
@@ -328,8 +338,8 @@ impl OtherClusters {
     /// Handles the verdict of this node's leader that another cluster is older. A follower needs it because it acknowledges
     /// records itself, and may become the leader.
     ///
-    /// A verdict about a cluster with the same initial voters `is_final`. One that rests on cluster ages expires unless it
-    /// is repeated.
+    /// `is_final` is true if both clusters have the same initial voters. Otherwise the verdict rests on their ages, and expires
+    /// unless it is repeated.
     pub(in crate::node) fn handle_verdict(
         &mut self,
         cx: &mut Context,
@@ -350,24 +360,23 @@ impl OtherClusters {
 
     /// Returns a node of a cluster with other initial voters that is older. Only a leader can compare the ages.
     fn older_cluster_by_age(&self, cx: &Context) -> Option<NodeId> {
-        let has_other_initial_voters =
-            |foreign_node: &ForeignNode| matches!(foreign_node, ForeignNode::OtherInitialVoters(..));
-        let mut foreign_nodes =
-            self.foreign_nodes.iter().filter(|(_, foreign_node)| has_other_initial_voters(foreign_node));
-        foreign_nodes
-            .find(|(_, foreign_node)| is_other_cluster_older(cx, foreign_node) == Some(true))
-            .map(|(node, _)| *node)
+        let (node, _) = self.foreign_nodes.iter().find(|(_, foreign_node)| {
+            matches!(foreign_node, ForeignNode::OtherInitialVoters(..))
+                && is_known_to_be_older(cx, foreign_node)
+        })?;
+        Some(*node)
     }
 
-    /// Handles the notice of a leader that this member belongs to another cluster.
+    /// Handles the notice of another leader that it does not know this member, and so leads a younger cluster.
     ///
-    /// That leader knows better than this node: it has committed an entry in its term.
+    /// The notice is trusted, because that leader has committed an entry in its term.
     pub(in crate::node) fn on_refused_by_leader(&mut self, cx: &mut Context, from: NodeId) {
-        if cx.formation.standing().cluster().is_some() && !self.is_proved_foreign(from) {
+        if cx.initial_voters().is_some() && !self.is_proved_foreign(from) {
             self.record_foreign_node(cx, from, ForeignNode::Younger { until: cx.now + NOTICE_TTL });
         }
     }
 
+    /// Remembers a node of another cluster, and emits an event if that changes the message for operators.
     fn record_foreign_node(&mut self, cx: &mut Context, node: NodeId, foreign_node: ForeignNode) {
         if self.foreign_nodes.len() >= FOREIGN_NODES_MAX && !self.foreign_nodes.contains_key(&node) {
             return;
@@ -414,7 +423,7 @@ impl OtherClusters {
         }
     }
 
-    /// Tells another leader if this cluster wins by its initial voters.
+    /// Tells another leader that the ages count as equal, if this cluster wins that tie.
     ///
     /// Each leader underestimates the other's age by the delay of a message. Without this report, the other leader may see no
     /// tie, and both clusters would accept writes.
@@ -426,48 +435,40 @@ impl OtherClusters {
 
     /// Returns whether both clusters count as equally old, and the initial voters decide in favor of this one.
     fn wins_tie(&self, cx: &Context, other_leader: NodeId) -> bool {
-        let Some(foreign_node @ ForeignNode::OtherInitialVoters(_, Some(age))) =
-            self.foreign_nodes.get(&other_leader)
-        else {
-            return false;
-        };
-        is_tie(age.extrapolate_to(cx.now), cx.cluster_time())
-            && is_other_cluster_older(cx, foreign_node) == Some(false)
+        let Some(foreign_node) = self.foreign_nodes.get(&other_leader) else { return false };
+        let ForeignNode::OtherInitialVoters(_, Some(reported_age)) = foreign_node else { return false };
+        let is_known_to_be_younger = is_other_cluster_older(cx, foreign_node) == Some(false);
+        is_known_to_be_younger && is_tie(reported_age.extrapolate_to(cx.now), cx.cluster_time())
     }
 
     /// Returns the message for operators about another cluster, if there is one.
     pub(in crate::node) fn split_brain_refusal(&self, cx: &Context) -> Option<Refusal> {
-        let our_voters = cx.formation.standing().cluster()?;
+        let our_voters = cx.initial_voters()?;
         let foreign_nodes = self.foreign_nodes.iter().filter(|(node, _)| self.is_foreign(**node, cx.now));
-        let refusals = foreign_nodes.map(|(peer, foreign_node)| {
-            let their_voters = match foreign_node {
-                ForeignNode::OtherInitialVoters(their_voters, _) | ForeignNode::Uncompared(their_voters) => {
-                    their_voters.clone()
-                }
-                ForeignNode::Older | ForeignNode::Younger { .. } | ForeignNode::Joining(_) => {
-                    our_voters.clone()
-                }
-            };
-            let is_older = is_other_cluster_older(cx, foreign_node);
-            (is_older, Refusal::TwoClusters { peer: *peer, theirs: their_voters, is_older })
-        });
         // An older cluster (`Some(true)`) is reported before a younger one, and that before one of unknown age (`None`).
-        refusals.max_by_key(|(is_older, _)| *is_older).map(|(_, refusal)| refusal)
+        let (peer, foreign_node) =
+            foreign_nodes.max_by_key(|(_, foreign_node)| is_other_cluster_older(cx, foreign_node))?;
+        let their_voters = match foreign_node {
+            ForeignNode::OtherInitialVoters(their_voters, _) | ForeignNode::Uncompared(their_voters) => {
+                their_voters
+            }
+            ForeignNode::Older | ForeignNode::Younger { .. } | ForeignNode::Joining(_) => our_voters,
+        };
+        let is_older = is_other_cluster_older(cx, foreign_node);
+        Some(Refusal::TwoClusters { peer: *peer, theirs: their_voters.clone(), is_older })
     }
 
     /// Checks that this cluster accepts writes: it does not while it knows of an older one, or observes an unknown leader.
     pub(in crate::node) fn check_accepts_writes(&self, cx: &Context) -> Result<(), Rejection> {
-        let older_node_entry = self
-            .foreign_nodes
-            .iter()
-            .find(|(_, foreign_node)| is_other_cluster_older(cx, foreign_node) == Some(true));
-        if let Some((node, _)) = older_node_entry {
-            return Err(Rejection::YoungerCluster { member: *node });
+        for (node, foreign_node) in self.foreign_nodes.iter() {
+            if is_known_to_be_older(cx, foreign_node) {
+                return Err(Rejection::YoungerCluster { member: *node });
+            }
         }
-        if let Some(OlderClusterReport { node: member, expires_at }) = self.older_cluster_report
-            && cx.now < expires_at
+        if let Some(report) = self.older_cluster_report
+            && cx.now < report.expires_at
         {
-            return Err(Rejection::YoungerCluster { member });
+            return Err(Rejection::YoungerCluster { member: report.node });
         }
         let is_observing =
             cx.is_leader() && self.unknown_leaders.values().any(|observation| observation.is_active(cx));
@@ -485,19 +486,21 @@ impl Part for OtherClusters {
         if self.next_report_at <= cx.now
             && let Some(node) = self.older_cluster_by_age(cx)
         {
-            self.next_report_at = cx.now + cx.election_timeout_max().min(NOTICE_TTL / 2);
+            self.next_report_at = cx.now + cx.election_timeout_max().min(NOTICE_REPEAT_INTERVAL);
             send_to_other_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
         }
     }
 
-    /// Compares the initial voters that nodes have named so far, because they do not greet this node again.
+    /// Resolves the [`ForeignNode::Uncompared`] entries, because those nodes do not name their initial voters again.
     fn handle_raft_started(&mut self, cx: &mut Context) {
-        let our_voters = cx.formation.standing().cluster();
-        let is_of_this_cluster = |foreign_node: &ForeignNode| matches!(foreign_node, ForeignNode::Uncompared(their_voters) if Some(their_voters) == our_voters);
-        self.foreign_nodes.retain(|_, foreign_node| !is_of_this_cluster(foreign_node));
+        let our_voters = cx.initial_voters();
+        self.foreign_nodes.retain(|_, foreign_node| {
+            let ForeignNode::Uncompared(their_voters) = foreign_node else { return true };
+            Some(&*their_voters) != our_voters
+        });
         for foreign_node in self.foreign_nodes.values_mut() {
             if let ForeignNode::Uncompared(their_voters) = foreign_node {
-                *foreign_node = ForeignNode::OtherInitialVoters(their_voters.clone(), None);
+                *foreign_node = ForeignNode::of_unknown_age(their_voters.clone());
             }
         }
     }
@@ -507,7 +510,9 @@ impl Part for OtherClusters {
         let Some(membership) = cx.membership() else { return };
         self.unknown_leaders.retain(|node, _| !membership.has_known(*node));
         self.foreign_nodes.retain(|node, foreign_node| {
-            !(membership.has_known(*node) && matches!(foreign_node, ForeignNode::Older))
+            let is_verdict_refuted =
+                matches!(foreign_node, ForeignNode::Older) && membership.has_known(*node);
+            !is_verdict_refuted
         });
     }
 
@@ -533,6 +538,7 @@ fn announce_verdict(cx: &mut Context, older_cluster_node: NodeId) {
     cx.links.extend_temporary_peer(older_cluster_node, cx.now);
     let reason = "this node leads another cluster of the same name".to_owned();
     let notice = Notice::Refused(Refusal::NotTakenIn { peer: own_id, reason });
+    // The notice responds to no request to join, so it has no disk token.
     cx.send_to(older_cluster_node, PeerMessage::Notice { to: older_cluster_node, token: None, notice });
     send_to_other_members(cx, &PeerMessage::OlderCluster { node: older_cluster_node, is_final: true });
 }
@@ -571,25 +577,35 @@ fn send_cluster_age(cx: &mut Context, to: NodeId) {
     }
 }
 
+fn is_known_to_be_older(cx: &Context, foreign_node: &ForeignNode) -> bool {
+    is_other_cluster_older(cx, foreign_node) == Some(true)
+}
+
 /// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
 fn is_other_cluster_older(cx: &Context, foreign_node: &ForeignNode) -> Option<bool> {
     match foreign_node {
         ForeignNode::Joining(_) | ForeignNode::Uncompared(_) => None,
         ForeignNode::Older => Some(true),
-        ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
-        ForeignNode::OtherInitialVoters(their_voters, age) => {
+        ForeignNode::Younger { until } if cx.now < *until => Some(false),
+        ForeignNode::Younger { .. } => None,
+        ForeignNode::OtherInitialVoters(their_voters, reported_age) => {
+            // A follower does not know the age of its own cluster.
             if !cx.is_leader() {
                 return None;
             }
-            let Some(reported_age) = age else { return None };
+            let Some(reported_age) = reported_age else { return None };
             let their_age = reported_age.extrapolate_to(cx.now);
             let our_age = cx.cluster_time();
-            let our_voters = cx.formation.standing().cluster()?;
-            Some(if is_tie(their_age, our_age) { their_voters < our_voters } else { their_age > our_age })
+            let our_voters = cx.initial_voters()?;
+            // In a tie, the cluster whose initial voters sort first counts as older.
+            let is_older =
+                if is_tie(their_age, our_age) { their_voters < our_voters } else { their_age > our_age };
+            Some(is_older)
         }
     }
 }
 
+/// Returns whether two ages differ by at most [`AGE_TOLERANCE`].
 fn is_tie(their_age: ClusterTime, our_age: ClusterTime) -> bool {
     their_age <= our_age.after(AGE_TOLERANCE) && our_age <= their_age.after(AGE_TOLERANCE)
 }

@@ -7,18 +7,19 @@
 //!
 //! # The rule
 //!
-//! A real successor takes the *place* of a member: it answers at the member's listed address, or it is that member after a
-//! `recover`. The member cannot run at the same time. If it does, the generation is a copy, and can never take that place.
-//! [`verdict`] has the whole rule.
+//! A real successor *displaces* a member: it answers at the member's address in the directory, or it is that member after a
+//! `recover`. The member cannot run at the same time. If it does, it *coexists* with the generation. The generation is then a
+//! copy, and can never displace that member. [`verdict`] has the whole rule.
 //!
 //! # The evidence
 //!
-//! While a node sees a later generation, it greets the members, and notes those that answer. From feature level 7, the leader
-//! records them in the log, so that no restart forgets them.
+//! While a node sees a later generation, it greets the members, and records those that respond as coexisting. From feature
+//! level 7, the leader writes them to the log, so that no restart forgets them.
 //!
-//! A place may only seem taken, because this node has just started, is cut off from the member, or has an outdated directory.
-//! So it first catches up, and then asks the other members for 3.5 s, any of which can object. None of them accepts a change
-//! meanwhile. Then it halts, and tells them. They follow it unless they have an objection, or find one in the same time.
+//! A member may only seem displaced, because this node has just started, is cut off from the member, or has an outdated directory.
+//! So the node first catches up, and then asks the other members for 3.5 s. Any of them can *object* by listing that member as
+//! coexisting, and none of them accepts a change meanwhile. Then the node halts, and tells them. They halt too, unless they have an
+//! objection, or find one within the same period.
 //!
 //! A node that has halted does not start again, unless its disk fails to record that.
 
@@ -43,21 +44,23 @@ use crate::node::protocol::message::{Greeting, PeerMessage, Sighting};
 use crate::raft::{self, Entry};
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
-/// Consecutive reviews in which a place must be taken. They outlast the time in which members connect to a node that starts.
-/// A process that was paused has observed nothing meanwhile, so it counts reviews and not seconds.
+/// Consecutive reviews in which a member must seem displaced. They outlast the time in which members connect to a node that starts.
+/// The limit is in reviews and not in seconds, because a process that was paused has observed nothing meanwhile.
 const HALT_AFTER_REVIEWS: u32 = 8;
-/// Time for which the report of a taken place counts. Its sender repeats it with each review.
+/// Time for which the report of a displaced member stays valid. Its sender repeats it with each review.
 const REPORT_TTL: Duration = REVIEW_INTERVAL.saturating_mul(3);
+/// Maximum number of later generations that are tracked. Further ones are ignored.
+const LATER_GENERATIONS_MAX: usize = 64;
 
 /// What this node knows about later generations of its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Sightings {
     /// The generations that this node or another member has seen lately.
     later_generations: SortedMap<Generation, LaterGeneration>,
-    /// The members that have run beside each generation, whether the log has them or not.
+    /// The members that have coexisted with each generation, whether or not the log records that yet.
     coexistence: Coexistence,
     next_review_at: Instant,
-    /// Whether a later generation seemed to have taken the place of a member at the last check.
+    /// Whether a later generation seemed to displace a member at the last check.
     expects_halt: bool,
 }
 
@@ -71,7 +74,7 @@ struct LaterGeneration {
     reported_displacement: Option<ReportedDisplacement>,
     /// A member that has halted because it found itself superseded by this generation.
     halted_member: Option<NodeId>,
-    /// Consecutive reviews in which it has seemed to have the place of a member.
+    /// Consecutive reviews in which this generation has seemed to displace a member.
     suspicious_reviews: u32,
 }
 
@@ -85,7 +88,7 @@ struct GreetingNode {
     addresses: BTreeSet<PeerName>,
 }
 
-/// The report of another member that the generation has taken the place of `member`.
+/// The report of a peer that the generation has displaced `member`.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct ReportedDisplacement {
     member: NodeId,
@@ -97,7 +100,7 @@ struct ReportedDisplacement {
 struct Suspicion {
     /// The node of the later generation that has greeted this one, or the member that has halted for it.
     witness: NodeId,
-    /// The member whose place is taken. A release before 0.1.5 names none.
+    /// The displaced member. `None` if the witness has halted without naming one, as releases before 0.1.5 do.
     displaced: Option<NodeId>,
 }
 
@@ -116,7 +119,7 @@ impl Sightings {
         self.expects_halt
     }
 
-    pub(in crate::node) fn is_due(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn is_review_due(&self, cx: &Context) -> bool {
         self.deadline(cx).is_some_and(|due_at| due_at <= cx.now)
     }
 
@@ -130,30 +133,32 @@ impl Sightings {
     ) {
         let expires_at = cx.now + FOREIGN_TTL;
         let Some(later_generation) = self.track_generation(cx, greeting.lineage.generation()) else { return };
-        if later_generation.greeting_nodes.len() < FOREIGN_NODES_MAX
-            || later_generation.greeting_nodes.contains_key(&from)
-        {
-            let new_greeting_node =
-                || GreetingNode { expires_at, origin: greeting.origin, addresses: BTreeSet::new() };
-            let greeting_node = later_generation.greeting_nodes.entry(from).or_insert_with(new_greeting_node);
+        let greeting_nodes = &mut later_generation.greeting_nodes;
+        if greeting_nodes.len() < FOREIGN_NODES_MAX || greeting_nodes.contains_key(&from) {
+            let greeting_node = greeting_nodes.entry(from).or_insert_with(|| GreetingNode {
+                expires_at,
+                origin: greeting.origin,
+                addresses: BTreeSet::new(),
+            });
             greeting_node.expires_at = expires_at;
-            greeting_node.addresses.extend(answering_address);
+            if let Some(address) = answering_address {
+                greeting_node.addresses.insert(address);
+            }
         }
         self.update_expects_halt(cx);
     }
 
     /// Records that a node has answered with the lineage of this one.
     pub(in crate::node) fn record_coexisting_member(&mut self, cx: &Context, node: NodeId) {
-        if cx.is_member(node) {
-            for (generation, _) in self
-                .later_generations
-                .iter()
-                .filter(|(_, later_generation)| cx.now < later_generation.expires_at)
-            {
+        if !cx.is_member(node) {
+            return;
+        }
+        for (generation, later_generation) in self.later_generations.iter() {
+            if cx.now < later_generation.expires_at {
                 self.coexistence.record(*generation, [node]);
             }
-            self.update_expects_halt(cx);
         }
+        self.update_expects_halt(cx);
     }
 
     /// Handles what another member knows, and responds if this node knows more.
@@ -165,28 +170,22 @@ impl Sightings {
                 Some(ReportedDisplacement { member, expires_at: cx.now + REPORT_TTL });
         }
         // The sender may have missed the removal of the displaced member. Listing that member as coexisting refutes the report.
-        let removed_member = displaced.filter(|member| was_removed_by_operator(cx, *member));
-        let was_ever_member = |node: &NodeId| cx.was_ever_member(*node);
-        self.coexistence.record(
-            generation,
-            reported_coexisting.iter().copied().chain(removed_member).filter(was_ever_member),
-        );
+        let removed_member = match displaced {
+            Some(member) if was_removed_by_operator(cx, member) => Some(member),
+            Some(_) | None => None,
+        };
+        let candidates = reported_coexisting.iter().copied().chain(removed_member);
+        self.coexistence.record(generation, candidates.filter(|node| cx.was_ever_member(*node)));
         let own_coexisting = self.coexisting_members(cx, generation);
-        if !own_coexisting.is_subset(&reported_coexisting) && cx.can_send() {
-            send_sighting(
-                cx,
-                from,
-                Sighting {
-                    generation,
-                    coexisting: own_coexisting.union(&reported_coexisting).copied().collect(),
-                    displaced: None,
-                },
-            );
+        let knows_more = !own_coexisting.is_subset(&reported_coexisting);
+        if knows_more && cx.can_send() {
+            let coexisting = own_coexisting.union(&reported_coexisting).copied().collect();
+            send_sighting(cx, from, Sighting { generation, coexisting, displaced: None });
         }
         self.update_expects_halt(cx);
     }
 
-    /// Records that another member has halted for a lineage.
+    /// Records that another member has halted because a later generation has superseded it.
     pub(in crate::node) fn on_peer_halted(
         &mut self,
         cx: &mut Context,
@@ -218,33 +217,37 @@ impl Sightings {
             let own_suspicion = if is_caught_up { self.own_suspicion(cx, generation) } else { None };
             let suspicion = own_suspicion.or_else(|| self.suspicion_from_halted_peer(cx, generation));
             let seems_to_displace_member = self.seems_to_displace_member(cx, generation);
-            let is_suspected = suspicion.is_some() || self.is_displacement_reported(cx, generation);
+            // A displacement that this node sees before it has caught up neither counts nor resets the count.
+            let counts_towards_halt = suspicion.is_some() || self.is_displacement_reported(cx, generation);
             self.share_evidence(cx, generation, suspicion.and_then(|suspicion| suspicion.displaced));
             self.greet_members_not_known_to_coexist(cx, generation);
-            let later_generation = self.later_generations.get_mut(&generation)?;
+            let later_generation =
+                self.later_generations.get_mut(&generation).expect("the loop removes no generation");
             if !seems_to_displace_member {
                 later_generation.suspicious_reviews = 0;
-            } else if is_suspected {
+            } else if counts_towards_halt {
                 later_generation.suspicious_reviews = later_generation.suspicious_reviews.saturating_add(1);
             }
             if later_generation.suspicious_reviews >= HALT_AFTER_REVIEWS
                 && let Some(Suspicion { witness, .. }) = suspicion
             {
-                return Some(Superseded { by: Lineage::new(cx.lineage()?.cluster(), generation), witness });
+                let cluster_id = cx.lineage()?.cluster();
+                return Some(Superseded { by: Lineage::new(cluster_id, generation), witness });
             }
         }
         None
     }
 
-    /// Records that a generation runs. If it is new, greets the members to learn which of them run beside it.
+    /// Records that a generation runs. If it is new, greets the members to learn which of them coexist with it.
     ///
     /// Returns `None` if the generation is not later than that of this node, or if too many are tracked.
     fn track_generation(&mut self, cx: &mut Context, generation: Generation) -> Option<&mut LaterGeneration> {
-        if generation <= cx.cluster_state.lineage()?.generation() {
+        let own_generation = cx.cluster_state.lineage()?.generation();
+        if generation <= own_generation {
             return None;
         }
         if !self.later_generations.contains_key(&generation) {
-            if self.later_generations.len() >= FOREIGN_NODES_MAX {
+            if self.later_generations.len() >= LATER_GENERATIONS_MAX {
                 return None;
             }
             if self.later_generations.is_empty() {
@@ -268,14 +271,14 @@ impl Sightings {
         self.expects_halt = expects_halt;
     }
 
-    /// Checks whether a generation seems to have taken the place of a member, according to this node or another one.
+    /// Checks whether a generation seems to displace a member, according to this node or another one.
     fn seems_to_displace_member(&self, cx: &Context, generation: Generation) -> bool {
         self.own_suspicion(cx, generation).is_some()
             || self.suspicion_from_halted_peer(cx, generation).is_some()
             || self.is_displacement_reported(cx, generation)
     }
 
-    /// Returns a place that this node itself finds taken.
+    /// Returns the first displacement that the greetings to this node show.
     fn own_suspicion(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
         self.verdicts(cx, generation).into_iter().find_map(|(witness, verdict)| match verdict {
             Verdict::Displaces(member) => Some(Suspicion { witness, displaced: Some(member) }),
@@ -283,33 +286,28 @@ impl Sightings {
         })
     }
 
-    /// Checks whether another member finds a place taken, and this node has no objection.
+    /// Checks whether a peer reports a displaced member, and this node has no objection.
     fn is_displacement_reported(&self, cx: &Context, generation: Generation) -> bool {
-        let reported_displacement = self
-            .later_generations
-            .get(&generation)
-            .and_then(|later_generation| later_generation.reported_displacement);
-        reported_displacement.is_some_and(|ReportedDisplacement { member, expires_at }| {
-            cx.now < expires_at && !self.coexisting_members(cx, generation).contains(&member)
-        })
+        let Some(later_generation) = self.later_generations.get(&generation) else { return false };
+        let Some(report) = later_generation.reported_displacement else { return false };
+        cx.now < report.expires_at && !self.coexisting_members(cx, generation).contains(&report.member)
     }
 
-    /// Returns the halt of another member, unless this node has an objection.
+    /// Returns the suspicion that follows from the halt of another member, unless this node has an objection.
     fn suspicion_from_halted_peer(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
         let later_generation = self.later_generations.get(&generation)?;
-        let suspicion = Suspicion {
-            witness: later_generation.halted_member?,
-            displaced: later_generation.reported_displacement.map(|report| report.member),
-        };
-        let is_refuted = match suspicion.displaced {
+        let witness = later_generation.halted_member?;
+        let displaced = later_generation.reported_displacement.map(|report| report.member);
+        let has_objection = match displaced {
             Some(member) => self.coexisting_members(cx, generation).contains(&member),
             None => {
                 self.verdicts(cx, generation).iter().any(|(_, verdict)| *verdict == Verdict::CoexistingCopy)
             }
         };
-        (!is_refuted).then_some(suspicion)
+        if has_objection { None } else { Some(Suspicion { witness, displaced }) }
     }
 
+    /// Classifies each node of a generation that has greeted this one.
     fn verdicts(&self, cx: &Context, generation: Generation) -> Vec<(NodeId, Verdict)> {
         let coexisting = self.coexisting_members(cx, generation);
         let Some(later_generation) = self.later_generations.get(&generation) else { return Vec::new() };
@@ -320,6 +318,7 @@ impl Sightings {
             .collect()
     }
 
+    /// Returns the members that have coexisted with a generation, according to this node or the replicated state.
     fn coexisting_members(&self, cx: &Context, generation: Generation) -> BTreeSet<NodeId> {
         self.coexistence
             .members_beside(generation)
@@ -327,33 +326,32 @@ impl Sightings {
             .collect()
     }
 
-    /// Greets the members that are not known to have run beside a generation.
     fn greet_members_not_known_to_coexist(&self, cx: &mut Context, generation: Generation) {
         let coexisting = self.coexisting_members(cx, generation);
         let members_to_greet = cx.other_members().filter(|member| !coexisting.contains(member));
-        for address in members_to_greet
-            .flat_map(|member| cx.links.addresses_in_cluster(member))
-            .cloned()
-            .collect::<Vec<PeerName>>()
-        {
+        let addresses: Vec<PeerName> =
+            members_to_greet.flat_map(|member| cx.links.addresses_in_cluster(member)).cloned().collect();
+        for address in addresses {
             send_greeting(cx, &address);
         }
     }
 
-    /// Asks all members for an objection if a place is taken, and otherwise sees to it that the log has what this node knows.
+    /// Asks all members for an objection if a member seems `displaced`. Otherwise gets the coexisting members into the log.
     fn share_evidence(&self, cx: &mut Context, generation: Generation, displaced: Option<NodeId>) {
         let coexisting = self.coexisting_members(cx, generation);
-        let is_missing_from_log = cx.metadata().feature_level() >= COPIES_RECORDED
-            && cx.cluster_state.coexistence().members_beside(generation).count() < coexisting.len();
+        let logged_count = cx.cluster_state.coexistence().members_beside(generation).count();
+        let is_missing_from_log =
+            cx.metadata().feature_level() >= COPIES_RECORDED && logged_count < coexisting.len();
         if displaced.is_some() {
             for member in connected_members(cx) {
                 send_sighting(cx, member, Sighting { generation, coexisting: coexisting.clone(), displaced });
             }
         } else if is_missing_from_log && cx.is_leader() {
             let entry = ControlEntry::Coexisted(generation, coexisting).seal(cx.cluster_time());
+            // A `Note` appends an internal entry, for which no client waits.
             cx.handle_raft(raft::Input::Note(entry));
         } else if is_missing_from_log && let Some(leader) = cx.leader() {
-            send_sighting(cx, leader, Sighting { generation, coexisting, displaced });
+            send_sighting(cx, leader, Sighting { generation, coexisting, displaced: None });
         }
     }
 }
@@ -384,7 +382,7 @@ impl Part for Sightings {
         (!self.later_generations.is_empty()).then_some(self.next_review_at)
     }
 
-    /// Does nothing: a review needs the readiness and can halt the node, so the node calls it after all parts have run.
+    /// Does nothing: [`Sightings::review`] depends on other parts and can halt the node, so it runs after all of them.
     fn handle_timeout(&mut self, _: &mut Context) {}
 }
 
@@ -407,10 +405,15 @@ fn connected_members(cx: &Context) -> Vec<NodeId> {
         .collect()
 }
 
-/// Returns the address at which a member has run. One that was only added has none, and an initial member registers before it is listed.
+/// Returns the address at which a member is known to have run.
 fn known_address_of(cx: &Context, member: NodeId) -> Option<&PeerName> {
     match cx.listing_of(member) {
-        Some(listing) => listing.claimed_by().is_some().then_some(&listing.address),
+        Some(listing) => {
+            // An operator can add a member to the directory before it has ever started.
+            let has_announced_itself = listing.claimed_by().is_some();
+            has_announced_itself.then_some(&listing.address)
+        }
+        // An initial member registers in the metadata before the directory lists it.
         None => cx.metadata().node(member).map(|record| &record.address),
     }
 }
@@ -421,7 +424,7 @@ fn was_removed_by_operator(cx: &Context, node: NodeId) -> bool {
     (cx.was_removed(node) || is_removal_pending) && !was_removed_by_recovery(cx, node)
 }
 
-/// Checks whether this cluster's own recovery or restore has left a node behind.
+/// Checks whether this cluster's own recovery or restore has removed a node.
 fn was_removed_by_recovery(cx: &Context, node: NodeId) -> bool {
     cx.cluster_state.forced_recovery().is_some_and(|recovery| recovery.former_members.contains_key(&node))
 }

@@ -1,43 +1,44 @@
-//! Decides whether a node of a later generation has taken the place of a member.
+//! Decides whether a node of a later generation, the *sighted node*, has displaced a member of this cluster.
 
 use std::collections::BTreeSet;
 
 use crate::base::id::NodeId;
 use crate::cluster_state::lineage::Origin;
 
-/// What a node knows about a node of a later generation of its cluster.
+/// What this node knows about a sighted node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Evidence {
-    /// How that generation began.
+    /// How the generation of the sighted node began.
     pub(super) origin: Origin,
     pub(super) id_status: IdStatus,
-    /// The member at whose listed address it has answered.
+    /// The member at whose address the sighted node has answered.
     pub(super) member_at_address: Option<NodeId>,
 }
 
-/// What the ID of that node means in this cluster.
+/// What the ID of the sighted node means in this cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum IdStatus {
-    /// It is that of a member, or of one that this cluster's own recovery has left behind.
+    /// The ID belongs to a member, or to a former member that this cluster's own recovery has removed.
     Member(NodeId),
-    /// An operator has removed or revoked it.
+    /// An operator has removed or revoked the ID.
     RemovedOrRevoked,
     NeverMember,
 }
 
+/// How a sighted node relates to the members of this cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// It has taken the place of this member.
+    /// The node has replaced this member.
     Displaces(NodeId),
-    /// It is in the place of a member that has run beside its generation.
+    /// The node has the identity or the address of a member, but that member has run at the same time as its generation.
     CoexistingCopy,
-    /// It is in no member's place.
+    /// The node replaces no member.
     Unrelated,
 }
 
-/// Classifies a node of a later generation, beside which the members in `coexisting` have run.
+/// Classifies a sighted node. `coexisting` are the members that have run at the same time as its generation.
 pub(super) fn classify(evidence: Evidence, coexisting: &BTreeSet<NodeId>) -> Verdict {
-    // A restored node has the ID of a member, too, but anyone can restore a backup.
+    // A member's ID counts only after a recovery. A restored node has such an ID, too, but may be a drill with a backup.
     let recovered_member = match evidence.id_status {
         IdStatus::RemovedOrRevoked => return Verdict::Unrelated,
         IdStatus::Member(member) if evidence.origin == Origin::Recovery => Some(member),

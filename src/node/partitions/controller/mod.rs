@@ -1,8 +1,10 @@
 //! The partition controller in a node. It runs as long as the node is the Raft leader.
 //!
 //! ```text
-//!   Beat, Alterations ─► controller, log       swim, raft ─► observation ─┐
-//!   metadata ─────────────────────────────────────────────────────────────┼─► controller ─► commands ─► raft
+//!   heartbeats ──────────────────┐
+//!   swim, raft ─► observations ──┼─► controller ─► commands ─┬─► raft
+//!   metadata ────────────────────┘                           │
+//!   ISR changes (alterations) ───────────────────────────────┘
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -25,12 +27,12 @@ use crate::partition::controller::{
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Alteration, Command};
 use crate::raft::SoftState;
-use crate::swim::State;
+use crate::swim;
 
-/// Maximum number of partition changes that are accepted from one message.
+/// Maximum number of ISR changes that are accepted from one message.
 const ALTERATIONS_MAX: usize = 10_000;
 
-/// Controller, and the time of its next review.
+/// Runs the controller. In each periodic *review*, the controller reconciles the metadata with the state of the nodes.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct ControllerHost {
     /// `None` unless this node leads, and has partitioning.
@@ -45,7 +47,8 @@ pub(in crate::node) struct ControllerHost {
 impl ControllerHost {
     /// Passes a heartbeat to the controller. A node can send heartbeats only for itself.
     ///
-    /// Returns the registration if this node leads, but either it or the sender has no partitioning. The caller then handles it.
+    /// If this node leads, but it or the sender runs without partitioning, the controller is not responsible. The sender's
+    /// registration is then returned for the caller to handle.
     pub(in crate::node) fn handle_heartbeat(
         &mut self,
         cx: &mut Context,
@@ -54,14 +57,13 @@ impl ControllerHost {
     ) -> Option<Registration> {
         let metadata = cx.cluster_state.metadata();
         let registration = &heartbeat.registration;
-        if registration.node != from
-            || registration.rack.as_ref().is_some_and(|rack| rack.len() > RACK_BYTES_MAX)
-        {
+        let is_rack_too_long = registration.rack.as_ref().is_some_and(|rack| rack.len() > RACK_BYTES_MAX);
+        if registration.node != from || is_rack_too_long {
             return None;
         }
         // A node without partitioning registers with a weight of zero.
-        let has_partitioning = registration.weight > 0;
-        if has_partitioning && let Some(controller) = &mut self.controller {
+        let sender_has_partitioning = registration.weight > 0;
+        if sender_has_partitioning && let Some(controller) = &mut self.controller {
             controller.hear(cx.now, heartbeat, metadata);
             return None;
         }
@@ -99,7 +101,7 @@ impl ControllerHost {
         }
     }
 
-    /// Answers a request about the moves of the controller.
+    /// Returns the reply that lists the controller's replica moves.
     pub(in crate::node) fn list_moves(&self, cx: &mut Context) -> Reply {
         match &self.controller {
             Some(controller) => {
@@ -114,7 +116,8 @@ impl ControllerHost {
         let reply = match &self.controller {
             Some(controller) => {
                 let metadata = cx.cluster_state.metadata();
-                let explanation = controller.explain(cx.now, node, metadata, &|node| observe(cx, node));
+                let explanation =
+                    controller.explain(cx.now, node, metadata, &|any_node| observe(cx, any_node));
                 Reply::Explained(Box::new(explanation))
             }
             None => cx.rejection_reply(rejection_without_controller(cx)),
@@ -122,12 +125,14 @@ impl ControllerHost {
         cx.reply(id, reply);
     }
 
-    /// Returns the search for repairs, if the controller waits for one.
+    /// Takes the background job that searches for *repairs*, the replica moves that fix the placement, if the controller needs one.
     pub(in crate::node) fn take_search(&mut self, cx: &Context) -> Option<Work> {
         let controller = self.controller.as_mut()?;
+        // This call shows that the driver runs background jobs, so reviews need not search inline any more.
         controller.delegate_searches();
         let search = controller.take_search(cx.metadata())?;
-        Some(Work::Plan(self.search_job?, Box::new(search)))
+        let job = self.search_job?;
+        Some(Work::Plan(job, Box::new(search)))
     }
 
     /// Passes the result of a search to the controller, unless it was requested in an earlier leadership.
@@ -147,7 +152,8 @@ impl Part for ControllerHost {
     /// Compares the cluster with the metadata, and proposes the commands that are missing.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(controller) = &mut self.controller else { return };
-        if self.next_review_at.is_none_or(|due_at| due_at > cx.now) {
+        let is_due = self.next_review_at.is_some_and(|due_at| due_at <= cx.now);
+        if !is_due {
             return;
         }
         controller.postpone_retries(cx.now, cx.applied);
@@ -158,13 +164,14 @@ impl Part for ControllerHost {
         let metadata = cx.cluster_state.metadata();
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
         self.next_review_at = Some(cx.now.next_period(controller.interval()));
-        if controller.wants_search() {
-            self.search_job.get_or_insert(JobId::started_at(cx.now));
+        if controller.wants_search() && self.search_job.is_none() {
+            self.search_job = Some(JobId::started_at(cx.now));
         }
-        if review.is_braking && !self.is_circuit_breaker_open {
+        let was_circuit_breaker_open = self.is_circuit_breaker_open;
+        self.is_circuit_breaker_open = review.is_braking;
+        if self.is_circuit_breaker_open && !was_circuit_breaker_open {
             cx.emit_event(Event::ManySeemGone);
         }
-        self.is_circuit_breaker_open = review.is_braking;
         for command in review.commands {
             cx.propose_metadata(command);
         }
@@ -179,6 +186,7 @@ impl Part for ControllerHost {
             && let Some(settings) = settings
         {
             let mut controller = Controller::start(settings, cx.now);
+            // Each replica move waits until its nodes have reported their disk space.
             controller.connect_disks();
             if cx.driver.runs_jobs {
                 controller.delegate_searches();
@@ -188,6 +196,7 @@ impl Part for ControllerHost {
         }
     }
 
+    /// Tells the controller the result of a command, and the changes that it has made to the metadata.
     fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
         let metadata = cx.cluster_state.metadata();
         let Ordered { command, answer, deltas, .. } = applied_command;
@@ -208,9 +217,10 @@ fn rejection_without_controller(cx: &Context) -> Rejection {
     }
 }
 
-/// Returns how fast a node is according to its fitness report, for the choice of partition leaders.
+/// Returns how fast a node says it is, for the choice of partition leaders.
 fn fitness_report(cx: &Context, node: NodeId) -> FitnessReport {
     let fitness = cx.fitness_of(node);
+    // Nodes are compared without load.
     let queued_commands = 0;
     FitnessReport {
         lacks_state: cx.is_fetching_state(node),
@@ -223,17 +233,17 @@ fn fitness_report(cx: &Context, node: NodeId) -> FitnessReport {
 fn observe(cx: &Context, node: NodeId) -> NodeObservation {
     let is_member = cx.is_member(node);
     let gossip_member = cx.swim.as_deref().and_then(|swim| swim.member(node));
-    let hint = gossip_member.map(|gossip_member| Hint {
-        boot: gossip_member.record.boot,
-        life: match gossip_member.state {
-            State::Alive => Life::Alive,
-            State::Suspect => Life::Suspect,
-            State::Dead => Life::Dead,
-            State::Left => Life::Left,
+    let gossip_hint = gossip_member.map(|member| Hint {
+        boot: member.record.boot,
+        life: match member.state {
+            swim::State::Alive => Life::Alive,
+            swim::State::Suspect => Life::Suspect,
+            swim::State::Dead => Life::Dead,
+            swim::State::Left => Life::Left,
         },
     });
-    let token = cx.listing_of(node).and_then(Listing::claimed_by);
-    NodeObservation { is_member, token, hint }
+    let disk_token = cx.listing_of(node).and_then(Listing::claimed_by);
+    NodeObservation { is_member, token: disk_token, hint: gossip_hint }
 }
 
 #[cfg(test)]

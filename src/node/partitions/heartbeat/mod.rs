@@ -1,7 +1,7 @@
 //! Heartbeats of a node to the controller, which runs on the Raft leader.
 //!
 //! ```text
-//!   every interval ─► Beat ─► leader: registration of the node, last applied index, whether it is about to stop
+//!   every interval ─► heartbeat ─► leader: registration of the node, last applied index, whether it is about to stop
 //! ```
 //!
 //! A heartbeat gets no answer: its effects appear in the log. A node whose disk does not respond sends none, so that
@@ -22,22 +22,23 @@ use crate::raft::SoftState;
 /// Timer of the heartbeats, and reasons to send one at once.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct HeartbeatTimer {
-    /// Time of the next heartbeat.
+    /// Time of the next periodic heartbeat. `None` until Raft has started, and on a node without partitioning.
     next_heartbeat_at: Option<Instant>,
-    /// Whether a heartbeat must be sent at once.
+    /// Whether the next poll sends a heartbeat, because the interval has passed or something has changed.
     is_urgent: bool,
+    /// Whether a graceful shutdown has begun.
     is_leaving: bool,
 }
 
 impl HeartbeatTimer {
-    /// Requests a heartbeat with the next drain, because the leader or the record of this node has changed, or because
-    /// the node is about to stop.
+    /// Makes the next poll send a heartbeat, unless the heartbeats have not started.
     fn send_soon(&mut self) {
-        let has_started = self.next_heartbeat_at.is_some();
-        self.is_urgent = has_started;
+        if self.next_heartbeat_at.is_some() {
+            self.is_urgent = true;
+        }
     }
 
-    /// Sends a heartbeat to the leader if one is due or urgent. Returns it instead if this node is the leader.
+    /// Sends a heartbeat to the leader if one is needed. If this node leads, returns it instead, for the local controller.
     pub(in crate::node) fn poll_heartbeat(&mut self, cx: &mut Context) -> Option<Heartbeat> {
         let is_urgent = core::mem::take(&mut self.is_urgent);
         if !is_urgent || cx.is_disk_stalled() {
@@ -68,7 +69,7 @@ impl Part for HeartbeatTimer {
         }
     }
 
-    /// Starts the heartbeats, and starts them again after the whole state was replaced.
+    /// Starts the heartbeats, the first one at once.
     fn handle_raft_started(&mut self, cx: &mut Context) {
         let Some(partitioning) = &cx.config.partitioning else { return };
         self.next_heartbeat_at = Some(cx.now + partitioning.settings.beat_interval);
@@ -81,15 +82,14 @@ impl Part for HeartbeatTimer {
 
     fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
         let own_id = cx.config.id;
-        if applied_command
-            .deltas
-            .iter()
-            .any(|delta| *delta == Delta::Node(own_id) || *delta == Delta::NodeGone(own_id))
-        {
+        let changes_own_record =
+            |delta: &Delta| *delta == Delta::Node(own_id) || *delta == Delta::NodeGone(own_id);
+        if applied_command.deltas.iter().any(changes_own_record) {
             self.send_soon();
         }
     }
 
+    /// Restarts the heartbeats, because the snapshot may have changed the record of this node.
     fn handle_snapshot_restored(&mut self, cx: &mut Context) {
         self.handle_raft_started(cx);
     }
@@ -110,7 +110,9 @@ fn own_registration(cx: &Context) -> Option<Registration> {
         token: cx.own_listing().token,
         boot: cx.boot,
         address: cx.config.address.clone(),
+        // The node epoch under which the metadata has this node, if it is registered.
         known: cx.metadata().node(node).map(|record| record.epoch),
+        // This names no earlier epoch as having ended in a clean shutdown.
         ended: None,
         // A follower acknowledges only what is on its disk.
         is_durable: true,
@@ -122,9 +124,9 @@ fn own_registration(cx: &Context) -> Option<Registration> {
 
 /// Returns whether the controller has moved this node's partition leaderships, or no controller is available to do so.
 pub(in crate::node) fn has_left_partitions(cx: &Context) -> bool {
-    let record = cx.metadata().node(cx.config.id);
-    let leader = cx.leader();
-    leader.is_none() || record.is_none_or(|record| record.state != NodeState::Active)
+    let is_active = cx.metadata().node(cx.config.id).is_some_and(|record| record.state == NodeState::Active);
+    let has_controller = cx.leader().is_some();
+    !is_active || !has_controller
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@
 //!                    (one at a time)     └─► own disk, last: the error may have been transient
 //! ```
 //!
-//! A range that no replica can supply is tried again after the others, with an exponential backoff. The ranges are not durable: the
-//! next process finds them again.
+//! A *round* tries each damaged range once. Ranges that no replica can supply wait for the next round, with an exponential backoff.
+//! The list of ranges is not durable: the next process finds them again.
 //!
 //! Releases before 0.1.3 refuse the request, which counts as an answer without batches.
 
@@ -48,7 +48,7 @@ use crate::partition::upkeep::{Ranges, Upkeep, UpkeepResult};
 
 /// Time after which the next replica is asked. A response that arrives after the timeout is still used.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Delay after all ranges were tried.
+/// Delay between two rounds.
 const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 /// Delay after a range for which no request is sent, so that one step of the node handles at most one range.
 const SKIPPED_RANGE_DELAY: Duration = Duration::from_millis(1);
@@ -71,7 +71,7 @@ pub(in crate::node) struct Repair {
     next_request_at: Option<Instant>,
     /// Start of the ranges that were not tried in this round. `None` starts at the first range.
     cursor: Option<(PartitionId, Offset)>,
-    /// The last delay between two rounds over all damaged ranges.
+    /// The last delay between two rounds, or zero after progress or new damage.
     backoff: Duration,
     /// The search for the range that is being repaired.
     attempt: Option<Attempt>,
@@ -81,7 +81,7 @@ pub(in crate::node) struct Repair {
     running_task: Option<RunningTask>,
     /// The input for `running_task`, until the driver takes it. It waits while the store measures its free space.
     task_for_driver: Option<Upkeep>,
-    /// Disk reads in progress, at most one for each requesting node.
+    /// Disk reads that serve repair requests, at most one for each requesting node.
     reads_by_requester: SortedMap<NodeId, PendingRead>,
     /// The [`PendingRead::number`] of the latest read.
     last_read_number: u64,
@@ -105,7 +105,7 @@ struct Attempt {
     untried_nodes: Vec<NodeId>,
 }
 
-/// Origin of fetched batches.
+/// The records that fetched batches cover, and the node that has supplied them.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct BatchSource {
     partition: PartitionId,
@@ -119,7 +119,7 @@ enum RunningTask {
     Repair(BatchSource),
 }
 
-/// Order of the sources of a copy. The greatest is tried first.
+/// Order of the sources of a copy. The last variant is tried first, because it sorts to the top of [`Attempt::untried_nodes`].
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 enum SourcePreference {
     OwnDisk,
@@ -142,6 +142,7 @@ impl Repair {
     }
 
     pub(in crate::node) fn integrity(&self) -> Integrity {
+        // Each damaged range counts as one batch.
         let damaged_batches = to_u64(self.damaged_ranges.len());
         Integrity { damaged_batches, repaired_batches: self.repaired_batches, ..self.scrub.progress() }
     }
@@ -165,12 +166,14 @@ impl Repair {
         reason: String,
     ) {
         self.report_damage(cx, reason);
-        if !self.damaged_ranges.overlaps(partition, offset..offset.next()) {
-            self.record_damage(cx, partition, offset..offset.next());
+        let offsets = offset..offset.next();
+        if !self.has_damage(partition, offsets.clone()) {
+            self.record_damage(cx, partition, offsets);
             self.scrub.expedite(cx.now);
         }
     }
 
+    /// Adds a damaged range, and begins a new round at once unless an attempt is under way.
     fn record_damage(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
         if self.damaged_ranges.len() < DAMAGED_RANGES_MAX {
             self.damaged_ranges.insert(partition, offsets);
@@ -182,6 +185,7 @@ impl Repair {
         }
     }
 
+    /// Emits an event about damage, at most once per [`REPORT_INTERVAL`].
     fn report_damage(&mut self, cx: &mut Context, reason: String) {
         if self.last_reported_at.is_none_or(|reported_at| reported_at + REPORT_INTERVAL <= cx.now) {
             self.last_reported_at = Some(cx.now);
@@ -221,10 +225,12 @@ impl Repair {
 
     /// Asks the next node for the present range, or begins with the next range.
     fn request_next(&mut self, cx: &mut Context, replicas: &Replicas) {
-        if self.attempt.as_ref().is_none_or(|attempt| attempt.untried_nodes.is_empty()) {
+        let has_untried_node = self.attempt.as_ref().is_some_and(|attempt| !attempt.untried_nodes.is_empty());
+        if !has_untried_node {
             self.attempt = self.next_attempt(cx, replicas);
         }
         let Some(attempt) = &mut self.attempt else { return };
+        // Only a process that has registered with the controller has a session, which its node epoch identifies.
         let Some(node_epoch) = replicas.session() else { return };
         let request = RepairRequest {
             session: node_epoch,
@@ -237,6 +243,7 @@ impl Repair {
             Some(node) if node != cx.config.id => {
                 cx.send_to(node, PeerMessage::Repair(RepairMessage::Request(request)))
             }
+            // The last source is this node's own disk.
             Some(_) | None => self.begin_read(cx, replicas, cx.config.id, request),
         }
     }
@@ -244,14 +251,19 @@ impl Repair {
     /// Begins the search for the next damaged range. Returns `None` at the end of a round, or if this node no longer has the
     /// records of the range. `next_request_at` then says when to continue.
     fn next_attempt(&mut self, cx: &Context, replicas: &Replicas) -> Option<Attempt> {
-        let Some((partition, offsets)) = self.damaged_ranges.iter_from(self.cursor.take()).next() else {
+        let Some((partition, offsets)) = self.damaged_ranges.iter_from(self.cursor).next() else {
+            // The round has ended.
+            self.cursor = None;
             self.backoff = ROUND_BACKOFF.after(self.backoff);
-            self.next_request_at = (self.damaged_ranges.len() > 0).then(|| cx.now + self.backoff);
+            let is_damage_left = self.damaged_ranges.len() > 0;
+            self.next_request_at = if is_damage_left { Some(cx.now + self.backoff) } else { None };
             return None;
         };
         self.cursor = Some((partition, offsets.end));
+        // This applies only if the range is skipped below. A request replaces it with its own timeout.
         self.next_request_at = Some(cx.now + SKIPPED_RANGE_DELAY);
         let Some(replica) = replicas.replica(partition) else {
+            // A log may exist before its replica runs. Its damage is then kept for a later round.
             if !replicas.has_log(partition) {
                 self.damaged_ranges.remove(partition, offsets);
             }
@@ -304,14 +316,16 @@ impl Repair {
         request: RepairRequest,
     ) {
         let RepairRequest { partition, offsets: Range { start, end }, .. } = request;
-        let has_first_record =
-            |replica: &Replica| (replica.log().start..replica.log().durable).contains(&start);
-        if self.reads_by_requester.contains_key(&requester)
-            || !replicas.replica(partition).is_some_and(has_first_record)
-        {
+        let has_first_record = |replica: &Replica| {
+            let durable_offsets = replica.log().start..replica.log().durable;
+            durable_offsets.contains(&start)
+        };
+        let is_already_reading = self.reads_by_requester.contains_key(&requester);
+        if is_already_reading || !replicas.replica(partition).is_some_and(has_first_record) {
             return self.answer_request(cx, requester, request, Vec::new());
         }
         self.last_read_number += 1;
+        // A read returns the first batch even with a limit of zero.
         let bytes_max =
             cx.config.partitioning.as_ref().map_or(0, |partitioning| partitioning.replicas.answer_bytes);
         self.reads_by_requester.insert(requester, PendingRead { number: self.last_read_number, request });
@@ -376,10 +390,12 @@ impl Repair {
         let mut usable_count = 0;
         for (position, batch) in batches.iter().enumerate() {
             let is_in_log = replica.is_some_and(|replica| is_in_durable_log(batch, replica));
+            // A batch is sound if its checksum matches.
             if !is_in_log || !records::is_sound(&batch.records) {
                 break;
             }
-            if position > 0 && batches[position - 1].end() != batch.first {
+            let follows_gap = position > 0 && batches[position - 1].end() != batch.first;
+            if follows_gap {
                 break;
             }
             usable_count += 1;
@@ -394,7 +410,7 @@ impl Repair {
         }
     }
 
-    /// Stops waiting for a node that cannot supply the records at an offset.
+    /// Continues with the next source at once, if this node awaits `node`, which cannot supply the requested records.
     fn on_source_failed(&mut self, cx: &Context, node: NodeId, request: &RepairRequest) {
         let is_awaited = |attempt: &Attempt| {
             attempt.awaited_node == Some(node)
@@ -432,6 +448,7 @@ impl Repair {
                     }
                     wants_snapshot = scrubbed.wants_snapshot;
                 } else {
+                    // The store has declined the step.
                     self.scrub.end_step(cx.now, None);
                 }
             }
@@ -463,25 +480,28 @@ impl Part for Repair {
         } else {
             self.scrub.next_step_at
         };
-        task_due_at.into_iter().chain(self.next_request_at).min()
+        [task_due_at, self.next_request_at].into_iter().flatten().min()
     }
 
-    /// The work depends on the replicas, so the node calls [`Repair::advance`] after each timeout.
+    /// Does nothing: the work depends on the replicas, so the node calls [`Repair::advance`] after each timeout.
     fn handle_timeout(&mut self, _: &mut Context) {}
 }
 
 /// Returns whether the durable log of a replica has a batch: records of the same leader epoch at the same offsets.
 fn is_in_durable_log(batch: &Batch, replica: &Replica) -> bool {
+    // The batch comes from a peer, so its end may overflow.
     let Some(end) = batch.first.value().checked_add(batch.count.into()).map(Offset::new) else {
         return false;
     };
     let log = replica.log();
-    let first = batch.first.max(log.start);
-    let has_batch_epoch_before =
-        |offset: Offset| replica.epochs().of_last_record(offset) == Some(batch.epoch);
-    let is_in_log = first < end && end <= log.durable;
+    // The log may have been truncated in the middle of the batch.
+    let first_retained = batch.first.max(log.start);
+    let has_offsets = first_retained < end && end <= log.durable;
+    let epoch_of_record_before = |offset: Offset| replica.epochs().of_last_record(offset);
     // Epochs never decrease in a log, so it is enough to compare the first and the last record.
-    is_in_log && has_batch_epoch_before(first.next()) && has_batch_epoch_before(end)
+    has_offsets
+        && epoch_of_record_before(first_retained.next()) == Some(batch.epoch)
+        && epoch_of_record_before(end) == Some(batch.epoch)
 }
 
 fn describe_damage(partition: PartitionId, offsets: &Range<Offset>) -> String {
@@ -495,7 +515,9 @@ fn describe_damage(partition: PartitionId, offsets: &Range<Offset>) -> String {
 
 /// Returns the offsets that consecutive batches cover, or `None` if there is no batch.
 fn covered_offsets(batches: &[Batch]) -> Option<Range<Offset>> {
-    Some(batches.first()?.first..batches.last()?.end())
+    let start = batches.first()?.first;
+    let end = batches.last()?.end();
+    Some(start..end)
 }
 
 #[cfg(test)]
