@@ -168,7 +168,7 @@ fn joining_node_that_loses_contact_asks_members_known_from_gossip() {
     // A member that gossips no address is skipped.
     joins_with(&mut node, 2, Vec::new());
     joins(&mut node, 3, "node3:9093");
-    let until = node.core.cx.now + core::time::Duration::from_secs(2);
+    let until = node.core.cx.now + Duration::from_secs(2);
     let mut dialled = Vec::new();
     while node.core.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
@@ -222,7 +222,7 @@ fn resolves(node: &mut Node<KeyValue>, name: &str, addresses: &[&str]) -> Vec<Ou
 
 /// Lets time pass until the node wants a name looked up.
 fn next_lookup(node: &mut Node<KeyValue>, name: &str) {
-    let until = node.core.cx.now + core::time::Duration::from_secs(20);
+    let until = node.core.cx.now + Duration::from_secs(20);
     while node.core.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
         if lookups(&settle(node)).contains(&name) {

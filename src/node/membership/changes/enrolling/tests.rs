@@ -415,7 +415,7 @@ fn leader_with_admission(level: u16) -> Node<KeyValue> {
     let mut node = elected(start(formed_at(level), Instant::ORIGIN));
     let EnrollmentRequest::Change(creation) = create() else { unreachable!() };
     for change in [creation, Change::Admit(id(3), successor_of(2))] {
-        append_change(&mut node.core.cx, change).unwrap();
+        append_enrollment_change(&mut node.core.cx, change).unwrap();
         commit(&mut node);
     }
     node
@@ -459,7 +459,7 @@ fn admission_of_a_removed_node_is_prolonged_only_for_its_successor() {
     for has_successor in [false, true] {
         let mut node = leader_with_admission(ADMISSION_UPDATES);
         if has_successor {
-            append_change(&mut node.core.cx, Change::Admit(id(4), successor_of(3))).unwrap();
+            append_enrollment_change(&mut node.core.cx, Change::Admit(id(4), successor_of(3))).unwrap();
         }
         for step in [Step::AddLearner(id(3)), Step::Remove(id(3))] {
             node.core.cx.handle_raft(raft::Input::Change { id: None, change: raft::Change::one(step) });
