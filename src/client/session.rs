@@ -49,7 +49,7 @@ pub struct Numbers {
     /// Whether the session has certainly ended.
     is_finished: bool,
     /// Timing of the session's lease. Each command that is answered renews it.
-    time: LeaseTime,
+    lease_time: LeaseTime,
 }
 
 impl Numbers {
@@ -60,7 +60,7 @@ impl Numbers {
 
     /// Creates the state for a newly opened session.
     #[must_use]
-    pub fn new(session: LogIndex, time: LeaseTime) -> Numbers {
+    pub fn new(session: LogIndex, lease_time: LeaseTime) -> Numbers {
         Numbers {
             session,
             next_number: 1,
@@ -69,7 +69,7 @@ impl Numbers {
             longest_answer_bytes: 0,
             pending_retry: None,
             is_finished: false,
-            time,
+            lease_time,
         }
     }
 
@@ -86,7 +86,7 @@ impl Numbers {
             return Err(ClientError::SessionExpired);
         }
         let number = self.next_number;
-        let in_flight_span = number - self.oldest();
+        let in_flight_span = number - self.lowest_in_flight();
         if self.pending_retry.is_some() || in_flight_span >= self.in_flight_max() {
             return Ok(None);
         }
@@ -99,7 +99,7 @@ impl Numbers {
     /// Returns the ticket for the next attempt of a command.
     #[must_use]
     pub fn ticket(&self, number: u64) -> Ticket {
-        Ticket { session: self.session, number, oldest: self.oldest() }
+        Ticket { session: self.session, number, oldest: self.lowest_in_flight() }
     }
 
     /// Handles the reply to a command and returns it, or returns `None` if the command must be retried under a new
@@ -123,7 +123,7 @@ impl Numbers {
         if let Reply::Done { answer, .. } = &reply {
             self.highest_answered = self.highest_answered.max(number);
             self.longest_answer_bytes = self.longest_answer_bytes.max(answer.len());
-            self.time.record_renewal(call.attempt_started_at(), now);
+            self.lease_time.record_renewal(call.attempt_started_at(), now);
         }
         if reply != Reply::Expired {
             return Ok(Some(reply));
@@ -153,13 +153,13 @@ impl Numbers {
     /// Records that the session has ended, or will.
     pub(crate) fn mark_finished(&mut self) {
         self.is_finished = true;
-        self.time.mark_lost();
+        self.lease_time.mark_lost();
     }
 
     /// Records that the lease is lost, although the session may still be open.
     #[cfg(feature = "quic-base")]
     pub(crate) fn abandon(&mut self) {
-        self.time.mark_lost();
+        self.lease_time.mark_lost();
     }
 
     /// Returns whether the session is known to have ended. One whose lease is lost may still be open.
@@ -176,7 +176,7 @@ impl Numbers {
     /// Returns when the session must be renewed, and until when it is certainly alive.
     #[must_use]
     pub fn time(&self) -> LeaseTime {
-        self.time
+        self.lease_time
     }
 
     /// Returns the next number, which is above those of all commands so far.
@@ -186,7 +186,7 @@ impl Numbers {
 
     /// Returns the lowest number in flight. The client waits for no answer below it. Once a command with this ticket
     /// was executed, none with a lower number ever is.
-    pub(super) fn oldest(&self) -> u64 {
+    pub(super) fn lowest_in_flight(&self) -> u64 {
         self.in_flight.first().copied().unwrap_or(self.next_number)
     }
 

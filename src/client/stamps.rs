@@ -13,27 +13,27 @@ use crate::partition::replicas::io::{Answer, PartitionRequestError};
 #[derive(Clone, Debug)]
 #[doc(alias = "ProducerSequence")]
 pub struct Stamps {
-    next: Stamp,
+    next_stamp: Stamp,
     id_rng: Stream,
 }
 
 impl Stamps {
-    /// Starts at sequence number 0 with a unique producer ID. Later IDs are drawn from `ids`.
+    /// Starts at sequence number 0 with a unique producer ID. Later IDs are drawn from `id_rng`.
     #[must_use]
-    pub fn new(producer: ProducerId, ids: Stream) -> Stamps {
-        Stamps { next: Stamp { producer, sequence: 0 }, id_rng: ids }
+    pub fn new(producer: ProducerId, id_rng: Stream) -> Stamps {
+        Stamps { next_stamp: Stamp { producer, sequence: 0 }, id_rng }
     }
 
     /// Returns the producer ID and sequence number for the next batch.
     #[must_use]
     pub fn next(&self) -> Stamp {
-        self.next
+        self.next_stamp
     }
 
-    /// Handles the outcome of a batch of `count` records that was sent with [`next`](Self::next).
-    pub fn ended(&mut self, outcome: &Result<Answer, Unanswered>, count: u32) {
+    /// Handles the outcome of a batch of `record_count` records that was sent with [`next`](Self::next).
+    pub fn ended(&mut self, outcome: &Result<Answer, Unanswered>, record_count: u32) {
         match outcome {
-            Ok(Answer::Produced { .. }) => self.next.sequence += u64::from(count),
+            Ok(Answer::Produced { .. }) => self.next_stamp.sequence += u64::from(record_count),
             // Nothing was written, and no copy of the batch is on its way.
             Err(Unanswered::Failed(_) | Unanswered::TooLate(_)) => {}
             Err(Unanswered::Refused(error))
@@ -41,7 +41,7 @@ impl Stamps {
             // Earlier batches are lost, or this one may still arrive.
             Ok(Answer::Consumed { .. } | Answer::Offsets { .. })
             | Err(Unanswered::Refused(_) | Unanswered::Unknown(_)) => {
-                self.next = Stamp { producer: ProducerId::new(self.id_rng.draw()), sequence: 0 };
+                self.next_stamp = Stamp { producer: ProducerId::new(self.id_rng.draw()), sequence: 0 };
             }
         }
     }

@@ -25,19 +25,19 @@ impl WatchPosition {
         Query::Watch { range: self.range.clone(), after: self.after }
     }
 
-    /// Handles the answer of a node that had applied the log up to `applied`, and returns the changes.
+    /// Handles the answer of a node that had applied the log up to `applied_index`, and returns the changes.
     ///
     /// # Errors
     ///
     /// Returns [`ClientError::Refused`] if the changes are not in the history, and [`ClientError::Answer`] if the
     /// answer cannot be decoded. The position is unchanged.
-    pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<Changes, ClientError> {
-        self.check_known_at(applied)?;
+    pub fn answered(&mut self, applied_index: LogIndex, answer: &[u8]) -> Result<Changes, ClientError> {
+        self.check_known_at(applied_index)?;
         let changes = match decode::<Changes>(answer) {
             Ok(changes) => changes,
             // The history had begun when the watch did, so the cluster was restored from a backup before that.
             Err(ClientError::Refused(Refusal::NoHistory)) => {
-                return Err(Refusal::from(Compacted { after: self.after, kept: applied }).into());
+                return Err(Refusal::from(Compacted { after: self.after, kept: applied_index }).into());
             }
             Err(error) => return Err(error),
         };
@@ -45,11 +45,11 @@ impl WatchPosition {
         Ok(changes)
     }
 
-    /// Checks that a node which has applied the log up to `applied` can know the position. If not, the position is of
+    /// Checks that a node which has applied the log up to `applied_index` can know the position. If not, the position is of
     /// another log, because each query sees everything that was answered before.
-    pub(crate) fn check_known_at(&self, applied: LogIndex) -> Result<(), ClientError> {
-        let compacted = Compacted { after: self.after, kept: applied };
-        if self.after > applied { Err(Refusal::from(compacted).into()) } else { Ok(()) }
+    pub(crate) fn check_known_at(&self, applied_index: LogIndex) -> Result<(), ClientError> {
+        let compacted = Compacted { after: self.after, kept: applied_index };
+        if self.after > applied_index { Err(Refusal::from(compacted).into()) } else { Ok(()) }
     }
 
     /// Returns the index up to which the client has all changes.

@@ -47,9 +47,9 @@ impl ClientFile {
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
         // A file that has lost its line breaks counts, too, so that its error is about PEM and not about YAML.
-        let has_section =
+        let begins_pem_section =
             |line: &str| line.split('#').next().is_some_and(|content| content.contains("-----BEGIN "));
-        read_pem(path).is_ok_and(|text| String::from_utf8_lossy(&text).lines().any(has_section))
+        read_pem(path).is_ok_and(|text| String::from_utf8_lossy(&text).lines().any(begins_pem_section))
     }
 
     /// Reads a file.
@@ -65,20 +65,20 @@ impl ClientFile {
             // Messages give only the number of a line, not its text, because the file contains a private key.
             let label = line.split_once(':').map(|(label, _)| label.trim());
             let has_label = label.is_some_and(|label| label.starts_with(char::is_alphanumeric));
-            let is_label_known =
-                value_of(line, ADDRESSES_LABEL).is_some() || value_of(line, LINEAGE_LABEL).is_some();
+            let is_label_known = value_after_label(line, ADDRESSES_LABEL).is_some()
+                || value_after_label(line, LINEAGE_LABEL).is_some();
             if has_label && !is_label_known {
                 tracing::warn!(
                     "line {line_number} of {} is ignored: it begins with neither `{ADDRESSES_LABEL}` nor `{LINEAGE_LABEL}`",
                     path.display()
                 );
             }
-            if let Some(text) = value_of(line, LINEAGE_LABEL) {
+            if let Some(text) = value_after_label(line, LINEAGE_LABEL) {
                 lineage = Some(
                     text.parse().map_err(|error| unreadable(path, format!("line {line_number}: {error}")))?,
                 );
             }
-            for name in list_items(value_of(line, ADDRESSES_LABEL).unwrap_or_default()) {
+            for name in list_items(value_after_label(line, ADDRESSES_LABEL).unwrap_or_default()) {
                 // The name is checked as it is written, because a key in lower case would not be redacted.
                 let invalid = |error| unreadable(path, format!("line {line_number}: {error}"));
                 name.parse::<PeerName>().map_err(invalid)?;
@@ -118,7 +118,7 @@ fn list_items(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns what follows the label at the beginning of a line, without a comment.
-fn value_of<'a>(line: &'a str, label: &str) -> Option<&'a str> {
+fn value_after_label<'a>(line: &'a str, label: &str) -> Option<&'a str> {
     let (prefix, value) = line.trim().split_at_checked(label.len())?;
     if !prefix.eq_ignore_ascii_case(label) {
         return None;

@@ -44,10 +44,10 @@ impl NodeFile {
         let is_default_dir = *data_dir == self.path.with_file_name("data");
         // `init` and `join` put a marker into the default data directory, too.
         let has_lost_marker = has_marker && is_default_dir && !data_dir.join(MARKER_FILE).exists();
-        let has_no_way_to_join = self.founding_rule() != Founding::Unrestricted
+        let can_neither_bootstrap_nor_join = self.bootstrap_policy() != Founding::Unrestricted
             && self.settings.peers.is_empty()
-            && !self.is_new_initial_member();
-        let should_have_data = self.has_been_member() || has_lost_marker || has_no_way_to_join;
+            && !self.is_new_first_node();
+        let should_have_data = self.has_been_member() || has_lost_marker || can_neither_bootstrap_nor_join;
         should_have_data && has_store(data_dir).is_ok_and(|has_store| !has_store)
     }
 
@@ -77,14 +77,14 @@ impl NodeFile {
         let store = check_restored(&folder)
             .and_then(|()| SegmentStorage::resume(folder, &owner, salt, ignore_progress));
         match store.and_then(|mut store| store.recover()) {
-            Ok(durable) => state_of(&durable),
+            Ok(durable) => data_state_of(&durable),
             Err(error) if error.needs_correction() => DataState::Unusable(error.to_string()),
             Err(error) => DataState::Damaged(error.to_string()),
         }
     }
 }
 
-fn state_of(durable: &Durable) -> DataState {
+fn data_state_of(durable: &Durable) -> DataState {
     if let Some(superseded) = durable.superseded() {
         return DataState::Superseded(superseded);
     }

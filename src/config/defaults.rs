@@ -50,16 +50,17 @@ impl Settings {
 impl NodeFile {
     /// Replaces the wildcard, if the file has no advertised address. This blocks for DNS lookups.
     pub(super) fn derive_address(&mut self, peers: BTreeSet<PeerName>) {
-        let bind = self.settings.bind_address;
+        let bind_address = self.settings.bind_address;
         // All nodes may list all nodes.
-        self.settings.peers = peers.into_iter().filter(|peer| !own_address::is_own(peer, bind)).collect();
+        self.settings.peers =
+            peers.into_iter().filter(|peer| !own_address::is_own(peer, bind_address)).collect();
         let mut member_addresses = Vec::new();
         if self.runnable.data_dir.exists() {
             member_addresses.extend(
-                self.remembered_members().filter_map(|member| member.as_str().parse::<SocketAddr>().ok()),
+                self.remembered_addresses().filter_map(|member| member.as_str().parse::<SocketAddr>().ok()),
             );
         }
-        let derived_address = own_address::derive(bind, &self.settings.peers, &member_addresses);
+        let derived_address = own_address::derive(bind_address, &self.settings.peers, &member_addresses);
         if let Ok(address) = derived_address {
             self.runnable.advertise_address = peer_name_of(address);
             self.settings.advertise_address = Some(peer_name_of(address));

@@ -15,12 +15,12 @@ pub(super) struct Directive {
     risk: &'static str,
 }
 
-pub(super) const ENROLLED: Directive = Directive {
+pub(super) const ENROLLED_COMMENT: Directive = Directive {
     label: "# rivven: enrolled",
     explanation: "Keep this line: without its data, this node must not found another cluster.",
     risk: "this node can found a second cluster if only that file and the certificates are put back",
 };
-pub(super) const FOUNDED: Directive = Directive {
+pub(super) const FOUNDED_COMMENT: Directive = Directive {
     label: "# rivven: founded",
     explanation: "This CA belongs to a cluster, so `init` refuses it.",
     risk: "`init` accepts a copy of this CA for a second cluster",
@@ -33,7 +33,7 @@ impl Directive {
     }
 
     /// Returns a warning if a file is readable, and lacks this line.
-    pub(super) fn warning_for(&self, path: &Path) -> Option<String> {
+    pub(super) fn warning_if_missing_in(&self, path: &Path) -> Option<String> {
         let text = super::text::decode(&fs::read(path).ok()?).ok()?;
         if self.is_in(&text) {
             return None;
@@ -43,13 +43,13 @@ impl Directive {
     }
 
     /// Returns a text that has this line.
-    pub(super) fn add_to(&self, text: &str) -> String {
-        format!("{text}{}", self.suffix_to_append(text))
+    pub(super) fn append_to_text(&self, text: &str) -> String {
+        format!("{text}{}", self.missing_suffix(text))
     }
 
     /// Appends the line to a file in UTF-8, unless that has it. The file keeps its owner, its mode and its links.
-    pub(super) fn append_to(&self, path: &Path) -> io::Result<()> {
-        let suffix = self.suffix_to_append(&fs::read_to_string(path)?);
+    pub(super) fn append_to_file(&self, path: &Path) -> io::Result<()> {
+        let suffix = self.missing_suffix(&fs::read_to_string(path)?);
         if suffix.is_empty() {
             return Ok(());
         }
@@ -59,7 +59,7 @@ impl Directive {
     }
 
     /// Returns the text that adds this line to `text`. It is empty if the line is there already, or cannot be added.
-    fn suffix_to_append(&self, text: &str) -> String {
+    fn missing_suffix(&self, text: &str) -> String {
         // UTF-16 without a byte order mark can pass for UTF-8.
         if self.is_in(text) || text.contains('\0') {
             return String::new();
@@ -78,10 +78,13 @@ mod tests {
     fn directive_is_found_after_each_kind_of_line_end() {
         for line_ending in ["\n", "\r\n", "\r"] {
             assert!(
-                ENROLLED.is_in(&format!("cluster:{line_ending}  # rivven: enrolled{line_ending}")),
+                ENROLLED_COMMENT.is_in(&format!("cluster:{line_ending}  # rivven: enrolled{line_ending}")),
                 "{line_ending:?}"
             );
-            assert!(!ENROLLED.is_in(&format!("cluster: # rivven: enrolled{line_ending}")), "{line_ending:?}");
+            assert!(
+                !ENROLLED_COMMENT.is_in(&format!("cluster: # rivven: enrolled{line_ending}")),
+                "{line_ending:?}"
+            );
         }
     }
 }

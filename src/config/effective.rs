@@ -89,12 +89,12 @@ impl Settings {
                 yaml.quoted("metrics_address", &address.to_string());
             }
             // Without partitions, the keys below spell out every share of the budget.
-            let memory = self
+            let budget = self
                 .partitioning
                 .as_ref()
                 .and_then(|partitioning| MemoryBudget::of_replicas(&partitioning.node.replicas));
-            if let Some(memory) = &memory {
-                yaml.line("memory_bytes", &memory.bytes());
+            if let Some(budget) = &budget {
+                yaml.line("memory_bytes", &budget.bytes());
             }
             yaml.section("raft", |yaml| {
                 self.write_raft(yaml);
@@ -115,7 +115,7 @@ impl Settings {
                 });
             }
             yaml.section("limits", |yaml| {
-                limits::list(&self.connections, &self.limits, |key, value| yaml.line(key, value))
+                limits::visit_keys(&self.connections, &self.limits, |key, value| yaml.line(key, value))
             });
             yaml.section("recorder", |yaml| match &self.recorder {
                 None => yaml.line("enabled", &false),

@@ -17,15 +17,15 @@ use crate::driver::meter::{self, BUCKETS, Metric};
 pub(super) struct Exporter {
     /// Records all metrics except the histograms of this library.
     fallback: Arc<PrometheusRecorder>,
-    histograms: Arc<[Arc<Buckets>]>,
+    histograms: Arc<[Arc<BucketedHistogram>]>,
 }
 
-struct Buckets {
+struct BucketedHistogram {
     metric: Metric,
     /// The samples up to each bound that exceed the bound before it, and then those above all bounds.
     counts: [AtomicU64; BUCKETS.len() + 1],
     /// Sum of all samples, as the bits of an `f64`.
-    sum: AtomicU64,
+    sum_bits: AtomicU64,
 }
 
 impl Exporter {
@@ -36,12 +36,13 @@ impl Exporter {
     }
 
     fn new() -> Exporter {
-        let histograms = meter::list().into_iter().filter(|metric| metric.is_histogram);
-        let new_buckets =
-            |metric| Arc::new(Buckets { metric, counts: Default::default(), sum: AtomicU64::new(0) });
+        let histogram_metrics = meter::list().into_iter().filter(|metric| metric.is_histogram);
+        let new_histogram = |metric| {
+            Arc::new(BucketedHistogram { metric, counts: Default::default(), sum_bits: AtomicU64::new(0) })
+        };
         Exporter {
             fallback: Arc::new(PrometheusBuilder::new().build_recorder()),
-            histograms: histograms.map(new_buckets).collect(),
+            histograms: histogram_metrics.map(new_histogram).collect(),
         }
     }
 
@@ -78,13 +79,13 @@ impl Recorder for Exporter {
 
     fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
         match self.histograms.iter().find(|histogram| histogram.metric.name == key.name()) {
-            Some(histogram) => Histogram::from_arc(Arc::<Buckets>::clone(histogram)),
+            Some(histogram) => Histogram::from_arc(Arc::<BucketedHistogram>::clone(histogram)),
             None => self.fallback.register_histogram(key, metadata),
         }
     }
 }
 
-impl Buckets {
+impl BucketedHistogram {
     fn render(&self, text: &mut String) {
         let Metric { name, meaning, .. } = self.metric;
         let _ = writeln!(text, "# HELP {name} {meaning}\n# TYPE {name} histogram");
@@ -97,15 +98,15 @@ impl Buckets {
         let _ = writeln!(
             text,
             "{name}_sum {}\n{name}_count {cumulative_count}\n",
-            f64::from_bits(self.sum.load(Relaxed))
+            f64::from_bits(self.sum_bits.load(Relaxed))
         );
     }
 }
 
-impl HistogramFn for Buckets {
+impl HistogramFn for BucketedHistogram {
     fn record(&self, value: f64) {
         self.counts[BUCKETS.partition_point(|bound| *bound < value)].fetch_add(1, Relaxed);
-        self.sum.update(Relaxed, Relaxed, |sum| (f64::from_bits(sum) + value).to_bits());
+        self.sum_bits.update(Relaxed, Relaxed, |bits| (f64::from_bits(bits) + value).to_bits());
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::directive::ENROLLED;
+use super::directive::ENROLLED_COMMENT;
 use super::http::HttpEndpoint;
 use super::layout::{AUTHORITY_DIR, FIRST_TOKEN_FILE, MARKER_FILE, has_store};
 use super::parser::Parsed;
@@ -37,11 +37,11 @@ use crate::quic::{NodeSettings, OperatorSource};
 /// Interval at which certificate files are checked for changes.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a node that has the CA key checks for joining nodes.
-const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
+const SIGNING_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the node checks whether the members have changed.
-const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
+const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the first node retries registering its first join token.
-const FIRST_TOKEN_INTERVAL: Duration = Duration::from_millis(50);
+const FIRST_TOKEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Exit code for an error in the configuration, from `sysexits.h`.
 const EX_CONFIG: u8 = 78;
 
@@ -226,7 +226,7 @@ impl NodeFile {
                 .map_or_else(|| path.with_file_name("operator"), |certs| certs.join("operator")),
             key_warnings: warnings,
             applied_defaults,
-            has_enrolled_comment: ENROLLED.is_in(&text),
+            has_enrolled_comment: ENROLLED_COMMENT.is_in(&text),
         };
         if let Some(withheld_peers) = withheld_peers {
             file.derive_address(withheld_peers);
@@ -307,9 +307,9 @@ impl NodeFile {
         let reloader = node.certificate_reloader().clone();
         let files = self.runnable.tls.files();
         node.spawn(async move { _ = reloader.follow(files, credentials, RENEWAL_INTERVAL).await });
-        node.spawn(sign_joins(node.client().clone(), self.authority.clone()));
-        node.spawn(remember_members(node.handle().clone(), self.clone()));
-        node.spawn(remember_lineage(lineage_receiver, self.clone()));
+        node.spawn(sign_joins_forever(node.client().clone(), self.authority.clone()));
+        node.spawn(keep_members_cache_current(node.handle().clone(), self.clone()));
+        node.spawn(cache_lineage_when_durable(lineage_receiver, self.clone()));
         if let Some(request) = first_token_request {
             node.spawn(register_first_token(
                 node.handle().clone(),
@@ -327,7 +327,7 @@ impl NodeFile {
         let virtual_nodes =
             self.settings.partitioning.as_ref().map(|partitioning| partitioning.virtual_nodes);
         let options = StartOptions {
-            founding: self.founding_rule(),
+            founding: self.bootstrap_policy(),
             lineage: self.expected_lineage(),
             virtual_nodes: virtual_nodes.filter(|count| *count <= VIRTUAL_NODES_MAX),
             ..self.configured_options()
@@ -403,7 +403,7 @@ async fn run_blocking<T: Send + 'static>(
 
 /// Signs the certificates of joining nodes whenever the directory contains a CA, which can appear or vanish at any
 /// time.
-async fn sign_joins(client: Client, authority_dir: PathBuf) {
+async fn sign_joins_forever(client: Client, authority_dir: PathBuf) {
     let mut last_logged_error = None;
     loop {
         let authority_dir = authority_dir.clone();
@@ -443,12 +443,12 @@ async fn sign_joins(client: Client, authority_dir: PathBuf) {
         if !has_authority {
             sleep(RENEWAL_INTERVAL).await;
         }
-        sleep(SIGNING_INTERVAL).await;
+        sleep(SIGNING_POLL_INTERVAL).await;
     }
 }
 
 /// Stores the addresses of the members whenever they change. It also records in the marker that this node has data.
-async fn remember_members(handle: Handle, file: NodeFile) {
+async fn keep_members_cache_current(handle: Handle, file: NodeFile) {
     let mut stored_addresses = None;
     while let Some(reply) = handle.request(Caller::Operator, Request::Members).await {
         if let Reply::Members(members) = reply {
@@ -463,18 +463,18 @@ async fn remember_members(handle: Handle, file: NodeFile) {
                     if is_first_reply && marker.exists() {
                         let _ = fs::write(marker, file.settings.node_id.to_string());
                     }
-                    file.remember_own_members(&members)
+                    file.remember_members_with_fallback(&members)
                 })
                 .await;
             }
         }
-        sleep(MEMBERS_INTERVAL).await;
+        sleep(MEMBERS_POLL_INTERVAL).await;
     }
 }
 
 /// Stores the lineage as soon as it is durable.
-async fn remember_lineage(lineage: oneshot::Receiver<Lineage>, file: NodeFile) {
-    if let Ok(lineage) = lineage.await {
+async fn cache_lineage_when_durable(receiver: oneshot::Receiver<Lineage>, file: NodeFile) {
+    if let Ok(lineage) = receiver.await {
         let _ = spawn_blocking(move || file.remember_lineage(lineage)).await;
     }
 }
@@ -496,6 +496,6 @@ async fn register_first_token(handle: Handle, request: Request, token_path: Path
             }
             return;
         }
-        sleep(FIRST_TOKEN_INTERVAL).await;
+        sleep(FIRST_TOKEN_RETRY_INTERVAL).await;
     }
 }

@@ -11,9 +11,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use super::data::DataState;
-use super::directive::{ENROLLED, FOUNDED};
+use super::directive::{ENROLLED_COMMENT, FOUNDED_COMMENT};
 use super::file::{NodeFile, NodeFileError};
-use super::founding::{holds_unused_store, write_founding_record};
+use super::founding::{has_unused_store_at, write_founding_record};
 use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE, has_store};
 use super::settings::check_address;
 use super::template::{self, NodeOptions};
@@ -124,9 +124,9 @@ impl NodeFolder {
             let is_in_use =
                 |name: &&str| path.join(name).exists() && has_store(&path.join(name)).unwrap_or(true);
             if let Some(name) = reserved_names.into_iter().find(is_in_use) {
-                return Err(
-                    folder.occupied(format!("contains other files, such as {name}: use an empty directory"))
-                );
+                return Err(folder.occupied_error(format!(
+                    "contains other files, such as {name}: use an empty directory"
+                )));
             }
             let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
             created
@@ -174,12 +174,12 @@ impl NodeFolder {
     ///
     /// [`FolderError`] if the YAML file or the certificates cannot be read.
     pub fn state(&self) -> Result<FolderState, FolderError> {
-        let (state, _) = self.inspect()?;
+        let (state, _) = self.folder_and_data_state()?;
         Ok(state)
     }
 
     /// Returns the state of this directory, and that of its data directory.
-    pub(super) fn inspect(&self) -> Result<(FolderState, DataState), FolderError> {
+    pub(super) fn folder_and_data_state(&self) -> Result<(FolderState, DataState), FolderError> {
         if !self.file().exists() {
             return Ok((FolderState::Empty, DataState::Empty));
         }
@@ -190,7 +190,7 @@ impl NodeFolder {
         }
         // The certificates exist even after an interrupted join, which replaces them only after it has moved the old data.
         let credentials = file.runnable.tls.files().read().map_err(|error| {
-            self.occupied(format!(
+            self.occupied_error(format!(
                 "holds node {node}, but not its certificate and key ({error}): put them back, or use an empty directory \
                  and `join --replace {node}`"
             ))
@@ -219,9 +219,9 @@ impl NodeFolder {
         options: &NodeOptions,
     ) -> Result<JoinToken, FolderError> {
         check_address(address).map_err(FolderError::Invalid)?;
-        let lock = self.lock()?;
+        let locked_folder = self.lock()?;
         let data_dir = self.path.join("data");
-        self.check_no_restore()?;
+        self.check_no_incomplete_restore()?;
         self.check_unused_by_cluster(&data_dir)?;
         let authority_dir = self.path.join(AUTHORITY_DIR);
         let node = NodeId::new(1).expect("not 0");
@@ -246,7 +246,7 @@ impl NodeFolder {
             // The new key does not exist yet, and the ID of a former node is unknown without its file.
             let new_key = "";
             let former_node = None;
-            self.keep_former_files(new_key, former_node).map_err(|error| self.io_error(error))?;
+            self.archive_former_files(new_key, former_node).map_err(|error| self.io_error(error))?;
         }
         for (name, caller) in
             [("node", Caller::Node(node)), ("operator", Caller::Operator), ("client", Caller::Client)]
@@ -266,7 +266,7 @@ impl NodeFolder {
                 NodeRequest::Enroll(EnrollmentRequest::Change(create_token)).encode(),
             )?;
             // A CA that is mounted read-only stays unmarked.
-            let _ = FOUNDED.append_to(&authority_dir.join("ca.pem"));
+            let _ = FOUNDED_COMMENT.append_to_file(&authority_dir.join("ca.pem"));
             self.write(
                 "ca.pem",
                 read_without_keys(&authority_dir.join("ca.pem")).map_err(io::Error::other)?,
@@ -275,7 +275,7 @@ impl NodeFolder {
         };
         let token = write_token_and_ca().map_err(|error| self.io_error(error))?;
         write_founding_record(&SystemFolder::claim(&data_dir)?, &Owner { cluster: cluster.clone(), node })?;
-        self.finish_setup(&lock, &config_text, &data_dir).map_err(|error| self.io_error(error))?;
+        self.finish_setup(&locked_folder, &config_text, &data_dir).map_err(|error| self.io_error(error))?;
         Ok(token)
     }
 
@@ -285,17 +285,17 @@ impl NodeFolder {
         let is_repeated_init = self.path.join(FIRST_TOKEN_FILE).exists() && !has_been_member;
         let is_configured = self.file().exists() && !is_repeated_init;
         // A data directory that cannot be read counts as used.
-        let has_used_store = || has_store(data_dir).unwrap_or(true) && !holds_unused_store(data_dir);
+        let has_used_store = || has_store(data_dir).unwrap_or(true) && !has_unused_store_at(data_dir);
         if is_configured || has_used_store() {
-            return Err(self.occupied(
+            return Err(self.occupied_error(
                 "already contains a node: `token create` issues another token for its cluster".to_owned(),
             ));
         }
         // A CA that is missing or unreadable counts as unused.
         let certificate = fs::read(self.path.join(AUTHORITY_DIR).join("ca.pem")).unwrap_or_default();
-        let is_ca_used = FOUNDED.is_in(&super::text::decode(&certificate).unwrap_or_default());
+        let is_ca_used = FOUNDED_COMMENT.is_in(&super::text::decode(&certificate).unwrap_or_default());
         if is_ca_used && !is_repeated_init && !self.reuses_authority {
-            return Err(self.occupied(format!(
+            return Err(self.occupied_error(format!(
                 "has the CA of an existing cluster in {AUTHORITY_DIR}: use `join` to add this host to that cluster, or `restore` for \
                  its backup; to found another cluster with that CA, pass --reuse-ca"
             )));
@@ -304,7 +304,7 @@ impl NodeFolder {
     }
 
     /// Rejects a directory with an incomplete restore, in which no other node may be set up.
-    pub(super) fn check_no_restore(&self) -> Result<(), FolderError> {
+    pub(super) fn check_no_incomplete_restore(&self) -> Result<(), FolderError> {
         match SystemFolder::look(&self.path.join("data")).and_then(|data_folder| check_restored(&data_folder))
         {
             Err(error @ StorageError::Unfinished { .. }) => Err(error.into()),
@@ -316,13 +316,13 @@ impl NodeFolder {
     fn create_authority(&self, cluster: &ClusterName) -> Result<(), FolderError> {
         let authority_dir = self.path.join(AUTHORITY_DIR);
         if authority_dir.join("ca.key").exists() {
-            return Err(self.occupied(format!(
+            return Err(self.occupied_error(format!(
                 "has {AUTHORITY_DIR}/ca.key, but no ca.pem next to it: add it, or move the key away"
             )));
         }
         // A certificate that is neither linked nor foreign was left by an interrupted `init`, and may be overwritten.
         if authority_dir.join("ca.pem").is_symlink() || Authority::is_foreign(&authority_dir.join("ca.pem")) {
-            return Err(self.occupied(format!(
+            return Err(self.occupied_error(format!(
                 "has {AUTHORITY_DIR}/ca.pem, but no ca.key next to it: add it, or move the certificate away"
             )));
         }
@@ -342,10 +342,10 @@ impl NodeFolder {
         let Ok(credentials) = self.credentials() else { return Ok(()) };
         let cluster = &credentials.identity().cluster;
         if *cluster != token.cluster {
-            return Err(self.occupied(format!("belongs to cluster {cluster}: use an empty directory")));
+            return Err(self.occupied_error(format!("belongs to cluster {cluster}: use an empty directory")));
         }
         if !token.is_trusted_by(&credentials) {
-            return Err(self.occupied(format!(
+            return Err(self.occupied_error(format!(
                 "belongs to another cluster that is also named {cluster}, whose CA differs from the token's: use an \
                  empty directory; if you have replaced the CA of this cluster, copy its current ca.pem here instead"
             )));
@@ -367,18 +367,18 @@ impl NodeFolder {
     /// Writes the configuration file, and then creates the data directory.
     pub(super) fn finish_setup(
         &self,
-        lock: &SystemFolder,
+        locked_folder: &SystemFolder,
         config_text: &str,
         data_dir: &Path,
     ) -> io::Result<()> {
-        self.write(CONFIG_FILE, ENROLLED.add_to(config_text))?;
+        self.write(CONFIG_FILE, ENROLLED_COMMENT.append_to_text(config_text))?;
         if let Ok(file) = NodeFile::read(&self.file()) {
             file.forget_lineage();
         }
         fs::create_dir_all(data_dir)?;
         fs::File::create(data_dir.join(MARKER_FILE))?.sync_all()?;
         sync(data_dir)?;
-        lock.sync().and_then(|()| lock.sync_name())
+        locked_folder.sync().and_then(|()| locked_folder.sync_name())
     }
 
     /// Writes a file in this directory. Only the owner can read a private key.
@@ -391,7 +391,7 @@ impl NodeFolder {
         Ok(NodeFile::read(&self.file())?.runnable.tls.files().read()?)
     }
 
-    pub(super) fn occupied(&self, reason: String) -> FolderError {
+    pub(super) fn occupied_error(&self, reason: String) -> FolderError {
         FolderError::Occupied(redact_path(&self.path), reason)
     }
 

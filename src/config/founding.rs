@@ -17,7 +17,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::directive::{ENROLLED, FOUNDED};
+use super::directive::{ENROLLED_COMMENT, FOUNDED_COMMENT};
 use super::file::NodeFile;
 use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE, has_store};
 use crate::base::id::ClusterName;
@@ -30,7 +30,7 @@ use crate::storage::segments::{has_unused_store, is_store_file};
 
 impl NodeFile {
     /// Returns what entitles this node to bootstrap a cluster.
-    pub(super) fn founding_rule(&self) -> Founding {
+    pub(super) fn bootstrap_policy(&self) -> Founding {
         let is_set_up_by_command = || self.has_enrolled_comment || self.is_in_node_directory();
         if self.founds || !is_set_up_by_command() {
             Founding::Unrestricted
@@ -43,7 +43,7 @@ impl NodeFile {
 
     /// Returns the lineage of the only cluster that this node may join. A node that may bootstrap one has none.
     pub(super) fn expected_lineage(&self) -> Option<Lineage> {
-        if self.founding_rule() == Founding::Unrestricted { None } else { self.lineage() }
+        if self.bootstrap_policy() == Founding::Unrestricted { None } else { self.lineage() }
     }
 
     fn is_in_node_directory(&self) -> bool {
@@ -56,7 +56,7 @@ impl NodeFile {
     }
 
     /// Returns whether `init` has set this node up, and it has not bootstrapped its cluster yet.
-    pub(super) fn is_new_initial_member(&self) -> bool {
+    pub(super) fn is_new_first_node(&self) -> bool {
         self.is_in_node_directory()
             && self.path.with_file_name(FIRST_TOKEN_FILE).exists()
             && !self.has_been_member()
@@ -75,7 +75,10 @@ impl NodeFile {
             return Vec::new();
         }
         let ca_path = self.path.with_file_name(AUTHORITY_DIR).join("ca.pem");
-        [ENROLLED.warning_for(&self.path), FOUNDED.warning_for(&ca_path)].into_iter().flatten().collect()
+        [ENROLLED_COMMENT.warning_if_missing_in(&self.path), FOUNDED_COMMENT.warning_if_missing_in(&ca_path)]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Gives the empty data directory of a new first node its founding record, in two cases.
@@ -84,8 +87,8 @@ impl NodeFile {
     pub(super) fn ensure_founding_record(&self, cluster: &ClusterName) -> Result<(), StorageError> {
         let data_dir = &self.runnable.data_dir;
         let default_dir = self.path.with_file_name("data");
-        if self.is_new_initial_member() && has_store(data_dir).is_ok_and(|has_store| !has_store) {
-            let has_record_in_default_dir = holds_unused_store(&default_dir);
+        if self.is_new_first_node() && has_store(data_dir).is_ok_and(|has_store| !has_store) {
+            let has_record_in_default_dir = has_unused_store_at(&default_dir);
             if has_record_in_default_dir {
                 clear_store(&SystemFolder::claim(&default_dir)?)?;
             }
@@ -101,7 +104,7 @@ impl NodeFile {
 }
 
 /// Returns whether a data directory has a store to which no node has written.
-pub(super) fn holds_unused_store(data_dir: &Path) -> bool {
+pub(super) fn has_unused_store_at(data_dir: &Path) -> bool {
     SystemFolder::look(data_dir).is_ok_and(|folder| has_unused_store(&folder))
 }
 

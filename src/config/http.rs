@@ -49,20 +49,20 @@ const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 pub(super) struct HttpEndpoint {
     listener: TcpListener,
     /// `None` if the application collects the metrics.
-    metrics: Option<Exporter>,
+    exporter: Option<Exporter>,
 }
 
 impl HttpEndpoint {
     /// Listens, and collects the metrics of this process from now on, unless the application does.
     pub(super) fn open(address: SocketAddr) -> io::Result<HttpEndpoint> {
-        static METRICS: OnceLock<Option<Exporter>> = OnceLock::new();
+        static EXPORTER: OnceLock<Option<Exporter>> = OnceLock::new();
         let listener = bind_socket(address, Type::STREAM)?;
         listener.listen(BACKLOG)?;
         let listener = TcpListener::from(listener);
         listener.set_nonblocking(true)?;
-        let metrics = METRICS.get_or_init(Exporter::install).clone();
+        let exporter = EXPORTER.get_or_init(Exporter::install).clone();
         meter::describe();
-        Ok(HttpEndpoint { listener, metrics })
+        Ok(HttpEndpoint { listener, exporter })
     }
 
     /// Answers requests about this node, on another thread.
@@ -98,13 +98,13 @@ impl HttpEndpoint {
                 continue;
             };
             let node = node.clone();
-            let metrics = self.metrics.clone();
+            let exporter = self.exporter.clone();
             spawn(async move {
-                let answer = service_fn(|request| answer(request, &node, metrics.as_ref()));
-                let mut connection = http1::Builder::new();
-                let serving = connection.keep_alive(false).serve_connection(TokioIo::new(stream), answer);
+                let answer = service_fn(|request| answer(request, &node, exporter.as_ref()));
+                let mut builder = http1::Builder::new();
+                let connection = builder.keep_alive(false).serve_connection(TokioIo::new(stream), answer);
                 // A client that is too slow or has gone needs no answer.
-                let _ = timeout(REQUEST_TIMEOUT, serving).await;
+                let _ = timeout(REQUEST_TIMEOUT, connection).await;
                 drop(permit);
             });
         }
@@ -114,18 +114,18 @@ impl HttpEndpoint {
 async fn answer(
     request: Request<Incoming>,
     node: &Handle,
-    metrics: Option<&Exporter>,
+    exporter: Option<&Exporter>,
 ) -> Result<Response<Full<Bytes>>, !> {
     let probe_response = |check_result: Result<(), String>| match check_result {
         Ok(()) => (StatusCode::OK, TEXT_CONTENT_TYPE, "OK\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, TEXT_CONTENT_TYPE, format!("{reason}\n")),
     };
-    let (status, content_type, text) = match (request.uri().path(), metrics) {
+    let (status, content_type, text) = match (request.uri().path(), exporter) {
         ("/health", _) => probe_response(health(node).await.map(drop)),
         ("/ready", _) => probe_response(
             health(node).await.and_then(|health| health.ready.map_err(|reason| reason.to_string())),
         ),
-        (_, Some(metrics)) => (StatusCode::OK, METRICS_CONTENT_TYPE, metrics.render()),
+        (_, Some(exporter)) => (StatusCode::OK, METRICS_CONTENT_TYPE, exporter.render()),
         (_, None) => {
             let text =
                 "the application's own exporter has the metrics; this port serves /health and /ready\n";

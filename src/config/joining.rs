@@ -51,7 +51,7 @@ use crate::quic::{
 };
 
 /// The private key of a pending join. It is kept until the join completes, so that a retry uses the same key.
-const NEXT_KEY_FILE: &str = "next.key";
+const PENDING_KEY_FILE: &str = "next.key";
 /// Prefix of the directory that keeps the files of a former node. Its ID follows.
 const FORMER_PREFIX: &str = "former-";
 /// Time for which the cluster is asked about a node that is set up already.
@@ -160,7 +160,7 @@ impl NodeFolder {
             Plan::NoChange(joined) => return Ok(joined),
             Plan::Enroll { replaces: former } => {
                 config.replaces = config.replaces.or(former);
-                fs::read_to_string(self.path().join(NEXT_KEY_FILE)).ok()
+                fs::read_to_string(self.path().join(PENDING_KEY_FILE)).ok()
             }
             Plan::Repeat(node) => {
                 config.replaces = config.replaces.or(Some(node));
@@ -183,12 +183,14 @@ impl NodeFolder {
         }
         let Admission { key, inspection, welcome } = admission?;
         let lineage = fetch_lineage(&welcome, &key, &config).await;
-        let lock = self.lock()?;
+        let locked_folder = self.lock()?;
         if fs::read(self.file()).ok() != initial_config_bytes {
-            return Err(self.occupied("was set up by another command meanwhile: run `join` again".to_owned()));
+            return Err(
+                self.occupied_error("was set up by another command meanwhile: run `join` again".to_owned())
+            );
         }
-        let config_text = self.config_text(&welcome, inspection.as_ref(), &config, options)?;
-        let kept_dirs = self.install(&lock, &key, &welcome, &config_text)?;
+        let config_text = self.render_config(&welcome, inspection.as_ref(), &config, options)?;
+        let archive_dirs = self.install_files(&locked_folder, &key, &welcome, &config_text)?;
         if let Some(lineage) = lineage {
             NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.io_error(error))?;
         }
@@ -198,7 +200,7 @@ impl NodeFolder {
             None => (None, Vec::new()),
         };
         silent_voters.retain(|voter| Some(*voter) != replaces);
-        Ok(Joined::Admitted { node: welcome.node, is_inspected, replaces, silent_voters, kept: kept_dirs })
+        Ok(Joined::Admitted { node: welcome.node, is_inspected, replaces, silent_voters, kept: archive_dirs })
     }
 
     /// Like [`state`](Self::state), but also asks the cluster whether it has removed the node, or knows it with data that
@@ -208,7 +210,7 @@ impl NodeFolder {
     ///
     /// Fails like [`state`](Self::state).
     pub async fn confirmed_state(&self, members: &[PeerName]) -> Result<FolderState, FolderError> {
-        let (state, data_state) = self.inspect()?;
+        let (state, data_state) = self.folder_and_data_state()?;
         let FolderState::Ready(node) = state else { return Ok(state) };
         Ok(match self.fetch_members(members).await {
             Ok(members) if members.removed.contains(&node) && !is_member(&members, node) => {
@@ -223,8 +225,8 @@ impl NodeFolder {
 
     /// Decides what the join has to do, by the table in the module documentation.
     async fn plan(&self, config: &JoinConfig, options: &NodeOptions) -> Result<Plan, FolderError> {
-        self.check_no_restore()?;
-        let (node, data_state) = match self.inspect()? {
+        self.check_no_incomplete_restore()?;
+        let (node, data_state) = match self.folder_and_data_state()? {
             (FolderState::Empty, _) => return self.plan_without_config_file(config),
             (FolderState::Ready(node) | FolderState::DataLost(node), data_state)
                 if data_state != DataState::InUse && self.runs_elsewhere(node, &config.members).await =>
@@ -235,7 +237,7 @@ impl NodeFolder {
                 return Ok(Plan::Enroll { replaces: Some(former) });
             }
             (FolderState::Ready(_), DataState::Unusable(reason)) => {
-                return Err(self.occupied(format!(
+                return Err(self.occupied_error(format!(
                     "has data on which its node cannot start ({reason}): move that data away, or, if it is that of a \
                      former node, copy that node's files back from {FORMER_PREFIX}ID"
                 )));
@@ -246,16 +248,16 @@ impl NodeFolder {
         let joined = match self.fetch_members(&config.members).await {
             Ok(members) if is_member(&members, node) && has_joined => Joined::Member(node),
             Ok(members) if members.removed.contains(&node) && data_state == DataState::InUse => {
-                return Err(
-                    self.occupied(format!("holds node {node}, which was removed and still runs: stop it"))
-                );
+                return Err(self.occupied_error(format!(
+                    "holds node {node}, which was removed and still runs: stop it"
+                )));
             }
             Ok(members) if is_member(&members, node) || members.removed.contains(&node) => {
                 return Ok(Plan::Enroll { replaces: Some(node) });
             }
             _ if !has_joined => return Ok(Plan::Repeat(node)),
             Ok(members) if members.leader.is_some() && data_state == DataState::Member => {
-                return Err(self.occupied(format!(
+                return Err(self.occupied_error(format!(
                     "holds node {node} with the data of a cluster that these members do not belong to: check their \
                      addresses, or empty the data directory"
                 )));
@@ -268,7 +270,7 @@ impl NodeFolder {
             None => None,
         };
         match self.describe_conflict(config, options, members.as_ref())? {
-            Some(conflict) => Err(self.occupied(format!("already holds node {node}{conflict}"))),
+            Some(conflict) => Err(self.occupied_error(format!("already holds node {node}{conflict}"))),
             None => Ok(Plan::NoChange(joined)),
         }
     }
@@ -276,12 +278,16 @@ impl NodeFolder {
     /// Plans the join of a new node. It replaces the node whose certificate for this cluster is left in the directory, if any.
     fn plan_without_config_file(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
         if has_store(&self.path().join("data")).map_err(|error| self.io_error(error))? {
-            return Err(self.occupied(format!(
+            return Err(self.occupied_error(format!(
                 "has a node's data, but no {CONFIG_FILE}: put that file back, or move the directory data away"
             )));
         }
-        let credentials =
-            self.tls().files().read().ok().filter(|credentials| config.token.is_trusted_by(credentials));
+        let credentials = self
+            .tls_paths()
+            .files()
+            .read()
+            .ok()
+            .filter(|credentials| config.token.is_trusted_by(credentials));
         let former = credentials.and_then(|credentials| match credentials.identity().caller {
             Caller::Node(node) => Some(node),
             Caller::Client | Caller::Operator => None,
@@ -327,8 +333,8 @@ impl NodeFolder {
     }
 
     /// Returns whether the node of this directory answers at another address than the one in its file.
-    async fn runs_elsewhere(&self, node: NodeId, members: &[PeerName]) -> bool {
-        let Ok((client, own_address)) = self.open_node_client(members) else { return false };
+    async fn runs_elsewhere(&self, node: NodeId, member_addresses: &[PeerName]) -> bool {
+        let Ok((client, own_address)) = self.open_node_client(member_addresses) else { return false };
         // If the cluster does not answer, the node counts as not running elsewhere.
         let listed_members = client.members().await.map(|reply| reply.members).unwrap_or_default();
         let address =
@@ -344,13 +350,14 @@ impl NodeFolder {
     }
 
     /// Returns a client with the node's certificate, and the node's address.
-    fn open_node_client(&self, members: &[PeerName]) -> Result<(Client, PeerName), String> {
+    fn open_node_client(&self, member_addresses: &[PeerName]) -> Result<(Client, PeerName), String> {
         let file = NodeFile::read(&self.file()).map_err(|error| error.to_string())?;
         let credentials = file.runnable.tls.files().read().map_err(|error| error.to_string())?;
         // The node's own address is left out, because only the other members can confirm its membership.
         let other_addresses =
             file.addresses().into_iter().filter(|address| *address != file.runnable.advertise_address);
-        let client = open_client(&credentials, members.iter().cloned().chain(other_addresses).collect())?;
+        let client =
+            open_client(&credentials, member_addresses.iter().cloned().chain(other_addresses).collect())?;
         Ok((client, file.runnable.advertise_address))
     }
 
@@ -362,7 +369,7 @@ impl NodeFolder {
     ) -> Result<Admission, FolderError> {
         let key = match key {
             Some(key) => key,
-            None => self.create_next_key()?,
+            None => self.create_pending_key()?,
         };
         let started_at = Instant::now();
         let mut config = config.clone();
@@ -385,10 +392,10 @@ impl NodeFolder {
         Ok(Admission { key, inspection, welcome })
     }
 
-    fn create_next_key(&self) -> Result<String, FolderError> {
+    fn create_pending_key(&self) -> Result<String, FolderError> {
         let key = generate_key()?;
         let _lock = self.lock()?;
-        self.write(NEXT_KEY_FILE, &key).map_err(|error| self.io_error(error))?;
+        self.write(PENDING_KEY_FILE, &key).map_err(|error| self.io_error(error))?;
         Ok(key)
     }
 
@@ -400,7 +407,7 @@ impl NodeFolder {
             sleep(SIGNING_POLL_INTERVAL).await;
             let Ok(authority) = Authority::read(&self.path().join(AUTHORITY_DIR)) else { continue };
             // If this fails, the join reports what it is waiting for.
-            match self.sign_as(principal, &authority, config).await {
+            match self.sign_pending_joins_as(principal, &authority, config).await {
                 Some(DenialKind::Revoked) if principal.name().is_none() => {
                     principal = FALLBACK_SIGNER.parse().expect("a valid name")
                 }
@@ -411,7 +418,7 @@ impl NodeFolder {
     }
 
     /// Signs once, as an operator whose certificate stays in memory. Returns the reason if the cluster denies that.
-    async fn sign_as(
+    async fn sign_pending_joins_as(
         &self,
         principal: Principal,
         authority: &Authority,
@@ -419,15 +426,15 @@ impl NodeFolder {
     ) -> Option<DenialKind> {
         let credentials = authority.issue_without_expiry(principal, config.token.cluster.clone()).ok()?;
         // The client trusts the CAs in the node's `ca.pem`, if that file exists and accepts the certificate.
-        let credentials = credentials.clone().trusted_by_file(&self.tls().ca).unwrap_or(credentials);
+        let credentials = credentials.clone().trusted_by_file(&self.tls_paths().ca).unwrap_or(credentials);
         let client = open_client(&credentials, config.members.clone()).ok()?;
-        let signed = client.sign_pending_joins(authority).await;
+        let signing_result = client.sign_pending_joins(authority).await;
         client.close();
-        if let Err(TokenError::Client(error)) = signed { error.denial() } else { None }
+        if let Err(TokenError::Client(error)) = signing_result { error.denial() } else { None }
     }
 
     /// Returns the YAML file of a joining node. An existing file keeps its other settings, and if possible its layout.
-    fn config_text(
+    fn render_config(
         &self,
         welcome: &Welcome,
         inspection: Option<&Inspection>,
@@ -447,7 +454,7 @@ impl NodeFolder {
                 let settings = NodeFile::read(&self.file())?.settings;
                 changes.extend(template::successor_settings(
                     &settings,
-                    &self.tls(),
+                    &self.tls_paths(),
                     welcome.node,
                     &config.address,
                     &peers,
@@ -485,9 +492,9 @@ impl NodeFolder {
     }
 
     /// Writes the files of an admitted node. Returns the directories that have received those of a former one.
-    fn install(
+    fn install_files(
         &self,
-        lock: &SystemFolder,
+        locked_folder: &SystemFolder,
         key: &str,
         welcome: &Welcome,
         config_text: &str,
@@ -499,18 +506,18 @@ impl NodeFolder {
         let former = existing_file.map(|file| file.settings.node_id).filter(|former| *former != welcome.node);
         let _data_lock = SystemFolder::claim(&data_dir)?;
         let write_files = || {
-            let mut kept_dirs = Vec::from_iter(self.keep_former_files(key, former)?);
+            let mut archive_dirs = Vec::from_iter(self.archive_former_files(key, former)?);
             if let Some(former) = former {
                 // The marker records that the former node has been a member, so it counts as lost once its data is moved.
                 self.write(MARKER_FILE, former.to_string())?;
-                kept_dirs.extend(move_data_aside(&data_dir, former)?);
+                archive_dirs.extend(move_data_aside(&data_dir, former)?);
             }
             self.write("ca.pem", certificates_in_pem(&welcome.authorities))?;
             self.write("node.pem", certificates_in_pem(welcome.chain()))?;
             self.write("node.key", key)?;
             remove_if_present(&self.path().join(FIRST_TOKEN_FILE))?;
-            self.finish_setup(lock, config_text, &data_dir)?;
-            remove_if_present(&self.path().join(NEXT_KEY_FILE)).map(|()| kept_dirs)
+            self.finish_setup(locked_folder, config_text, &data_dir)?;
+            remove_if_present(&self.path().join(PENDING_KEY_FILE)).map(|()| archive_dirs)
         };
         write_files().map_err(|error| self.io_error(error))
     }
@@ -518,7 +525,7 @@ impl NodeFolder {
     /// Copies the key, the certificates and the file of the former node, unless a copy of that key exists.
     ///
     /// Returns the directory of the copy, or `None` if this directory has no key other than `new_key`.
-    pub(super) fn keep_former_files(
+    pub(super) fn archive_former_files(
         &self,
         new_key: &str,
         former: Option<NodeId>,
@@ -529,8 +536,8 @@ impl NodeFolder {
         }
         let mut dir_name =
             former.map_or(format!("{FORMER_PREFIX}node"), |former| format!("{FORMER_PREFIX}{former}"));
-        while let Ok(kept_key) = fs::read(self.path().join(&dir_name).join("node.key")) {
-            if kept_key == former_key {
+        while let Ok(archived_key) = fs::read(self.path().join(&dir_name).join("node.key")) {
+            if archived_key == former_key {
                 return Ok(Some(self.path().join(dir_name)));
             }
             // That directory holds the key of yet another node, so try a longer name.
@@ -546,7 +553,7 @@ impl NodeFolder {
     }
 
     /// Returns the paths at which `init`, `join` and `restore` put the certificates of the node.
-    pub(super) fn tls(&self) -> TlsPaths {
+    pub(super) fn tls_paths(&self) -> TlsPaths {
         let dir = self.path();
         TlsPaths { ca: dir.join("ca.pem"), cert: dir.join("node.pem"), key: dir.join("node.key") }
     }
@@ -586,9 +593,9 @@ async fn fetch_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> Opt
     // The operator's are the fallback, because they may be the only ones that this host reaches.
     let client =
         open_client(&welcome.credentials(config.token.cluster.clone(), key), config.members.clone()).ok()?;
-    let mut lineage = first_lineage(&client, &welcome.members).await;
+    let mut lineage = first_reported_lineage(&client, &welcome.members).await;
     if lineage.is_none() {
-        lineage = first_lineage(&client, &config.members).await;
+        lineage = first_reported_lineage(&client, &config.members).await;
     }
     client.close();
     if lineage.is_none() {
@@ -600,7 +607,7 @@ async fn fetch_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> Opt
 }
 
 /// Asks all addresses at once, and returns the first lineage. A member that has just started may not know it yet.
-async fn first_lineage(client: &Client, addresses: &[PeerName]) -> Option<Lineage> {
+async fn first_reported_lineage(client: &Client, addresses: &[PeerName]) -> Option<Lineage> {
     let mut requests = JoinSet::new();
     for address in addresses {
         let client = client.clone();

@@ -25,20 +25,20 @@ macro_rules! keys {
             $($(#[$of_request])? $request: Option<Spanned<u64>>,)*
         }
 
-        fn read_connections(section: &Section, default: ConnectionLimits) -> Result<ConnectionLimits, ConfigError> {
+        fn read_connection_keys(section: &Section, default: ConnectionLimits) -> Result<ConnectionLimits, ConfigError> {
             let default_timeout_ms = saturating_u64(default.frame_timeout.as_millis());
             Ok(ConnectionLimits {
-                $($connection: positive_or(stringify!($connection), &section.$connection, default.$connection)?,)*
-                frame_timeout: Duration::from_millis(positive_or("frame_timeout_ms", &section.frame_timeout_ms, default_timeout_ms)?),
+                $($connection: positive_or_default(stringify!($connection), &section.$connection, default.$connection)?,)*
+                frame_timeout: Duration::from_millis(positive_or_default("frame_timeout_ms", &section.frame_timeout_ms, default_timeout_ms)?),
             })
         }
 
-        fn read_requests(section: &Section, default: Limits) -> Result<Limits, ConfigError> {
-            Ok(Limits { $($request: positive_or(stringify!($request), &section.$request, default.$request)?,)* ..default })
+        fn read_request_keys(section: &Section, default: Limits) -> Result<Limits, ConfigError> {
+            Ok(Limits { $($request: positive_or_default(stringify!($request), &section.$request, default.$request)?,)* ..default })
         }
 
         /// Passes each key and its value to `visit`.
-        pub(super) fn list(connections: &ConnectionLimits, limits: &Limits, mut visit: impl FnMut(&str, &dyn Display)) {
+        pub(super) fn visit_keys(connections: &ConnectionLimits, limits: &Limits, mut visit: impl FnMut(&str, &dyn Display)) {
             $(visit(stringify!($connection), &connections.$connection);)*
             visit("frame_timeout_ms", &connections.frame_timeout.as_millis());
             $(visit(stringify!($request), &limits.$request);)*
@@ -66,7 +66,7 @@ pub(super) fn memory_budget(configured: Option<&Spanned<u64>>) -> Result<MemoryB
 
 impl Section {
     /// Returns whether it raises the limit on all connections, but leaves that on clients at its default.
-    pub(super) fn admits_only_more_nodes(&self) -> bool {
+    pub(super) fn raises_total_but_not_client_limit(&self) -> bool {
         let default = ConnectionLimits::default().connections_max;
         self.client_connections_max.is_none()
             && self
@@ -79,9 +79,9 @@ impl Section {
 /// Returns the limits on connections.
 pub(super) fn connection_limits(
     section: &Section,
-    memory: MemoryBudget,
+    budget: MemoryBudget,
 ) -> Result<ConnectionLimits, ConfigError> {
-    let mut limits = read_connections(section, memory.connections(ConnectionLimits::default()))?;
+    let mut limits = read_connection_keys(section, budget.connections(ConnectionLimits::default()))?;
     let connections_max = limits.connections_max;
     let client_connections_max = limits.client_connections_max;
     match &section.client_connections_max {
@@ -107,7 +107,7 @@ pub(super) fn connection_limits(
 
 /// Returns `limits` with the limits on requests from the file.
 pub(super) fn request_limits(section: &Section, limits: Limits) -> Result<Limits, ConfigError> {
-    let limits = read_requests(section, limits)?;
+    let limits = read_request_keys(section, limits)?;
     if let Some(configured) = &section.command_bytes_max
         && limits.command_bytes_max > COMMAND_BYTES_MAX
     {
@@ -123,7 +123,7 @@ const CALLERS_BYTES_MIN: usize = 2 * FRAME_BYTES_MAX + 1024 * 1024;
 const COMMAND_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
 /// Returns a number of 1 or more that fits into `T`.
-fn positive_or<T: TryFrom<u64>>(
+fn positive_or_default<T: TryFrom<u64>>(
     key: &str,
     configured: &Option<Spanned<u64>>,
     default: T,

@@ -25,7 +25,7 @@ impl NodeFile {
     #[must_use]
     pub fn addresses(&self) -> Vec<PeerName> {
         let mut addresses = vec![self.runnable.advertise_address.clone()];
-        for address in self.settings.peers.iter().cloned().chain(self.remembered_members()) {
+        for address in self.settings.peers.iter().cloned().chain(self.remembered_addresses()) {
             if !addresses.contains(&address) {
                 addresses.push(address);
             }
@@ -33,7 +33,7 @@ impl NodeFile {
         addresses
     }
 
-    pub(super) fn remembered_members(&self) -> impl Iterator<Item = PeerName> {
+    pub(super) fn remembered_addresses(&self) -> impl Iterator<Item = PeerName> {
         let texts = self.cache_paths(MEMBERS_CACHE).map(|path| fs::read_to_string(path).unwrap_or_default());
         Vec::from_iter(texts.iter().flat_map(|text| text.lines()).filter_map(|line| line.trim().parse().ok()))
             .into_iter()
@@ -55,10 +55,11 @@ impl NodeFile {
         if let Some(lineage) = self.lineage() {
             client.expect_lineage(lineage);
         }
-        let bind = self.settings.bind_address;
+        let bind_address = self.settings.bind_address;
         let advertised = self.runnable.advertise_address.clone();
-        let ip = if bind.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bind.ip() };
-        if let Ok(listening) = SocketAddr::new(ip, bind.port()).to_string().parse::<PeerName>()
+        let ip =
+            if bind_address.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bind_address.ip() };
+        if let Ok(listening) = SocketAddr::new(ip, bind_address.port()).to_string().parse::<PeerName>()
             && listening != advertised
             && self.runnable.data_dir.exists()
         {
@@ -73,12 +74,12 @@ impl NodeFile {
     /// Fails if that directory is not writable.
     pub fn remember_members(&self, members: &Members) -> io::Result<()> {
         let [next_to_file, _] = self.cache_paths(MEMBERS_CACHE);
-        store(&next_to_file, &address_lines(members))
+        write_cache(&next_to_file, &address_lines(members))
     }
 
     /// Stores the addresses of the members for the running node, which can fall back to its data directory.
-    pub(super) fn remember_own_members(&self, members: &Members) -> io::Result<()> {
-        self.store_with_fallback(MEMBERS_CACHE, &address_lines(members))
+    pub(super) fn remember_members_with_fallback(&self, members: &Members) -> io::Result<()> {
+        self.write_cache_with_fallback(MEMBERS_CACHE, &address_lines(members))
     }
 
     /// Stores the lineage of the cluster, as after a forced recovery.
@@ -87,7 +88,7 @@ impl NodeFile {
     ///
     /// Fails if neither the directory of the configuration file nor the data directory is writable.
     pub fn remember_lineage(&self, lineage: Lineage) -> io::Result<()> {
-        self.store_with_fallback(LINEAGE_CACHE, &format!("{lineage}\n"))
+        self.write_cache_with_fallback(LINEAGE_CACHE, &format!("{lineage}\n"))
     }
 
     /// Forgets the lineage, because the node begins without the data of that cluster.
@@ -109,18 +110,18 @@ impl NodeFile {
     }
 
     /// Stores a cache next to the configuration file or, if that fails, in the data directory.
-    fn store_with_fallback(&self, name: &str, text: &str) -> io::Result<()> {
-        let [next_to_file, in_data_dir] = self.cache_paths(name);
-        if store(&next_to_file, text).is_err() {
-            return store(&in_data_dir, text);
+    fn write_cache_with_fallback(&self, cache_name: &str, text: &str) -> io::Result<()> {
+        let [next_to_file, in_data_dir] = self.cache_paths(cache_name);
+        if write_cache(&next_to_file, text).is_err() {
+            return write_cache(&in_data_dir, text);
         }
         let _ = fs::remove_file(&in_data_dir);
         Ok(())
     }
 
     /// Returns the two places of a cache: next to the configuration file, and in the data directory.
-    fn cache_paths(&self, name: &str) -> [PathBuf; 2] {
-        [self.path.with_extension(name), self.runnable.data_dir.join(name)]
+    fn cache_paths(&self, cache_name: &str) -> [PathBuf; 2] {
+        [self.path.with_extension(cache_name), self.runnable.data_dir.join(cache_name)]
     }
 }
 
@@ -129,7 +130,7 @@ fn address_lines(members: &Members) -> String {
     addresses.flat_map(|address| [address.as_str(), "\n"]).collect()
 }
 
-fn store(path: &Path, text: &str) -> io::Result<()> {
+fn write_cache(path: &Path, text: &str) -> io::Result<()> {
     if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
         return Ok(());
     }

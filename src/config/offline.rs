@@ -78,14 +78,18 @@ impl NodeFile {
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the node is running, if `out` exists, or if the database has no whole state of this node.
-    pub fn back_up(&self, mut machine: impl StateMachine, out: &Path) -> Result<Contents, OfflineError> {
-        let (mut storage, owner) = self.open_read_only(&machine)?;
-        let backup_result = lock_output(out).and_then(|(folder, name)| {
-            back_up_with_database(&mut storage, &mut machine, &owner, &folder, name)
+    /// [`OfflineError`] if the node is running, if `backup_path` exists, or if the database has no whole state of this node.
+    pub fn back_up(
+        &self,
+        mut state_machine: impl StateMachine,
+        backup_path: &Path,
+    ) -> Result<Contents, OfflineError> {
+        let (mut storage, owner) = self.open_read_only(&state_machine)?;
+        let backup_result = lock_output(backup_path).and_then(|(folder, name)| {
+            back_up_with_database(&mut storage, &mut state_machine, &owner, &folder, name)
         });
         Ok(backup_result.map_err(|error| {
-            if let BackupError::Io(error) = error { with_path(out, &error) } else { error }
+            if let BackupError::Io(error) = error { error_with_path(backup_path, &error) } else { error }
         })?)
     }
 
@@ -96,22 +100,22 @@ impl NodeFile {
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the data directory is not empty, if the backup is damaged, if `machine` cannot load it, or if one of
+    /// [`OfflineError`] if the data directory is not empty, if the backup is damaged, if `state_machine` cannot load it, or if one of
     /// its members still answers. A node that has data is unchanged then. Any other does not start until a restore succeeds or [is abandoned](Self::abandon_restore).
     #[expect(clippy::disallowed_types, reason = "this reads the backup")]
     pub fn restore(
         &self,
-        mut machine: impl StateMachine,
+        mut state_machine: impl StateMachine,
         backup_path: &Path,
     ) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
         let open_backup = || {
             Backup::read(BufReader::new(
-                std::fs::File::open(backup_path).map_err(|error| with_path(backup_path, &error))?,
+                std::fs::File::open(backup_path).map_err(|error| error_with_path(backup_path, &error))?,
             ))
         };
         open_backup()?.verify()?;
-        self.restore_backup(open_backup()?.for_machine(&mut machine)?)
+        self.restore_backup(open_backup()?.for_machine(&mut state_machine)?)
     }
 
     /// Restores an open backup, like [`restore`](Self::restore). Call [`begin_restore`](Self::begin_restore) before you open it.
@@ -133,7 +137,7 @@ impl NodeFile {
         let folder = SystemFolder::claim(&self.runnable.data_dir)?;
         check_vacant(&folder)?;
         let credentials = self.credentials()?;
-        check_none_answers(&backup, &credentials, self.own_address()?)?;
+        check_restore_has_no_conflict(&backup, &credentials, self.own_address()?)?;
         let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
         let contents = backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?;
         self.reset_caches(lineage);
@@ -161,11 +165,11 @@ impl NodeFile {
     ///
     /// [`OfflineError::Storage`] if the data directory is in use or cannot be written.
     pub fn abandon_restore(&self) -> Result<bool, OfflineError> {
-        let is_abandoned = abandon_restore_in(&self.runnable.data_dir)?;
-        if is_abandoned && self.is_new_initial_member() {
+        let was_incomplete = abandon_restore_in(&self.runnable.data_dir)?;
+        if was_incomplete && self.is_new_first_node() {
             write_founding_record(&SystemFolder::claim(&self.runnable.data_dir)?, &self.owner()?)?;
         }
-        Ok(is_abandoned)
+        Ok(was_incomplete)
     }
 
     /// Checks that a backup can be restored as this node, or that the node's directory can be set up for it.
@@ -196,9 +200,10 @@ impl NodeFile {
     fn folder_needing_setup(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
         let has_sibling = |name| self.path.with_file_name(name).exists();
         let expected_owner = self.owner();
-        let is_own_backup = expected_owner.as_ref().is_ok_and(|owner| backup.check_owner(owner).is_ok());
+        let is_backup_of_this_node =
+            expected_owner.as_ref().is_ok_and(|owner| backup.check_owner(owner).is_ok());
         // The file of the first token exists until the first node has bootstrapped its cluster.
-        let needs_only_data = is_own_backup && !has_sibling(FIRST_TOKEN_FILE);
+        let needs_only_data = is_backup_of_this_node && !has_sibling(FIRST_TOKEN_FILE);
         let is_set_up_by_init =
             || self.path.ends_with(CONFIG_FILE) && has_sibling(MARKER_FILE) && has_sibling(AUTHORITY_DIR);
         if !needs_only_data && is_set_up_by_init() {
@@ -215,9 +220,9 @@ impl NodeFile {
     /// # Errors
     ///
     /// [`OfflineError`] if the node is running, if the database cannot be read, or if the node could not continue alone.
-    pub fn verify_database(&self, mut machine: impl StateMachine) -> Result<u64, OfflineError> {
-        let (mut storage, _) = self.open_read_only(&machine)?;
-        Ok(verify_database(&storage.recover()?, &mut machine)?)
+    pub fn verify_database(&self, mut state_machine: impl StateMachine) -> Result<u64, OfflineError> {
+        let (mut storage, _) = self.open_read_only(&state_machine)?;
+        Ok(verify_database(&storage.recover()?, &mut state_machine)?)
     }
 
     fn owner(&self) -> Result<Owner, NodeFileError> {
@@ -227,7 +232,7 @@ impl NodeFile {
 
     fn open_read_only(
         &self,
-        machine: &impl StateMachine,
+        state_machine: &impl StateMachine,
     ) -> Result<(SegmentStorage<ReadOnly<SystemFolder>>, Owner), OfflineError> {
         let owner = self.owner()?;
         let folder = SystemFolder::look(&self.runnable.data_dir)?;
@@ -238,7 +243,7 @@ impl NodeFile {
             );
         }
         check_restored(&folder)?;
-        if let Some(stored) = machine.stored() {
+        if let Some(stored) = state_machine.stored() {
             stored.set_default_directory(&self.runnable.data_dir);
         }
         // A read-only store writes no segment, so it needs no salt.
@@ -297,7 +302,7 @@ fn abandon_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
 }
 
 /// Adds the path of the backup to an error.
-fn with_path(path: &Path, error: &io::Error) -> BackupError {
+fn error_with_path(path: &Path, error: &io::Error) -> BackupError {
     io::Error::new(error.kind(), format!("{}: {error}", redact_path(path).display())).into()
 }
 
@@ -320,13 +325,13 @@ impl NodeFile {
         // This node's own address is included: if this directory is a copy, the original node answers there.
         let addresses = durable.addresses_of(&recovery.members).map_err(BackupError::from)?;
         if is_independent {
-            return check_addresses(addresses, is_independent, &credentials, self.own_address()?);
+            return check_no_conflicting_node(addresses, is_independent, &credentials, self.own_address()?);
         }
-        let obstacle = find_running(&credentials, addresses, |address, status| match status {
+        let search_result = find_running(&credentials, addresses, |address, status| match status {
             Some(status) => reaches_quorum(status).then_some(OfflineError::HasQuorum(address)),
             None => Some(OfflineError::RefusedByMember(address)),
         });
-        match obstacle.map_err(OfflineError::Search)? {
+        match search_result.map_err(OfflineError::Search)? {
             Some(error) => Err(error),
             None => Ok(()),
         }
@@ -340,17 +345,17 @@ impl NodeFile {
 }
 
 /// Checks that no node answers at `own_address`, and that no member of the backup does unless the restore is independent and elsewhere.
-pub(super) fn check_none_answers(
+pub(super) fn check_restore_has_no_conflict(
     backup: &Backup<impl Read>,
     credentials: &Credentials,
     own_address: &PeerName,
 ) -> Result<(), OfflineError> {
     let member_addresses = backup.member_addresses().map_err(BackupError::from)?;
-    check_addresses(member_addresses, backup.is_independent(), credentials, own_address)
+    check_no_conflicting_node(member_addresses, backup.is_independent(), credentials, own_address)
 }
 
 /// Checks that no running node conflicts with a new cluster at `own_address`. The addresses are those of the original cluster.
-fn check_addresses(
+fn check_no_conflicting_node(
     mut member_addresses: Vec<PeerName>,
     is_independent: bool,
     credentials: &Credentials,
@@ -367,7 +372,7 @@ fn check_addresses(
         .chain([own_address])
         .cloned()
         .collect();
-    let obstacle = find_running(credentials, addresses, |address, status| {
+    let search_result = find_running(credentials, addresses, |address, status| {
         // A node that was started again with an empty disk belongs to no cluster.
         let has_no_cluster = status.is_some_and(|status| status.formation.cluster().is_none());
         if address != *own_address && has_no_cluster {
@@ -380,7 +385,7 @@ fn check_addresses(
             Some(OfflineError::StillRuns(address))
         }
     });
-    match obstacle.map_err(OfflineError::Search)? {
+    match search_result.map_err(OfflineError::Search)? {
         Some(error) => Err(error),
         None => Ok(()),
     }

@@ -464,7 +464,7 @@ fn key_warnings(cluster: &Cluster) -> Vec<String> {
             Limits::default().retained_entries
         ));
     }
-    if cluster.limits.admits_only_more_nodes() {
+    if cluster.limits.raises_total_but_not_client_limit() {
         let warning =
             "limits.connections_max admits no further clients; also raise limits.client_connections_max";
         warnings.push(warning.to_owned());

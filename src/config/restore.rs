@@ -22,12 +22,12 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use super::directive::{ENROLLED, FOUNDED};
+use super::directive::{ENROLLED_COMMENT, FOUNDED_COMMENT};
 use super::file::NodeFile;
 use super::folder::{FolderError, NodeFolder, sync};
 use super::joining::remove_if_present;
 use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE};
-use super::offline::{OfflineError, check_none_answers};
+use super::offline::{OfflineError, check_restore_has_no_conflict};
 use super::settings::{Settings, check_address};
 use super::template::{self, NodeOptions};
 use super::text::decode;
@@ -115,8 +115,12 @@ impl NodeFolder {
         let owner = backup.owner().clone();
         let authority_dir = self.checked_authority_dir(&owner, options)?;
         let address = self.restored_address(&backup, existing_file.as_ref(), options)?;
-        let config_text =
-            ENROLLED.add_to(&self.restored_config_text(&owner, &address, existing_file.as_ref(), options)?);
+        let config_text = ENROLLED_COMMENT.append_to_text(&self.restored_config_text(
+            &owner,
+            &address,
+            existing_file.as_ref(),
+            options,
+        )?);
         let data_dir = Settings::parse(&config_text, self.path()).ok().and_then(|settings| settings.data_dir);
         let data_folder = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
         let was_interrupted = existing_file.is_none() && self.path().join(STAGED_FILE).exists();
@@ -127,7 +131,7 @@ impl NodeFolder {
         check_vacant(&data_folder)?;
         let (credentials, trust_file) =
             self.issue_probe_credentials(&owner, &authority_dir, existing_file.as_ref())?;
-        check_none_answers(&backup, &credentials, &address)?;
+        check_restore_has_no_conflict(&backup, &credentials, &address)?;
         let recovery = backup.survivor().map_err(BackupError::from)?;
         let lineage = recovery.lineage(owner.node);
         // A state that cannot be decoded has no known revocations.
@@ -139,7 +143,7 @@ impl NodeFolder {
             &config_text,
         )?;
         // A CA that is mounted read-only stays unmarked.
-        let _ = FOUNDED.append_to(&self.path().join(AUTHORITY_DIR).join("ca.pem"));
+        let _ = FOUNDED_COMMENT.append_to_file(&self.path().join(AUTHORITY_DIR).join("ca.pem"));
         self.write_config(&config_text, existing_file.is_some()).map_err(|error| self.io_error(error))?;
         let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
         let contents =
@@ -231,8 +235,8 @@ impl NodeFolder {
         if address.is_none() && !backup.is_independent() {
             address = backup.address();
         }
-        let address =
-            address.ok_or_else(|| self.occupied("needs an address for the node (`--address`)".to_owned()))?;
+        let address = address
+            .ok_or_else(|| self.occupied_error("needs an address for the node (`--address`)".to_owned()))?;
         check_address(&address).map_err(FolderError::Invalid)?;
         Ok(address)
     }
@@ -253,7 +257,7 @@ impl NodeFolder {
         let text = if let Some(NodeFile { settings, .. }) = existing_file {
             changes.extend(template::successor_settings(
                 settings,
-                &self.tls(),
+                &self.tls_paths(),
                 node,
                 address,
                 no_peers,

@@ -228,7 +228,7 @@ pub(super) fn successor_settings(
 pub(super) fn apply_settings(text: &str, changes: &[Setting]) -> Option<String> {
     let mut text = text.to_owned();
     for Setting { section, key, value } in changes {
-        text = edit::set(&text, section.as_deref(), key, value)?;
+        text = edit::set_key(&text, section.as_deref(), key, value)?;
     }
     Settings::parse(&text, Path::new("")).is_ok().then_some(text)
 }

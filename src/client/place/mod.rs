@@ -276,7 +276,7 @@ impl Place {
     pub fn removal(&self, numbers: &Numbers) -> Option<Transaction> {
         let State::Leaving { awaits_commands_below } = &self.state else { return None };
         if let Some(awaited_bound) = *awaits_commands_below {
-            let lowest_number_in_flight = numbers.oldest();
+            let lowest_number_in_flight = numbers.lowest_in_flight();
             if lowest_number_in_flight < awaited_bound {
                 return None;
             }
