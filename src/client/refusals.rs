@@ -30,7 +30,7 @@ pub(super) struct Refusals {
     refusal_count: usize,
     /// Number of addresses that the client knows.
     node_count: usize,
-    /// Whether most nodes refuse.
+    /// Whether a majority of the nodes refuses the certificate.
     majority_refuses: bool,
 }
 
@@ -48,7 +48,8 @@ impl Refusals {
 
     /// Records that a node has rejected the request for another reason.
     ///
-    /// A node that has no cluster or has halted does not follow the policy, so it cannot dispute a revocation.
+    /// Such a node has accepted the certificate. But one that has no cluster or has halted does not know the current
+    /// access policy, so it cannot dispute a revocation.
     pub(super) fn record_other_rejection(
         &mut self,
         address: &PeerName,
@@ -67,11 +68,12 @@ impl Refusals {
             nodes.is_majority(|address| self.verdicts.get(address) == Some(&NodeVerdict::Refuses));
     }
 
+    /// Records that a node has not answered. An earlier verdict of that node stays.
     pub(super) fn record_unreachable(&mut self, address: &PeerName) {
         self.verdicts.entry(address.clone()).or_insert(NodeVerdict::Unreachable);
     }
 
-    /// Returns the error of the request if it ends now, and is denied.
+    /// Returns the last refusal if it speaks for the cluster: a majority refuses, or no node disputes a revocation.
     pub(super) fn denial(&self) -> Option<&ClientError> {
         let refusal = self.last_refusal.as_ref()?;
         if self.majority_refuses {
@@ -82,7 +84,7 @@ impl Refusals {
         if is_revoked && !is_disputed { Some(refusal) } else { None }
     }
 
-    /// Returns the nodes that refuse the certificate if they are a majority, and so have no fault. Otherwise returns none.
+    /// Returns the nodes that refuse the certificate, or an empty list if they are no majority.
     pub(super) fn refusing_nodes_if_majority(&self) -> Vec<&PeerName> {
         if !self.majority_refuses {
             return Vec::new();
@@ -91,13 +93,14 @@ impl Refusals {
         refusals.map(|(address, _)| address).collect()
     }
 
-    /// Returns whether the request is denied, and each node has had its turn.
+    /// Returns whether the request is denied, and has made enough attempts to stop retrying.
     pub(super) fn is_denial_final(&self) -> bool {
         if self.denial().is_none() {
             return false;
         }
-        let has_one_refusal_per_node = self.refusal_count >= self.node_count;
+        // A node may have refused several attempts, so the first condition does not imply the second.
+        let has_as_many_refusals_as_nodes = self.refusal_count >= self.node_count;
         let has_tried_all_nodes = self.verdicts.len() >= self.node_count;
-        has_one_refusal_per_node || (self.majority_refuses && has_tried_all_nodes)
+        has_as_many_refusals_as_nodes || (self.majority_refuses && has_tried_all_nodes)
     }
 }

@@ -40,11 +40,11 @@ pub struct Numbers {
     next_number: u64,
     /// Numbers that were assigned and not released yet.
     in_flight: BTreeSet<u64>,
-    /// Highest number that was answered.
+    /// Highest number that was answered, or 0 before the first answer. Commands are numbered from 1.
     highest_answered: u64,
     /// Length of the longest answer so far, in bytes.
     longest_answer_bytes: usize,
-    /// Number of a retry, which must be answered before the next one is assigned.
+    /// The new number of an overtaken command. No further number is assigned until it is released.
     pending_retry: Option<u64>,
     /// Whether the session has certainly ended.
     is_finished: bool,
@@ -86,8 +86,9 @@ impl Numbers {
             return Err(ClientError::SessionExpired);
         }
         let number = self.next_number;
+        // The span includes released numbers above the lowest one, because the session still caches their answers.
         let in_flight_span = number - self.lowest_in_flight();
-        if self.pending_retry.is_some() || in_flight_span >= self.in_flight_max() {
+        if self.pending_retry.is_some() || in_flight_span >= self.answer_cache_capacity() {
             return Ok(None);
         }
         self.next_number += 1;
@@ -116,7 +117,8 @@ impl Numbers {
         reply: Reply,
         call: &Call,
     ) -> Result<Option<Reply>, ClientError> {
-        if number == Ticket::END && matches!(reply, Reply::Done { .. } | Reply::Expired) {
+        let is_closing_command = number == Ticket::END;
+        if is_closing_command && matches!(reply, Reply::Done { .. } | Reply::Expired) {
             self.mark_finished();
             return Ok(Some(reply));
         }
@@ -128,29 +130,33 @@ impl Numbers {
         if reply != Reply::Expired {
             return Ok(Some(reply));
         }
-        if number == Numbers::RENEWAL || self.pending_retry == Some(number) {
+        // `Expired` means that the session has ended, or that later commands have overtaken this one.
+        let cannot_be_overtaken = number == Numbers::RENEWAL || self.pending_retry == Some(number);
+        if cannot_be_overtaken {
             self.mark_finished();
             return Err(ClientError::SessionExpired);
         }
         if !call.may_have_happened() {
+            // No attempt was applied, so a retry under a new number is safe.
             return Ok(None);
         }
-        // If a later command was answered, the session is alive and has only forgotten this answer.
-        Err(if self.highest_answered < number {
-            ClientError::SessionExpired
-        } else {
-            let reason = "its answer was lost, and the session remembers only the last 4 MiB of answers";
-            ClientError::Unknown(reason.to_owned())
-        })
+        if self.highest_answered < number {
+            return Err(ClientError::SessionExpired);
+        }
+        // A later command was answered, so the session is alive and has only evicted this answer.
+        let reason = "its answer was lost, and the session remembers only the last 4 MiB of answers";
+        Err(ClientError::Unknown(reason.to_owned()))
     }
 
     /// Releases a number, whatever the outcome of its command. An unanswered command may still reach a node.
     pub fn end(&mut self, number: u64) {
         self.in_flight.remove(&number);
-        self.pending_retry.take_if(|retry_number| *retry_number == number);
+        if self.pending_retry == Some(number) {
+            self.pending_retry = None;
+        }
     }
 
-    /// Records that the session has ended, or will.
+    /// Records that the session has ended, or that the client is closing it.
     pub(crate) fn mark_finished(&mut self) {
         self.is_finished = true;
         self.lease_time.mark_lost();
@@ -184,16 +190,19 @@ impl Numbers {
         self.next_number
     }
 
-    /// Returns the lowest number in flight. The client waits for no answer below it. Once a command with this ticket
-    /// was executed, none with a lower number ever is.
+    /// Returns the lowest number in flight, or the next number if none is in flight.
+    ///
+    /// Tickets carry it as `oldest`. Once the cluster has applied such a ticket, it applies no command with a lower number.
     pub(super) fn lowest_in_flight(&self) -> u64 {
         self.in_flight.first().copied().unwrap_or(self.next_number)
     }
 
-    /// Returns how many answers the session remembers if none is longer than the longest so far.
-    fn in_flight_max(&self) -> u64 {
-        let fitting_answers = ANSWER_BYTES_MAX / self.longest_answer_bytes.max(1);
-        to_u64(fitting_answers.clamp(1, Knob::SessionAnswers.or(ANSWERS_MAX)))
+    /// Returns how many answers the session caches if none is longer than the longest so far.
+    fn answer_cache_capacity(&self) -> u64 {
+        let bytes_per_answer = self.longest_answer_bytes.max(1);
+        // The simulator can lower this limit.
+        let answers_max = Knob::SessionAnswers.or(ANSWERS_MAX);
+        to_u64((ANSWER_BYTES_MAX / bytes_per_answer).clamp(1, answers_max))
     }
 }
 

@@ -6,7 +6,7 @@ use crate::base::rng::Stream;
 use crate::partition::replica::io::Stamp;
 use crate::partition::replicas::io::{Answer, PartitionRequestError};
 
-/// The producer ID and sequence number for the next batch of one partition.
+/// Tracks the [`Stamp`] (producer ID and sequence number) for the next batch of one partition.
 ///
 /// Each retry of a batch carries the same values, so the leader can drop duplicates. If the outcome of a batch remains
 /// unknown, the producer continues under a new ID, because the old batch may still arrive.
@@ -14,6 +14,7 @@ use crate::partition::replicas::io::{Answer, PartitionRequestError};
 #[doc(alias = "ProducerSequence")]
 pub struct Stamps {
     next_stamp: Stamp,
+    /// Random stream from which new producer IDs are drawn.
     id_rng: Stream,
 }
 
@@ -34,15 +35,16 @@ impl Stamps {
     pub fn ended(&mut self, outcome: &Result<Answer, Unanswered>, record_count: u32) {
         match outcome {
             Ok(Answer::Produced { .. }) => self.next_stamp.sequence += u64::from(record_count),
-            // Nothing was written, and no copy of the batch is on its way.
-            Err(Unanswered::Failed(_) | Unanswered::TooLate(_)) => {}
-            Err(Unanswered::Refused(error))
-                if !matches!(error, PartitionRequestError::OutOfSequence { .. }) => {}
-            // Earlier batches are lost, or this one may still arrive.
-            Ok(Answer::Consumed { .. } | Answer::Offsets { .. })
-            | Err(Unanswered::Refused(_) | Unanswered::Unknown(_)) => {
+            // The leader has lost earlier batches, or this one may still arrive. An answer of the wrong kind leaves the
+            // outcome unknown, too.
+            Err(
+                Unanswered::Refused(PartitionRequestError::OutOfSequence { .. }) | Unanswered::Unknown(_),
+            )
+            | Ok(Answer::Consumed { .. } | Answer::Offsets { .. }) => {
                 self.next_stamp = Stamp { producer: ProducerId::new(self.id_rng.draw()), sequence: 0 };
             }
+            // Nothing was written, and no copy of the batch is in flight, so the next batch reuses the stamp.
+            Err(Unanswered::Refused(_) | Unanswered::Failed(_) | Unanswered::TooLate(_)) => {}
         }
     }
 }

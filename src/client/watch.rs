@@ -8,7 +8,9 @@ use crate::base::id::LogIndex;
 /// The sans-IO state of a watch: its range, and the log index up to which it has all changes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct WatchPosition {
+    /// The keys that are watched.
     range: Range,
+    /// The watch continues after this index.
     after: LogIndex,
 }
 
@@ -35,9 +37,9 @@ impl WatchPosition {
         self.check_known_at(applied_index)?;
         let changes = match decode::<Changes>(answer) {
             Ok(changes) => changes,
-            // The history had begun when the watch did, so the cluster was restored from a backup before that.
+            // The cluster kept a history when the watch began. It has none now, so it was restored from an older backup.
             Err(ClientError::Refused(Refusal::NoHistory)) => {
-                return Err(Refusal::from(Compacted { after: self.after, kept: applied_index }).into());
+                return Err(self.compacted_error(applied_index));
             }
             Err(error) => return Err(error),
         };
@@ -45,11 +47,19 @@ impl WatchPosition {
         Ok(changes)
     }
 
-    /// Checks that a node which has applied the log up to `applied_index` can know the position. If not, the position is of
-    /// another log, because each query sees everything that was answered before.
+    /// Checks that the position is not ahead of a node's `applied_index`.
+    ///
+    /// Each query sees everything that was answered before it, so a position that is ahead belongs to another log.
     pub(crate) fn check_known_at(&self, applied_index: LogIndex) -> Result<(), ClientError> {
-        let compacted = Compacted { after: self.after, kept: applied_index };
-        if self.after > applied_index { Err(Refusal::from(compacted).into()) } else { Ok(()) }
+        if self.after > applied_index {
+            return Err(self.compacted_error(applied_index));
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a position that is not in the history of a log which ends at `applied_index`.
+    fn compacted_error(&self, applied_index: LogIndex) -> ClientError {
+        Refusal::from(Compacted { after: self.after, kept: applied_index }).into()
     }
 
     /// Returns the index up to which the client has all changes.

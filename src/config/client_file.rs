@@ -13,7 +13,7 @@ use crate::quic::{
 
 /// Beginning of the line that lists the nodes.
 const ADDRESSES_LABEL: &str = "addresses:";
-/// Beginning of the line with the lineage of the cluster.
+/// Beginning of the line with the lineage: the ID and generation of the cluster.
 const LINEAGE_LABEL: &str = "lineage:";
 
 /// The addresses of a cluster, a certificate, its private key and the trusted CAs, in one PEM file.
@@ -47,8 +47,7 @@ impl ClientFile {
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
         // A file that has lost its line breaks counts, too, so that its error is about PEM and not about YAML.
-        let begins_pem_section =
-            |line: &str| line.split('#').next().is_some_and(|content| content.contains("-----BEGIN "));
+        let begins_pem_section = |line: &str| without_comment(line).contains("-----BEGIN ");
         read_pem(path).is_ok_and(|text| String::from_utf8_lossy(&text).lines().any(begins_pem_section))
     }
 
@@ -62,27 +61,27 @@ impl ClientFile {
         let mut addresses = Vec::new();
         let mut lineage = None;
         for (line_number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
+            let address_list = value_after_label(line, ADDRESSES_LABEL);
+            let lineage_text = value_after_label(line, LINEAGE_LABEL);
             // Messages give only the number of a line, not its text, because the file contains a private key.
-            let label = line.split_once(':').map(|(label, _)| label.trim());
-            let has_label = label.is_some_and(|label| label.starts_with(char::is_alphanumeric));
-            let is_label_known = value_after_label(line, ADDRESSES_LABEL).is_some()
-                || value_after_label(line, LINEAGE_LABEL).is_some();
-            if has_label && !is_label_known {
+            if has_label(line) && address_list.is_none() && lineage_text.is_none() {
                 tracing::warn!(
                     "line {line_number} of {} is ignored: it begins with neither `{ADDRESSES_LABEL}` nor `{LINEAGE_LABEL}`",
                     path.display()
                 );
             }
-            if let Some(text) = value_after_label(line, LINEAGE_LABEL) {
+            if let Some(text) = lineage_text {
                 lineage = Some(
                     text.parse().map_err(|error| unreadable(path, format!("line {line_number}: {error}")))?,
                 );
             }
-            for name in list_items(value_after_label(line, ADDRESSES_LABEL).unwrap_or_default()) {
-                // The name is checked as it is written, because a key in lower case would not be redacted.
-                let invalid = |error| unreadable(path, format!("line {line_number}: {error}"));
-                name.parse::<PeerName>().map_err(invalid)?;
-                let address: PeerName = name.to_ascii_lowercase().parse().map_err(invalid)?;
+            let Some(address_list) = address_list else { continue };
+            for item in list_items(address_list) {
+                let line_error = |error| unreadable(path, format!("line {line_number}: {error}"));
+                // The item is validated in its original case. The error quotes it, and would not recognize and redact a
+                // private key in lower case.
+                item.parse::<PeerName>().map_err(line_error)?;
+                let address: PeerName = item.to_ascii_lowercase().parse().map_err(line_error)?;
                 if !addresses.contains(&address) {
                     addresses.push(address);
                 }
@@ -104,17 +103,28 @@ impl ClientFile {
     /// Returns [`CredentialsError::Unwritable`] if the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), CredentialsError> {
         let addresses: Vec<&str> = self.addresses.iter().map(PeerName::as_str).collect();
-        let lineage = self.lineage.map(|lineage| format!("{LINEAGE_LABEL} {lineage}\n")).unwrap_or_default();
-        let text =
-            format!("{ADDRESSES_LABEL} {}\n{lineage}{}", addresses.join(", "), self.credentials.to_pem());
+        let lineage_line =
+            self.lineage.map(|lineage| format!("{LINEAGE_LABEL} {lineage}\n")).unwrap_or_default();
+        let text = format!(
+            "{ADDRESSES_LABEL} {}\n{lineage_line}{}",
+            addresses.join(", "),
+            self.credentials.to_pem()
+        );
         write_file(path, text.as_bytes(), Visibility::Owner).map_err(|error| unwritable(path, &error))
     }
 }
 
-/// Splits a list, which may have the brackets and quotes of YAML. An IPv6 address never ends with its bracket.
+/// Splits a list, which may have the brackets and quotes of YAML.
+///
+/// An IPv6 address such as `[::1]:9093` keeps its brackets, because it ends with its port.
 fn list_items(list: &str) -> impl Iterator<Item = &str> {
     let in_brackets = list.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     in_brackets.unwrap_or(list).split([',', ' ', '\t', '"', '\'']).filter(|item| !item.is_empty())
+}
+
+/// Returns whether a line begins with a word, and has a colon.
+fn has_label(line: &str) -> bool {
+    line.split_once(':').is_some_and(|(label, _)| label.trim().starts_with(char::is_alphanumeric))
 }
 
 /// Returns what follows the label at the beginning of a line, without a comment.
@@ -123,7 +133,11 @@ fn value_after_label<'a>(line: &'a str, label: &str) -> Option<&'a str> {
     if !prefix.eq_ignore_ascii_case(label) {
         return None;
     }
-    value.split('#').next()
+    Some(without_comment(value))
+}
+
+fn without_comment(line: &str) -> &str {
+    line.split_once('#').map_or(line, |(content, _)| content)
 }
 
 impl Client {
@@ -145,6 +159,7 @@ impl Client {
             client.expect_lineage(lineage);
         }
         let reloader = client.certificate_reloader().clone();
+        // This task reloads the certificate when the file changes, until the client is dropped.
         client.keep_running(reloader.follow(CredentialFiles::single(&path), credentials, RENEWAL_INTERVAL));
         Ok(client)
     }

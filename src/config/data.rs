@@ -3,7 +3,7 @@
 use std::io;
 
 use super::file::NodeFile;
-use super::layout::{MARKER_FILE, REMOVED_PREFIX, has_store};
+use super::layout::{DATA_DIR, MARKER_FILE, REMOVED_PREFIX, has_store, lacks_store};
 use crate::base::id::ClusterName;
 use crate::driver::{Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::formation::{FormationState, Founding};
@@ -26,7 +26,7 @@ pub enum DataState {
     Member,
     /// The node was removed from its cluster.
     Removed,
-    /// The store is damaged, as this message says. The node deals with that when it starts.
+    /// The store is damaged, as this message says. The node handles the damage when it starts.
     Damaged(String),
     /// The node cannot start, for this reason.
     Unusable(String),
@@ -40,15 +40,18 @@ impl NodeFile {
     #[must_use]
     pub fn has_lost_its_data(&self) -> bool {
         let data_dir = &self.runnable.data_dir;
-        let has_marker = self.path.with_file_name(MARKER_FILE).exists();
-        let is_default_dir = *data_dir == self.path.with_file_name("data");
-        // `init` and `join` put a marker into the default data directory, too.
-        let has_lost_marker = has_marker && is_default_dir && !data_dir.join(MARKER_FILE).exists();
+        // `init` and `join` write one marker next to the file, and another one into the data directory that they create.
+        let has_outer_marker = self.path.with_file_name(MARKER_FILE).exists();
+        let uses_created_dir = *data_dir == self.path.with_file_name(DATA_DIR);
+        let has_lost_inner_marker =
+            has_outer_marker && uses_created_dir && !data_dir.join(MARKER_FILE).exists();
+        // Such a node has no other way into a cluster than its own data.
         let can_neither_bootstrap_nor_join = self.bootstrap_policy() != Founding::Unrestricted
             && self.settings.peers.is_empty()
             && !self.is_new_first_node();
-        let should_have_data = self.has_been_member() || has_lost_marker || can_neither_bootstrap_nor_join;
-        should_have_data && has_store(data_dir).is_ok_and(|has_store| !has_store)
+        let should_have_data =
+            self.has_been_member() || has_lost_inner_marker || can_neither_bootstrap_nor_join;
+        should_have_data && lacks_store(data_dir)
     }
 
     /// Reads the data directory of a node of this cluster.
@@ -56,18 +59,32 @@ impl NodeFile {
     pub fn data_state(&self, cluster: &ClusterName) -> DataState {
         let data_dir = &self.runnable.data_dir;
         let node = self.settings.node_id;
-        let folder = match (has_store(data_dir), SystemFolder::look(data_dir)) {
-            (Err(error), _) if error.kind() == io::ErrorKind::NotADirectory => {
+        let listing_result = has_store(data_dir);
+        // `look` opens the directory read-only, and fails while a node runs in it.
+        let open_result = SystemFolder::look(data_dir);
+        let is_empty = match listing_result {
+            Ok(has_store) => !has_store,
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
                 return DataState::Unusable("it is not a directory".to_owned());
             }
-            (Err(error), _) => return DataState::Unusable(format!("{}: {error}", data_dir.display())),
-            (_, Err(StorageError::InUse { .. })) => return DataState::InUse,
-            _ if data_dir.join(format!("{REMOVED_PREFIX}{node}")).exists() => return DataState::Removed,
-            (Ok(false), _) => return DataState::Empty,
-            (Ok(true), Ok(folder)) => folder,
-            (Ok(true), Err(error)) => return DataState::Unusable(error.to_string()),
+            Err(error) => return DataState::Unusable(format!("{}: {error}", data_dir.display())),
+        };
+        if matches!(open_result, Err(StorageError::InUse { .. })) {
+            return DataState::InUse;
+        }
+        // `join` moves the data of a former node into this subdirectory.
+        if data_dir.join(format!("{REMOVED_PREFIX}{node}")).exists() {
+            return DataState::Removed;
+        }
+        if is_empty {
+            return DataState::Empty;
+        }
+        let folder = match open_result {
+            Ok(folder) => folder,
+            Err(error) => return DataState::Unusable(error.to_string()),
         };
         let owner = Owner { cluster: cluster.clone(), node };
+        // `check_restored` fails if a restore is incomplete. An unused store has at most the founding record of `init`.
         if check_restored(&folder).is_ok() && has_unused_store(&folder) {
             return DataState::Empty;
         }
@@ -88,12 +105,17 @@ fn data_state_of(durable: &Durable) -> DataState {
     if let Some(superseded) = durable.superseded() {
         return DataState::Superseded(superseded);
     }
-    let feature_level = durable.metadata().map_or(0, |metadata| metadata.feature_level());
+    let is_removed = durable.standing == FormationState::Removed;
+    if let Ok(metadata) = durable.metadata()
+        && metadata.feature_level() > FEATURE_LEVEL
+        && !is_removed
+    {
+        let outdated_release = Outdated { level: metadata.feature_level(), understood: FEATURE_LEVEL };
+        return DataState::Unusable(StartError::from(outdated_release).to_string());
+    }
+    // A node that is `Joining` with `repairs` is a member that rejoins after disk damage.
     match durable.standing {
         FormationState::Removed => DataState::Removed,
-        _ if feature_level > FEATURE_LEVEL => DataState::Unusable(
-            StartError::from(Outdated { level: feature_level, understood: FEATURE_LEVEL }).to_string(),
-        ),
         FormationState::Fresh
         | FormationState::Pledged(_)
         | FormationState::Joining { repairs: false, .. } => DataState::NotJoined,

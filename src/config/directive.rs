@@ -11,15 +11,17 @@ use crate::base::redact::redact_path;
 pub(super) struct Directive {
     label: &'static str,
     explanation: &'static str,
-    /// What can happen without it.
+    /// What can happen if a file lacks the line, for the warning.
     risk: &'static str,
 }
 
+/// Marks the `node.yaml` of a node that `init`, `join` or `restore` has set up.
 pub(super) const ENROLLED_COMMENT: Directive = Directive {
     label: "# rivven: enrolled",
     explanation: "Keep this line: without its data, this node must not found another cluster.",
     risk: "this node can found a second cluster if only that file and the certificates are put back",
 };
+/// Marks the `ca.pem` of a CA with which a cluster was bootstrapped.
 pub(super) const FOUNDED_COMMENT: Directive = Directive {
     label: "# rivven: founded",
     explanation: "This CA belongs to a cluster, so `init` refuses it.",
@@ -34,7 +36,8 @@ impl Directive {
 
     /// Returns a warning if a file is readable, and lacks this line.
     pub(super) fn warning_if_missing_in(&self, path: &Path) -> Option<String> {
-        let text = super::text::decode(&fs::read(path).ok()?).ok()?;
+        let bytes = fs::read(path).ok()?;
+        let text = super::text::decode(&bytes).ok()?;
         if self.is_in(&text) {
             return None;
         }
@@ -42,12 +45,12 @@ impl Directive {
         Some(format!("{} lacks the comment `{label}`, so {risk}: add that line", redact_path(path).display()))
     }
 
-    /// Returns a text that has this line.
+    /// Returns `text` with this line at its end, unless `text` already has it.
     pub(super) fn append_to_text(&self, text: &str) -> String {
         format!("{text}{}", self.missing_suffix(text))
     }
 
-    /// Appends the line to a file in UTF-8, unless that has it. The file keeps its owner, its mode and its links.
+    /// Appends the line to a UTF-8 file, unless the file already has it. The file keeps its owner, its mode and its links.
     pub(super) fn append_to_file(&self, path: &Path) -> io::Result<()> {
         let suffix = self.missing_suffix(&fs::read_to_string(path)?);
         if suffix.is_empty() {
@@ -60,8 +63,9 @@ impl Directive {
 
     /// Returns the text that adds this line to `text`. It is empty if the line is there already, or cannot be added.
     fn missing_suffix(&self, text: &str) -> String {
-        // UTF-16 without a byte order mark can pass for UTF-8.
-        if self.is_in(text) || text.contains('\0') {
+        // UTF-16 without a byte order mark can pass for UTF-8 with NUL characters. A line in UTF-8 would corrupt it.
+        let may_be_utf16 = text.contains('\0');
+        if self.is_in(text) || may_be_utf16 {
             return String::new();
         }
         let line_ending = if text.contains("\r\n") { "\r\n" } else { "\n" };

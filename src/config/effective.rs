@@ -9,7 +9,7 @@ use super::settings::{GossipSettings, Settings};
 use crate::node::StartOptions;
 use crate::quic::MemoryBudget;
 
-/// Lines of YAML. Text from users is quoted.
+/// Builds a YAML document, one key per line. Write text from users with `quoted` or `list`, which escape it.
 #[derive(Default)]
 struct YamlWriter {
     text: String,
@@ -19,7 +19,8 @@ struct YamlWriter {
 
 impl YamlWriter {
     fn section(&mut self, key: &str, write: impl FnOnce(&mut YamlWriter)) {
-        self.line(key, &"");
+        let no_value = "";
+        self.line(key, &no_value);
         self.depth += 1;
         write(self);
         self.depth -= 1;
@@ -88,7 +89,8 @@ impl Settings {
             if let Some(address) = &self.metrics_address {
                 yaml.quoted("metrics_address", &address.to_string());
             }
-            // Without partitions, the keys below spell out every share of the budget.
+            // The memory budget is written only for a node with partitions. Otherwise, the keys below spell out every
+            // limit that is derived from it.
             let budget = self
                 .partitioning
                 .as_ref()
@@ -98,7 +100,7 @@ impl Settings {
             }
             yaml.section("raft", |yaml| {
                 self.write_raft(yaml);
-                // Earlier releases reject the key, so it would prevent a rollback.
+                // The default of 0 is left out, because earlier releases reject the key, which would prevent a rollback.
                 if options.priority > 0 {
                     yaml.line("priority", &options.priority);
                 }
@@ -121,8 +123,8 @@ impl Settings {
                 None => yaml.line("enabled", &false),
                 Some(recorder) => {
                     yaml.line("memory_bytes", &recorder.bytes);
-                    let payloads = serde_json::to_string(&recorder.payloads).unwrap_or_default();
-                    yaml.line("payloads", &payloads);
+                    let payloads_json = serde_json::to_string(&recorder.payloads).unwrap_or_default();
+                    yaml.line("payloads", &payloads_json);
                 }
             });
         });

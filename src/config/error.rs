@@ -26,13 +26,17 @@ impl fmt::Display for ConfigError {
     }
 }
 
-pub(super) fn check_positive(key: &str, value: Option<&Spanned<u64>>) -> Result<(), ConfigError> {
-    match value {
-        Some(value) if value.value == 0 => Err(invalid_value(key, value, "0 is not allowed: use 1 or more")),
-        Some(_) | None => Ok(()),
+/// Checks that a key is not set to 0. `configured` is `None` if the file does not have the key.
+pub(super) fn check_positive(key: &str, configured: Option<&Spanned<u64>>) -> Result<(), ConfigError> {
+    if let Some(configured) = configured
+        && configured.value == 0
+    {
+        return Err(invalid_value(key, configured, "0 is not allowed: use 1 or more"));
     }
+    Ok(())
 }
 
+/// Returns an error at the line that uses the value. For a YAML alias, that is not the line of its anchor.
 pub(super) fn invalid_value<T>(key: &str, spanned: &Spanned<T>, problem: &str) -> ConfigError {
     ConfigError { key: key.to_owned(), line: line_of(spanned.referenced), problem: redact(problem) }
 }

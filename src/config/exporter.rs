@@ -1,7 +1,7 @@
 //! Collects the metrics of a process for Prometheus.
 //!
-//! The exporter crate keeps each sample of a histogram in memory until it is scraped, which costs a node more than 1 % of a
-//! read. So the histograms of this library are counted here, in fixed buckets, and all other metrics go to that crate.
+//! `metrics_exporter_prometheus` keeps each sample of a histogram in memory until it is scraped, which adds more than 1 % to
+//! the cost of a read. So the histograms of this library are counted here, in fixed buckets, and all other metrics go to that crate.
 
 use core::fmt::Write as _;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,17 +12,18 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use crate::driver::meter::{self, BUCKETS, Metric};
 
-/// A recorder. Clones share their metrics.
+/// A [`Recorder`] that renders its metrics for Prometheus. Clones share their metrics.
 #[derive(Clone)]
 pub(super) struct Exporter {
     /// Records all metrics except the histograms of this library.
     fallback: Arc<PrometheusRecorder>,
+    /// One entry for each histogram of this library.
     histograms: Arc<[Arc<BucketedHistogram>]>,
 }
 
 struct BucketedHistogram {
     metric: Metric,
-    /// The samples up to each bound that exceed the bound before it, and then those above all bounds.
+    /// Number of samples in each bucket, not cumulative. [`BUCKETS`] has the inclusive upper bounds, and the last bucket is `+Inf`.
     counts: [AtomicU64; BUCKETS.len() + 1],
     /// Sum of all samples, as the bits of an `f64`.
     sum_bits: AtomicU64,
@@ -32,7 +33,8 @@ impl Exporter {
     /// Becomes the recorder of this process. Returns `None` if the application has installed one.
     pub(super) fn install() -> Option<Exporter> {
         let exporter = Exporter::new();
-        metrics::set_global_recorder(exporter.clone()).ok().map(|()| exporter)
+        metrics::set_global_recorder(exporter.clone()).ok()?;
+        Some(exporter)
     }
 
     fn new() -> Exporter {
@@ -87,8 +89,8 @@ impl Recorder for Exporter {
 
 impl BucketedHistogram {
     fn render(&self, text: &mut String) {
-        let Metric { name, meaning, .. } = self.metric;
-        let _ = writeln!(text, "# HELP {name} {meaning}\n# TYPE {name} histogram");
+        let Metric { name, meaning: help, .. } = self.metric;
+        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");
         let bounds = BUCKETS.iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
         let mut cumulative_count = 0;
         for (bound, count) in bounds.zip(&self.counts) {
@@ -105,7 +107,8 @@ impl BucketedHistogram {
 
 impl HistogramFn for BucketedHistogram {
     fn record(&self, value: f64) {
-        self.counts[BUCKETS.partition_point(|bound| *bound < value)].fetch_add(1, Relaxed);
+        let bucket = BUCKETS.partition_point(|bound| *bound < value);
+        self.counts[bucket].fetch_add(1, Relaxed);
         self.sum_bits.update(Relaxed, Relaxed, |bits| (f64::from_bits(bits) + value).to_bits());
     }
 }

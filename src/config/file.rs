@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::directive::ENROLLED_COMMENT;
 use super::http::HttpEndpoint;
-use super::layout::{AUTHORITY_DIR, FIRST_TOKEN_FILE, MARKER_FILE, has_store};
+use super::layout::{AUTHORITY_DIR, FIRST_TOKEN_FILE, MARKER_FILE, lacks_store};
 use super::parser::Parsed;
 use super::prepare::prepare;
 use super::settings::{Runnable, Settings, TlsPaths};
@@ -24,17 +24,16 @@ use crate::application::state_machine::StateMachine;
 use crate::base::redact::redact_path;
 use crate::cluster_state::enrollment::{EnrollmentResponse, JoinRefusal};
 use crate::driver::{Handle, Observer};
-use crate::node::{Caller, Event, Lineage, Reply, Request, StartOptions};
+use crate::node::{Caller, Event, Lineage, Members, Reply, Request, StartOptions};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::own_address::NoOwnAddress;
 use crate::quic::{
     Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError, Embedded,
-    OnEvent, RaftNode, RaftNodeError, TokenError,
+    NodeSettings, OnEvent, OperatorSource, RaftNode, RaftNodeError, TokenError,
 };
-use crate::quic::{NodeSettings, OperatorSource};
 
-/// Interval at which certificate files are checked for changes.
+/// Interval at which certificate files are polled, so that a renewed certificate is reloaded.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a node that has the CA key checks for joining nodes.
 const SIGNING_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,17 +59,18 @@ pub struct NodeFile {
     pub path: PathBuf,
     /// All settings.
     pub settings: Settings,
-    /// The settings that are optional in `settings`, with their defaults.
+    /// The address, data directory and certificate paths that the node starts with: those of `settings`, or their defaults.
     pub runnable: Runnable,
-    /// Whether a node without peers bootstraps a cluster even if it cannot reach itself at its advertised address.
+    /// Whether to force a bootstrap, as `rivven-cluster run --found` does.
     ///
-    /// This also lets a node from `init`, `join` or `restore` do so without a founding record.
+    /// A node without peers then bootstraps a cluster even if it cannot reach itself at its advertised address. A node from
+    /// `init`, `join` or `restore` needs no founding record for that.
     pub founds: bool,
     /// Directory that contains `ca.pem` and `ca.key`. Defaults to `authority` next to the file.
     ///
     /// While these files exist, the node signs the certificates of joining nodes.
     pub authority: PathBuf,
-    /// Limit of the scrub in bytes per second, if it is not the default.
+    /// Rate limit of the background disk scrub in bytes per second, if it is not the default.
     ///
     /// See `docs/operate/disk-problems.md#damaged-disk`.
     pub scrub_rate: Option<u64>,
@@ -88,12 +88,28 @@ pub struct NodeFile {
 }
 
 /// The settings that the file has left out.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct AppliedDefaults {
-    /// The outcome of deriving the advertised address. `None` if the file has an address.
-    pub(super) address_derivation: Option<Result<(), NoOwnAddress>>,
+    pub(super) address_source: AddressSource,
     /// The default directory of the certificates. `None` if the file has a section `tls`.
     pub(super) certs_dir: Option<PathBuf>,
+}
+
+/// Where the advertised address of a node comes from.
+#[derive(Clone, Debug)]
+pub(super) enum AddressSource {
+    /// The file determines the address.
+    Configured,
+    /// The file has only a wildcard bind address, so the address is derived from the network of the host.
+    Derived,
+    /// The derivation has failed, so the address is still the wildcard.
+    Underivable(NoOwnAddress),
+}
+
+impl AppliedDefaults {
+    fn derives_address(&self) -> bool {
+        !matches!(self.address_source, AddressSource::Configured)
+    }
 }
 
 /// Reason why a node did not start from its configuration file. No stored data is lost.
@@ -164,13 +180,15 @@ impl RaftNode {
         RaftNode::from_file_boxed(path.into(), BoxedMachine::new(state_machine)).await
     }
 
+    /// The part of `from_file` that is not generic, so that it is compiled only once.
     #[inline(never)]
     fn from_file_boxed(
         path: PathBuf,
         state_machine: BoxedMachine,
     ) -> BoxFuture<Result<RaftNode, NodeFileError>> {
         Box::pin(run_blocking(move || {
-            NodeFile::read(&path)?.start_blocking(Box::new((state_machine, OnEvent(|_| ()))))
+            let ignore_events = OnEvent(|_| ());
+            NodeFile::read(&path)?.start_blocking(Box::new((state_machine, ignore_events)))
         }))
     }
 }
@@ -184,7 +202,7 @@ impl NodeFile {
         self.settings.effective_with(&options)
     }
 
-    /// Returns the options that the file has set, as the public fields have them now.
+    /// Returns the start options that a file can set. The application may have changed them since the file was read.
     fn configured_options(&self) -> StartOptions {
         StartOptions { priority: self.priority, scrub_rate: self.scrub_rate, ..StartOptions::default() }
     }
@@ -199,19 +217,23 @@ impl NodeFile {
     pub fn read(path: &Path) -> Result<NodeFile, NodeFileError> {
         let file_error =
             |error: &dyn Display| NodeFileError::File { path: redact_path(path), problem: error.to_string() };
-        let text = decode(&fs::read(path).map_err(|error| file_error(&error))?)
-            .map_err(|error| file_error(&error))?;
+        let bytes = fs::read(path).map_err(|error| file_error(&error))?;
+        let text = decode(&bytes).map_err(|error| file_error(&error))?;
         let Parsed { mut settings, options, warnings } =
             Parsed::read(&text, path.parent().unwrap_or(Path::new(".")))
                 .map_err(|error| file_error(&error))?;
         let applied_defaults = settings.apply_defaults(path);
         // `runnable` rejects a wildcard address if there are peers, so they are withheld until the address is derived below.
-        let withheld_peers = if applied_defaults.address_derivation.is_some() {
+        let withheld_peers = if applied_defaults.derives_address() {
             Some(core::mem::take(&mut settings.peers))
         } else {
             None
         };
         let runnable = settings.runnable().map_err(|error| file_error(&error))?;
+        let operator = match &applied_defaults.certs_dir {
+            Some(certs_dir) => certs_dir.join("operator"),
+            None => path.with_file_name("operator"),
+        };
         let mut file = NodeFile {
             path: path.to_owned(),
             settings,
@@ -220,10 +242,7 @@ impl NodeFile {
             authority: path.with_file_name(AUTHORITY_DIR),
             scrub_rate: options.scrub_rate,
             priority: options.priority,
-            operator: applied_defaults
-                .certs_dir
-                .as_ref()
-                .map_or_else(|| path.with_file_name("operator"), |certs| certs.join("operator")),
+            operator,
             key_warnings: warnings,
             applied_defaults,
             has_enrolled_comment: ENROLLED_COMMENT.is_in(&text),
@@ -270,25 +289,28 @@ impl NodeFile {
         self.start_embedded(Box::new((state_machine, observer))).await
     }
 
+    /// The part of `start` that is not generic. `embedded` is the application's state machine with its observer.
     #[inline(never)]
     fn start_embedded(self, embedded: Box<dyn Embedded>) -> BoxFuture<Result<RaftNode, NodeFileError>> {
         Box::pin(run_blocking(move || self.start_blocking(embedded)))
     }
 
     fn start_blocking(self, embedded: Box<dyn Embedded>) -> Result<RaftNode, NodeFileError> {
-        let (credentials, first_token_request) = self.prepare_start()?;
-        let open_endpoint = |address| {
-            let endpoint =
-                HttpEndpoint::open(address).map_err(|error| NodeFileError::Metrics(address, error))?;
-            Ok::<_, NodeFileError>((address, endpoint))
+        let credentials = self.prepare_start()?;
+        let first_token_request = self.first_token_request();
+        let is_first_node = first_token_request.is_some();
+        let endpoint = match self.settings.metrics_address {
+            Some(address) => {
+                Some(HttpEndpoint::open(address).map_err(|error| NodeFileError::Metrics(address, error))?)
+            }
+            None => None,
         };
-        let endpoint = self.settings.metrics_address.map(open_endpoint).transpose()?;
         let (lineage_sender, lineage_receiver) = oneshot::channel();
         let settings = NodeSettings {
             lineage_sender: Some(lineage_sender),
-            ..self.node_settings(credentials.clone(), first_token_request.is_some())
+            ..self.node_settings(credentials.clone(), is_first_node)
         };
-        let operator = OperatorSource::Files(
+        let operator_source = OperatorSource::Files(
             CredentialFiles {
                 certificate: self.operator.with_extension("pem"),
                 key: self.operator.with_extension("key"),
@@ -297,8 +319,9 @@ impl NodeFile {
             RENEWAL_INTERVAL,
         );
         let temp_dir = None;
-        let mut node = RaftNode::launch(settings, operator, temp_dir, embedded)?;
-        if let Some((address, endpoint)) = endpoint {
+        let mut node = RaftNode::launch(settings, operator_source, temp_dir, embedded)?;
+        if let Some(endpoint) = endpoint {
+            let address = endpoint.address;
             let shutdown = endpoint
                 .serve(node.handle().clone())
                 .map_err(|error| NodeFileError::Metrics(address, error))?;
@@ -306,7 +329,7 @@ impl NodeFile {
         }
         let reloader = node.certificate_reloader().clone();
         let files = self.runnable.tls.files();
-        node.spawn(async move { _ = reloader.follow(files, credentials, RENEWAL_INTERVAL).await });
+        node.spawn(reloader.follow(files, credentials, RENEWAL_INTERVAL));
         node.spawn(sign_joins_forever(node.client().clone(), self.authority.clone()));
         node.spawn(keep_members_cache_current(node.handle().clone(), self.clone()));
         node.spawn(cache_lineage_when_durable(lineage_receiver, self.clone()));
@@ -320,29 +343,31 @@ impl NodeFile {
         Ok(node)
     }
 
-    /// Returns the settings of the node. The first node of a new cluster need not reach itself.
+    /// Returns the settings of the node. The first node of a new cluster bootstraps even if it cannot reach itself.
     pub(super) fn node_settings(&self, credentials: Credentials, is_first_node: bool) -> NodeSettings {
-        let builder =
-            prepare(self.settings.clone(), self.runnable.clone(), credentials, self.founds || is_first_node);
-        let virtual_nodes =
-            self.settings.partitioning.as_ref().map(|partitioning| partitioning.virtual_nodes);
+        let forces_bootstrap = self.founds || is_first_node;
+        let builder = prepare(self.settings.clone(), self.runnable.clone(), credentials, forces_bootstrap);
+        let virtual_nodes = match &self.settings.partitioning {
+            Some(section) if section.virtual_nodes <= VIRTUAL_NODES_MAX => Some(section.virtual_nodes),
+            Some(_) | None => None,
+        };
         let options = StartOptions {
             founding: self.bootstrap_policy(),
             lineage: self.expected_lineage(),
-            virtual_nodes: virtual_nodes.filter(|count| *count <= VIRTUAL_NODES_MAX),
+            virtual_nodes,
             ..self.configured_options()
         };
         NodeSettings { options, shared: Some(template::shared_settings(&self.settings)), ..builder.into() }
     }
 
-    /// Checks and prepares the node's directory. Returns the certificates, and the request for the first token of a new cluster.
-    fn prepare_start(&self) -> Result<(Credentials, Option<Request>), NodeFileError> {
+    /// Checks and prepares the node's directory. Returns the node's certificates.
+    fn prepare_start(&self) -> Result<Credentials, NodeFileError> {
         if self.has_lost_its_data() {
             return Err(NodeFileError::DataLost(self.runnable.data_dir.clone()));
         }
         let credentials = self.credentials()?;
         let address = self.own_address()?;
-        if self.applied_defaults.address_derivation.is_some() {
+        if self.applied_defaults.derives_address() {
             tracing::info!("this node advertises {address}; set advertise_address to use another address");
         }
         if let Err(error) = credentials.verify() {
@@ -354,13 +379,17 @@ impl NodeFile {
         for warning in self.warnings_of_file() {
             tracing::warn!("{warning}");
         }
-        let is_data_dir_empty = has_store(&self.runnable.data_dir).is_ok_and(|has_store| !has_store);
-        // A node that `join` has just set up keeps the lineage, so that it enters no other cluster.
-        if is_data_dir_empty && !self.is_new_joiner() {
+        // A node without data forgets its former cluster. One that `join` has just set up must enter only that of the join.
+        if lacks_store(&self.runnable.data_dir) && !self.is_new_joiner() {
             self.forget_lineage();
         }
-        let first_token_request = fs::read(self.path.with_file_name(FIRST_TOKEN_FILE)).ok();
-        Ok((credentials, first_token_request.map(|bytes| Request::of_encoded(bytes.into()))))
+        Ok(credentials)
+    }
+
+    /// Returns the request that registers the first join token, which only the first node of a new cluster has.
+    fn first_token_request(&self) -> Option<Request> {
+        let bytes = fs::read(self.path.with_file_name(FIRST_TOKEN_FILE)).ok()?;
+        Some(Request::of_encoded(bytes.into()))
     }
 }
 
@@ -406,29 +435,11 @@ async fn run_blocking<T: Send + 'static>(
 async fn sign_joins_forever(client: Client, authority_dir: PathBuf) {
     let mut last_logged_error = None;
     loop {
-        let authority_dir = authority_dir.clone();
-        let read_authority = move || {
-            if Authority::exists(&authority_dir) {
-                Ok(Some(Authority::read(&authority_dir)?))
-            } else {
-                Ok(None)
-            }
-        };
-        let read_result = run_blocking(read_authority).await;
+        let read_result = read_authority_if_present(authority_dir.clone()).await;
         let error = match &read_result {
-            Ok(Some(authority)) => match client.sign_pending_joins(authority).await {
-                Err(error @ (TokenError::Credentials(_) | TokenError::OtherAuthority(_))) => {
-                    Some(error.to_string())
-                }
-                Ok(signed_nodes) => {
-                    for node in signed_nodes {
-                        tracing::info!("signed the certificate of node {node}");
-                    }
-                    None
-                }
-                // After any other failure, the joining node reports what it is waiting for.
-                Err(_) => None,
-            },
+            Ok(Some(authority)) => {
+                sign_joins_once(&client, authority).await.err().map(|error| error.to_string())
+            }
             Ok(None) => None,
             Err(error) => Some(error.to_string()),
         };
@@ -447,32 +458,55 @@ async fn sign_joins_forever(client: Client, authority_dir: PathBuf) {
     }
 }
 
-/// Stores the addresses of the members whenever they change. It also records in the marker that this node has data.
+async fn read_authority_if_present(dir: PathBuf) -> Result<Option<Authority>, NodeFileError> {
+    run_blocking(move || if Authority::exists(&dir) { Ok(Some(Authority::read(&dir)?)) } else { Ok(None) })
+        .await
+}
+
+/// Signs the certificates of the pending joins. Fails only if the CA is unusable, or is not the one of a join.
+async fn sign_joins_once(client: &Client, authority: &Authority) -> Result<(), TokenError> {
+    match client.sign_pending_joins(authority).await {
+        Ok(signed_nodes) => {
+            for node in signed_nodes {
+                tracing::info!("signed the certificate of node {node}");
+            }
+            Ok(())
+        }
+        Err(error @ (TokenError::Credentials(_) | TokenError::OtherAuthority(_))) => Err(error),
+        // After any other failure, the joining node reports what it is waiting for.
+        Err(_) => Ok(()),
+    }
+}
+
+/// Stores the addresses of the members whenever they change, until the node stops.
 async fn keep_members_cache_current(handle: Handle, file: NodeFile) {
     let mut stored_addresses = None;
     while let Some(reply) = handle.request(Caller::Operator, Request::Members).await {
-        if let Reply::Members(members) = reply {
-            let addresses: Vec<_> = members.members.iter().map(|member| member.address.clone()).collect();
+        if let Reply::Members(membership) = reply {
+            let addresses: Vec<_> = membership.members.iter().map(|member| member.address.clone()).collect();
             let is_first_reply = stored_addresses.is_none();
             if stored_addresses.as_ref() != Some(&addresses) {
                 stored_addresses = Some(addresses);
                 let file = file.clone();
-                // The node can do without the marker and the addresses, for example in a read-only directory.
-                let _ = spawn_blocking(move || {
-                    let marker = file.path.with_file_name(MARKER_FILE);
-                    if is_first_reply && marker.exists() {
-                        let _ = fs::write(marker, file.settings.node_id.to_string());
-                    }
-                    file.remember_members_with_fallback(&members)
-                })
-                .await;
+                let _ = spawn_blocking(move || store_membership(&file, &membership, is_first_reply)).await;
             }
         }
         sleep(MEMBERS_POLL_INTERVAL).await;
     }
 }
 
-/// Stores the lineage as soon as it is durable.
+/// Caches the addresses of the members. After the first reply, the marker file also records that this node has been a member.
+///
+/// Errors are ignored, because the node can do without both files, for example in a read-only directory.
+fn store_membership(file: &NodeFile, membership: &Members, is_first_reply: bool) {
+    let marker_path = file.path.with_file_name(MARKER_FILE);
+    if is_first_reply && marker_path.exists() {
+        let _ = fs::write(marker_path, file.settings.node_id.to_string());
+    }
+    let _ = file.remember_members_with_fallback(membership);
+}
+
+/// Stores the lineage (the ID and generation of the cluster) as soon as the node has persisted it.
 async fn cache_lineage_when_durable(receiver: oneshot::Receiver<Lineage>, file: NodeFile) {
     if let Ok(lineage) = receiver.await {
         let _ = spawn_blocking(move || file.remember_lineage(lineage)).await;
@@ -482,9 +516,10 @@ async fn cache_lineage_when_durable(receiver: oneshot::Receiver<Lineage>, file: 
 /// Sends the request that `init` has stored at `token_path` until it succeeds, and then deletes that file.
 async fn register_first_token(handle: Handle, request: Request, token_path: PathBuf) {
     while let Some(reply) = handle.request(Caller::Operator, request.clone()).await {
-        let response = reply.node_answer();
+        let response = reply.node_answer::<EnrollmentResponse>();
         if response == Some(EnrollmentResponse::Refused(JoinRefusal::FeatureLevel)) {
-            // An earlier process of this new cluster has ended before it could raise the level.
+            // Tokens need a higher feature level. An earlier process of this node bootstrapped the cluster, but ended before it
+            // could raise the level.
             let raise_level = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
             handle.request(Caller::Operator, Request::metadata(raise_level)).await;
         }

@@ -14,7 +14,7 @@ use super::data::DataState;
 use super::directive::{ENROLLED_COMMENT, FOUNDED_COMMENT};
 use super::file::{NodeFile, NodeFileError};
 use super::founding::{has_unused_store_at, write_founding_record};
-use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE, has_store};
+use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE, lacks_store};
 use super::settings::check_address;
 use super::template::{self, NodeOptions};
 use crate::base::id::{ClusterName, NodeId, PeerName};
@@ -29,12 +29,13 @@ use crate::quic::{
 };
 use crate::storage::backup::check_restored;
 
+/// Number of nodes that can join with the token that `init` creates.
 const FIRST_TOKEN_USES: u32 = 10;
+/// Lifetime of that token, from the first start of the node.
 const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// Number of attempts to lock the directory. Other commands hold the lock only briefly.
 const LOCK_ATTEMPTS: u32 = 40;
-
-/// Delay between two of these attempts.
+/// Delay between two attempts to lock the directory.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The directory of a node, which holds its configuration file, certificates and data.
@@ -61,6 +62,7 @@ pub struct NodeFolder {
     path: PathBuf,
     /// Rack of the node that is set up here. With `None`, a node keeps the rack of the one that it replaces.
     pub(super) rack: Option<String>,
+    /// Whether the node joins as a learner instead of a voter.
     pub(super) is_learner: bool,
     /// Whether `found` accepts a CA that has bootstrapped a cluster before.
     reuses_authority: bool,
@@ -119,19 +121,18 @@ impl NodeFolder {
             NodeFolder { path: path.to_owned(), rack: None, is_learner: false, reuses_authority: false };
         if !path.join(MARKER_FILE).exists() {
             let reserved_names =
-                [CONFIG_FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
-            // An empty data directory is accepted, because it may be a mount point. `has_store` fails for a file, which counts as in use.
-            let is_in_use =
-                |name: &&str| path.join(name).exists() && has_store(&path.join(name)).unwrap_or(true);
-            if let Some(name) = reserved_names.into_iter().find(is_in_use) {
+                [CONFIG_FILE, DATA_DIR, "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
+            // A reserved name may only be an empty directory, because the data directory may be a mount point.
+            let is_taken = |name: &&str| path.join(name).exists() && !lacks_store(&path.join(name));
+            if let Some(name) = reserved_names.into_iter().find(is_taken) {
                 return Err(folder.occupied_error(format!(
                     "contains other files, such as {name}: use an empty directory"
                 )));
             }
-            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-            created
-                .and_then(|()| fs::write(path.join(MARKER_FILE), ""))
-                .map_err(|error| folder.io_error(error))?;
+            let io_error = |error| folder.io_error(error);
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io_error)?;
+            // The marker stays empty until the node has been a member.
+            fs::write(path.join(MARKER_FILE), "").map_err(io_error)?;
         }
         Ok(folder)
     }
@@ -198,12 +199,13 @@ impl NodeFolder {
         // A store that is new, in use or damaged counts as ready: the node deals with it at startup.
         let data_state = file.data_state(&credentials.identity().cluster);
         let is_removed = matches!(data_state, DataState::Removed | DataState::Superseded(_));
-        Ok((if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) }, data_state))
+        let folder_state = if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) };
+        Ok((folder_state, data_state))
     }
 
     /// Sets up the node that bootstraps a new cluster, including a CA and certificates for an operator and a client.
     ///
-    /// It writes a founding record into the store, which works for any state machine. See
+    /// It writes a founding record into the store, which permits the bootstrap, whatever the state machine. See
     /// `docs/internals/consensus.md#bootstrap`.
     ///
     /// Returns a join token for up to 10 nodes, which is valid for one hour from the node's first start.
@@ -220,7 +222,7 @@ impl NodeFolder {
     ) -> Result<JoinToken, FolderError> {
         check_address(address).map_err(FolderError::Invalid)?;
         let locked_folder = self.lock()?;
-        let data_dir = self.path.join("data");
+        let data_dir = self.path.join(DATA_DIR);
         self.check_no_incomplete_restore()?;
         self.check_unused_by_cluster(&data_dir)?;
         let authority_dir = self.path.join(AUTHORITY_DIR);
@@ -229,63 +231,71 @@ impl NodeFolder {
             self.create_authority(cluster)?;
         }
         let authority = Authority::read(&authority_dir)?;
-        let no_peers = &[];
-        let is_learner = false;
-        let config_text =
-            template::render(node, address, no_peers, &template::initial_shared_settings(), options);
-        let config_text = template::apply_settings(
-            &config_text,
-            &template::placement_settings(self.rack.as_deref(), is_learner),
-        )
-        .ok_or_else(|| {
-            FolderError::Invalid(
-                "these options give no valid configuration: check the ports and the rack".to_owned(),
-            )
-        })?;
+        let config_text = self.render_first_config(node, address, options)?;
         if !self.file().exists() {
-            // The new key does not exist yet, and the ID of a former node is unknown without its file.
+            // A key may be left from a former node, whose ID is unknown without its file. The new key does not exist yet.
             let new_key = "";
             let former_node = None;
             self.archive_former_files(new_key, former_node).map_err(|error| self.io_error(error))?;
         }
-        for (name, caller) in
+        for (file_stem, caller) in
             [("node", Caller::Node(node)), ("operator", Caller::Operator), ("client", Caller::Client)]
         {
-            authority.issue_files(&Identity { caller, cluster: cluster.clone() }, &self.path, name)?;
+            authority.issue_files(&Identity { caller, cluster: cluster.clone() }, &self.path, file_stem)?;
         }
-        let write_token_and_ca = || {
-            let token = JoinToken::generate(cluster.clone(), authority.hash())?;
-            let create_token = Change::Create {
-                key: token.public_key(),
-                authority: token.authority,
-                uses: FIRST_TOKEN_USES,
-                lifetime: FIRST_TOKEN_LIFETIME,
-            };
-            self.write(
-                FIRST_TOKEN_FILE,
-                NodeRequest::Enroll(EnrollmentRequest::Change(create_token)).encode(),
-            )?;
-            // A CA that is mounted read-only stays unmarked.
-            let _ = FOUNDED_COMMENT.append_to_file(&authority_dir.join("ca.pem"));
-            self.write(
-                "ca.pem",
-                read_without_keys(&authority_dir.join("ca.pem")).map_err(io::Error::other)?,
-            )?;
-            Ok(token)
-        };
-        let token = write_token_and_ca().map_err(|error| self.io_error(error))?;
+        let token = self.create_first_token(cluster, &authority).map_err(|error| self.io_error(error))?;
+        self.mark_and_copy_ca(&authority_dir.join("ca.pem")).map_err(|error| self.io_error(error))?;
         write_founding_record(&SystemFolder::claim(&data_dir)?, &Owner { cluster: cluster.clone(), node })?;
         self.finish_setup(&locked_folder, &config_text, &data_dir).map_err(|error| self.io_error(error))?;
         Ok(token)
     }
 
+    /// Returns the configuration file of the first node of a cluster.
+    fn render_first_config(
+        &self,
+        node: NodeId,
+        address: &PeerName,
+        options: &NodeOptions,
+    ) -> Result<String, FolderError> {
+        let no_peers = &[];
+        let is_learner = false;
+        let text = template::render(node, address, no_peers, &template::initial_shared_settings(), options);
+        let placement = template::placement_settings(self.rack.as_deref(), is_learner);
+        template::apply_settings(&text, &placement).ok_or_else(|| {
+            FolderError::Invalid(
+                "these options give no valid configuration: check the ports and the rack".to_owned(),
+            )
+        })
+    }
+
+    /// Generates the first join token, and stores the request with which the node registers it at its first start.
+    fn create_first_token(&self, cluster: &ClusterName, authority: &Authority) -> io::Result<JoinToken> {
+        let token = JoinToken::generate(cluster.clone(), authority.hash())?;
+        let create_token = Change::Create {
+            key: token.public_key(),
+            authority: token.authority,
+            uses: FIRST_TOKEN_USES,
+            lifetime: FIRST_TOKEN_LIFETIME,
+        };
+        self.write(FIRST_TOKEN_FILE, NodeRequest::Enroll(EnrollmentRequest::Change(create_token)).encode())?;
+        Ok(token)
+    }
+
+    /// Marks the certificate of the CA as used by a cluster, and copies it to the node's `ca.pem`.
+    fn mark_and_copy_ca(&self, ca_path: &Path) -> io::Result<()> {
+        // A CA that is mounted read-only stays unmarked.
+        let _ = FOUNDED_COMMENT.append_to_file(ca_path);
+        self.write("ca.pem", read_without_keys(ca_path).map_err(io::Error::other)?)
+    }
+
     /// Checks that neither a node nor the CA of this directory belongs to a cluster. An earlier `init` may be repeated.
     fn check_unused_by_cluster(&self, data_dir: &Path) -> Result<(), FolderError> {
+        // A node writes its ID into the marker once it is a member, and deletes the token file once it has registered the token.
         let has_been_member = fs::read(self.path.join(MARKER_FILE)).is_ok_and(|marker| !marker.is_empty());
         let is_repeated_init = self.path.join(FIRST_TOKEN_FILE).exists() && !has_been_member;
         let is_configured = self.file().exists() && !is_repeated_init;
         // A data directory that cannot be read counts as used.
-        let has_used_store = || has_store(data_dir).unwrap_or(true) && !has_unused_store_at(data_dir);
+        let has_used_store = || !lacks_store(data_dir) && !has_unused_store_at(data_dir);
         if is_configured || has_used_store() {
             return Err(self.occupied_error(
                 "already contains a node: `token create` issues another token for its cluster".to_owned(),
@@ -305,14 +315,15 @@ impl NodeFolder {
 
     /// Rejects a directory with an incomplete restore, in which no other node may be set up.
     pub(super) fn check_no_incomplete_restore(&self) -> Result<(), FolderError> {
-        match SystemFolder::look(&self.path.join("data")).and_then(|data_folder| check_restored(&data_folder))
-        {
+        let open_result = SystemFolder::look(&self.path.join(DATA_DIR));
+        match open_result.and_then(|data_folder| check_restored(&data_folder)) {
             Err(error @ StorageError::Unfinished { .. }) => Err(error.into()),
+            // A data directory that is missing or cannot be opened shows no restore.
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    /// Generates the CA. Its key appears last, and only when it is complete.
+    /// Generates the CA. Its key is written last and atomically, so an interruption leaves at most the certificate.
     fn create_authority(&self, cluster: &ClusterName) -> Result<(), FolderError> {
         let authority_dir = self.path.join(AUTHORITY_DIR);
         if authority_dir.join("ca.key").exists() {
@@ -320,7 +331,8 @@ impl NodeFolder {
                 "has {AUTHORITY_DIR}/ca.key, but no ca.pem next to it: add it, or move the key away"
             )));
         }
-        // A certificate that is neither linked nor foreign was left by an interrupted `init`, and may be overwritten.
+        // Only a certificate that an interrupted `init` has left may be overwritten: not a link, and none that another tool
+        // has generated.
         if authority_dir.join("ca.pem").is_symlink() || Authority::is_foreign(&authority_dir.join("ca.pem")) {
             return Err(self.occupied_error(format!(
                 "has {AUTHORITY_DIR}/ca.pem, but no ca.key next to it: add it, or move the certificate away"
@@ -339,6 +351,7 @@ impl NodeFolder {
     /// [`FolderError::Occupied`] if the node's certificate names another cluster, or the node does not trust the
     /// token's CA.
     pub fn check_token(&self, token: &JoinToken) -> Result<(), FolderError> {
+        // A directory without a readable certificate belongs to no cluster.
         let Ok(credentials) = self.credentials() else { return Ok(()) };
         let cluster = &credentials.identity().cluster;
         if *cluster != token.cluster {
@@ -353,12 +366,13 @@ impl NodeFolder {
         Ok(())
     }
 
-    /// Locks the directory against other commands that set it up.
+    /// Locks the directory against other commands that set it up, until the returned handle is dropped.
     pub(super) fn lock(&self) -> Result<SystemFolder, StorageError> {
+        // The last attempt follows the loop.
         for _ in 1..LOCK_ATTEMPTS {
             match SystemFolder::claim(&self.path) {
                 Err(StorageError::InUse { .. }) => std::thread::sleep(LOCK_RETRY_DELAY),
-                claimed => return claimed,
+                result => return result,
             }
         }
         SystemFolder::claim(&self.path)
@@ -378,7 +392,9 @@ impl NodeFolder {
         fs::create_dir_all(data_dir)?;
         fs::File::create(data_dir.join(MARKER_FILE))?.sync_all()?;
         sync(data_dir)?;
-        locked_folder.sync().and_then(|()| locked_folder.sync_name())
+        locked_folder.sync()?;
+        // This makes the entry of the directory in its parent durable.
+        locked_folder.sync_name()
     }
 
     /// Writes a file in this directory. Only the owner can read a private key.

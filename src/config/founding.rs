@@ -1,25 +1,24 @@
-//! Keeps a directory of `init`, `join` or `restore` from bootstrapping a second cluster.
+//! Prevents a node that `init`, `join` or `restore` has set up from bootstrapping (founding) a second cluster.
 //!
 //! | Evidence | Place | Effect |
 //! |---|---|---|
-//! | the founding record | the store | Only with it does such a node bootstrap a cluster. |
-//! | a comment | `node.yaml` | It marks the node as such a one, even if only that file and the certificates were put back. |
-//! | the node's ID | `enrolled` | The node has been a member, so a founding record is a copy of one that was used. |
-//! | a comment | `authority/ca.pem` | `init` refuses the CA. |
+//! | the founding record, which `init` writes | the store | The node bootstraps a cluster only if it has this record. |
+//! | [`ENROLLED_COMMENT`] | `node.yaml` | The node needs the record, even if only that file and the certificates were put back. |
+//! | the node's ID | the marker file `enrolled` | The node has been a member, so a founding record can only be a stale copy. |
+//! | [`FOUNDED_COMMENT`] | `authority/ca.pem` | `init` refuses the CA. |
 //!
-//! Earlier releases ignore the comments and accept the record. A start gives their directories the record, but only warns of a
-//! missing comment, because a tool may manage those files.
+//! Earlier releases ignore the comments and accept the record. If one of them has set up the directory, the node writes the
+//! record when it starts. It only warns of a missing comment, because a tool may manage those files.
 //!
-//! `run --found` needs no record, but refuses a directory whose marker `enrolled` shows that its node has been a
-//! member.
+//! `run --found` needs no record, but refuses a directory whose marker shows that its node has been a member.
 #![expect(clippy::disallowed_methods, reason = "this reads the files of a node")]
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use super::directive::{ENROLLED_COMMENT, FOUNDED_COMMENT};
 use super::file::NodeFile;
-use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE, has_store};
+use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE, lacks_store};
 use crate::base::id::ClusterName;
 use crate::driver::{Folder as _, Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::formation::Founding;
@@ -32,7 +31,8 @@ impl NodeFile {
     /// Returns what entitles this node to bootstrap a cluster.
     pub(super) fn bootstrap_policy(&self) -> Founding {
         let is_set_up_by_command = || self.has_enrolled_comment || self.is_in_node_directory();
-        if self.founds || !is_set_up_by_command() {
+        let forces_bootstrap = self.founds;
+        if forces_bootstrap || !is_set_up_by_command() {
             Founding::Unrestricted
         } else if self.has_been_member() {
             Founding::Never
@@ -41,15 +41,17 @@ impl NodeFile {
         }
     }
 
-    /// Returns the lineage of the only cluster that this node may join. A node that may bootstrap one has none.
+    /// Returns the lineage (ID and generation) of the only cluster that this node may join, or `None` if it may join any.
     pub(super) fn expected_lineage(&self) -> Option<Lineage> {
         if self.bootstrap_policy() == Founding::Unrestricted { None } else { self.lineage() }
     }
 
+    /// Returns whether this is the `node.yaml` of a [`NodeFolder`](super::NodeFolder), as opposed to a file written by hand.
     fn is_in_node_directory(&self) -> bool {
         self.path.ends_with(CONFIG_FILE) && self.path.with_file_name(MARKER_FILE).exists()
     }
 
+    /// Returns whether the marker file has the ID of this node, which the node writes once it is a member.
     pub(super) fn has_been_member(&self) -> bool {
         let marker = fs::read(self.path.with_file_name(MARKER_FILE)).unwrap_or_default();
         marker.trim_ascii() == self.settings.node_id.to_string().as_bytes()
@@ -81,29 +83,32 @@ impl NodeFile {
             .collect()
     }
 
-    /// Gives the empty data directory of a new first node its founding record, in two cases.
+    /// Writes the founding record into the empty data directory of a new first node, in two cases:
     ///
-    /// Either the `init` of an earlier release wrote none, or `data_dir` was changed after `init` and the record has to move.
+    /// * `data_dir` was changed after `init`, so the record has to move.
+    /// * The `init` of an earlier release wrote no record.
     pub(super) fn ensure_founding_record(&self, cluster: &ClusterName) -> Result<(), StorageError> {
         let data_dir = &self.runnable.data_dir;
-        let default_dir = self.path.with_file_name("data");
-        if self.is_new_first_node() && has_store(data_dir).is_ok_and(|has_store| !has_store) {
-            let has_record_in_default_dir = has_unused_store_at(&default_dir);
-            if has_record_in_default_dir {
-                clear_store(&SystemFolder::claim(&default_dir)?)?;
-            }
-            if has_record_in_default_dir || !self.has_enrolled_comment {
-                write_founding_record(
-                    &SystemFolder::claim(data_dir)?,
-                    &Owner { cluster: cluster.clone(), node: self.settings.node_id },
-                )?;
-            }
+        if !self.is_new_first_node() || !lacks_store(data_dir) {
+            return Ok(());
+        }
+        let original_data_dir = self.path.with_file_name(DATA_DIR);
+        let must_move_record = has_unused_store_at(&original_data_dir);
+        if must_move_record {
+            clear_store(&SystemFolder::claim(&original_data_dir)?)?;
+        }
+        let is_from_earlier_release = !self.has_enrolled_comment;
+        if must_move_record || is_from_earlier_release {
+            write_founding_record(
+                &SystemFolder::claim(data_dir)?,
+                &Owner { cluster: cluster.clone(), node: self.settings.node_id },
+            )?;
         }
         Ok(())
     }
 }
 
-/// Returns whether a data directory has a store to which no node has written.
+/// Returns whether a data directory has a store to which no node has written. It may hold the founding record.
 pub(super) fn has_unused_store_at(data_dir: &Path) -> bool {
     SystemFolder::look(data_dir).is_ok_and(|folder| has_unused_store(&folder))
 }
@@ -111,18 +116,23 @@ pub(super) fn has_unused_store_at(data_dir: &Path) -> bool {
 /// Writes the founding record. The directory must have no store, or an unused one.
 pub(super) fn write_founding_record(data_folder: &SystemFolder, owner: &Owner) -> Result<(), StorageError> {
     clear_store(data_folder)?;
-    let salt =
-        system_entropy().map_err(|error| folder_error(data_folder, &error))?.stream("segment salt", 0).draw();
+    let salt = draw_segment_salt().map_err(|error| folder_error(data_folder, &error))?;
     SegmentStorage::open(data_folder.share(), owner, salt)?.write(&Durable::founding_record(owner.node))
+}
+
+/// Returns a random salt for the segments of a new store.
+pub(super) fn draw_segment_salt() -> io::Result<u64> {
+    let stream_index = 0;
+    Ok(system_entropy()?.stream("segment salt", stream_index).draw())
 }
 
 fn clear_store(data_folder: &SystemFolder) -> Result<(), StorageError> {
     let remove_store_files = || {
-        data_folder
-            .list()?
-            .iter()
-            .filter(|name| is_store_file(name))
-            .try_for_each(|name| data_folder.remove(name))?;
+        for name in data_folder.list()? {
+            if is_store_file(&name) {
+                data_folder.remove(&name)?;
+            }
+        }
         data_folder.sync()
     };
     remove_store_files().map_err(|error| folder_error(data_folder, &error))

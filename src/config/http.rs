@@ -13,12 +13,6 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::exporter::Exporter;
-use crate::driver::{Handle, meter};
-use crate::node::protocol::request::NodeRequest;
-use crate::node::{Caller, Health};
-use crate::quic::bind_socket;
-use crate::quic::task::{boxed, spawn};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -29,6 +23,13 @@ use hyper_util::rt::TokioIo;
 use socket2::Type;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
+
+use super::exporter::Exporter;
+use crate::driver::{Handle, meter};
+use crate::node::protocol::request::NodeRequest;
+use crate::node::{Caller, Health};
+use crate::quic::bind_socket;
+use crate::quic::task::{boxed, spawn};
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 128;
@@ -45,8 +46,9 @@ const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Content type of all other responses.
 const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 
-/// The open port, before the node runs.
+/// An endpoint that has bound its port, and does not [serve](Self::serve) requests yet.
 pub(super) struct HttpEndpoint {
+    pub(super) address: SocketAddr,
     listener: TcpListener,
     /// `None` if the application collects the metrics.
     exporter: Option<Exporter>,
@@ -56,13 +58,13 @@ impl HttpEndpoint {
     /// Listens, and collects the metrics of this process from now on, unless the application does.
     pub(super) fn open(address: SocketAddr) -> io::Result<HttpEndpoint> {
         static EXPORTER: OnceLock<Option<Exporter>> = OnceLock::new();
-        let listener = bind_socket(address, Type::STREAM)?;
-        listener.listen(BACKLOG)?;
-        let listener = TcpListener::from(listener);
+        let socket = bind_socket(address, Type::STREAM)?;
+        socket.listen(BACKLOG)?;
+        let listener = TcpListener::from(socket);
         listener.set_nonblocking(true)?;
         let exporter = EXPORTER.get_or_init(Exporter::install).clone();
         meter::describe();
-        Ok(HttpEndpoint { listener, exporter })
+        Ok(HttpEndpoint { address, listener, exporter })
     }
 
     /// Answers requests about this node, on another thread.
@@ -70,15 +72,17 @@ impl HttpEndpoint {
     /// Awaiting the returned future stops the endpoint, and waits until its port is closed. Dropping the future stops it, too.
     pub(super) fn serve(self, node: Handle) -> io::Result<impl Future<Output = ()> + Send + use<>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        // Nothing is sent on these channels. Dropping the sender is the signal.
         let (stop_sender, stop_receiver) = oneshot::channel::<()>();
         let (exit_sender, exit_receiver) = oneshot::channel::<()>();
         runtime.spawn(boxed(async move {
-            if let Err(error) = self.accept(node).await {
+            if let Err(error) = self.accept_connections(node).await {
                 tracing::error!("the metrics endpoint has failed: {error}");
             }
         }));
         std::thread::Builder::new().name("rivven http".to_owned()).spawn(move || {
             let _ = runtime.block_on(stop_receiver);
+            // This cancels the tasks, and so closes the port.
             drop(runtime);
             drop(exit_sender);
         })?;
@@ -88,7 +92,7 @@ impl HttpEndpoint {
         })
     }
 
-    async fn accept(self, node: Handle) -> io::Result<()> {
+    async fn accept_connections(self, node: Handle) -> io::Result<()> {
         let listener = tokio::net::TcpListener::from_std(self.listener)?;
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
@@ -100,9 +104,9 @@ impl HttpEndpoint {
             let node = node.clone();
             let exporter = self.exporter.clone();
             spawn(async move {
-                let answer = service_fn(|request| answer(request, &node, exporter.as_ref()));
+                let service = service_fn(|request| respond(request, &node, exporter.as_ref()));
                 let mut builder = http1::Builder::new();
-                let connection = builder.keep_alive(false).serve_connection(TokioIo::new(stream), answer);
+                let connection = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service);
                 // A client that is too slow or has gone needs no answer.
                 let _ = timeout(REQUEST_TIMEOUT, connection).await;
                 drop(permit);
@@ -111,34 +115,47 @@ impl HttpEndpoint {
     }
 }
 
-async fn answer(
+async fn respond(
     request: Request<Incoming>,
     node: &Handle,
     exporter: Option<&Exporter>,
 ) -> Result<Response<Full<Bytes>>, !> {
-    let probe_response = |check_result: Result<(), String>| match check_result {
-        Ok(()) => (StatusCode::OK, TEXT_CONTENT_TYPE, "OK\n".to_owned()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, TEXT_CONTENT_TYPE, format!("{reason}\n")),
-    };
-    let (status, content_type, text) = match (request.uri().path(), exporter) {
-        ("/health", _) => probe_response(health(node).await.map(drop)),
-        ("/ready", _) => probe_response(
-            health(node).await.and_then(|health| health.ready.map_err(|reason| reason.to_string())),
-        ),
-        (_, Some(exporter)) => (StatusCode::OK, METRICS_CONTENT_TYPE, exporter.render()),
+    Ok(match (request.uri().path(), exporter) {
+        ("/health", _) => probe_response(request_health(node).await.err()),
+        ("/ready", _) => probe_response(check_ready(node).await.err()),
+        (_, Some(exporter)) => text_response(StatusCode::OK, METRICS_CONTENT_TYPE, exporter.render()),
         (_, None) => {
             let text =
                 "the application's own exporter has the metrics; this port serves /health and /ready\n";
-            (StatusCode::NOT_FOUND, TEXT_CONTENT_TYPE, text.to_owned())
+            text_response(StatusCode::NOT_FOUND, TEXT_CONTENT_TYPE, text.to_owned())
         }
-    };
+    })
+}
+
+fn probe_response(failure_reason: Option<String>) -> Response<Full<Bytes>> {
+    match failure_reason {
+        None => text_response(StatusCode::OK, TEXT_CONTENT_TYPE, "OK\n".to_owned()),
+        Some(reason) => {
+            text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT_CONTENT_TYPE, format!("{reason}\n"))
+        }
+    }
+}
+
+fn text_response(status: StatusCode, content_type: &'static str, text: String) -> Response<Full<Bytes>> {
     let mut response = Response::new(text.into());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    Ok(response)
+    response
 }
 
-async fn health(node: &Handle) -> Result<Health, String> {
+/// Checks that the node is ready. The error is the reason for the response.
+async fn check_ready(node: &Handle) -> Result<(), String> {
+    let health = request_health(node).await?;
+    health.ready.map_err(|reason| reason.to_string())
+}
+
+/// Asks the node for its health. The error is the reason for the response.
+async fn request_health(node: &Handle) -> Result<Health, String> {
     match timeout(HEALTH_TIMEOUT, node.request(Caller::Operator, NodeRequest::Health.into())).await {
         Ok(reply) => {
             reply.as_ref().and_then(Health::of_reply).ok_or_else(|| "the node has stopped".to_owned())

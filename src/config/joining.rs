@@ -7,7 +7,7 @@
 //! | a node | it was removed | a new node; the data is set aside |
 //! | a node | it runs at another address, as after a `restore` | a new node; the data is set aside |
 //! | a node that has not joined yet | it is a member | a new node that replaces it |
-//! | a node that has not joined yet | it is no member | the same key applies again, with the new options |
+//! | a node that has not joined yet | it is no member | the node requests admission again, with the same key and the new options |
 //! | a member | it is a member | nothing changes |
 //!
 //! The directory is locked only while files are written. A private key is never overwritten without a copy.
@@ -35,7 +35,8 @@ use super::data::DataState;
 use super::file::NodeFile;
 use super::folder::{FolderError, FolderState, NodeFolder};
 use super::layout::{
-    AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE, REMOVED_PREFIX, has_store, is_permanent_entry,
+    AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE, REMOVED_PREFIX, has_store,
+    is_permanent_entry,
 };
 use super::settings::{TlsPaths, check_address};
 use super::template::{self, NodeOptions};
@@ -46,17 +47,17 @@ use crate::cluster_state::enrollment::JoinRefusal;
 use crate::driver::SystemFolder;
 use crate::node::{Caller, Lineage, Members};
 use crate::quic::{
-    Authority, Client, ClientConfig, Credentials, Environment, Inspection, JoinConfig, JoinError, TokenError,
-    Welcome, certificates_in_pem, generate_key,
+    Authority, Client, ClientConfig, Credentials, Environment, Inspection, JoinConfig, JoinError, Setting,
+    TokenError, Welcome, certificates_in_pem, generate_key,
 };
 
 /// The private key of a pending join. It is kept until the join completes, so that a retry uses the same key.
 const PENDING_KEY_FILE: &str = "next.key";
 /// Prefix of the directory that keeps the files of a former node. Its ID follows.
 const FORMER_PREFIX: &str = "former-";
-/// Time for which the cluster is asked about a node that is set up already.
+/// Timeout of a single request to the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Name under which a joining node signs for itself, if `operator` is revoked.
+/// Principal as which a joining node signs its own certificate, if the default principal `operator` is revoked.
 const FALLBACK_SIGNER: &str = "join.operator";
 /// Interval at which a joining node that has the CA key looks for its own request.
 const SIGNING_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -105,7 +106,7 @@ enum Plan {
         /// The former node of this directory, if the new one replaces it.
         replaces: Option<NodeId>,
     },
-    /// Apply again with the key of this node, which has not joined yet.
+    /// Request admission again with the key of this node, which has not joined yet.
     Repeat(NodeId),
 }
 
@@ -115,6 +116,7 @@ struct Admission {
     key: String,
     /// What a member has reported after it reached the node's address. `None` if its release cannot do that.
     inspection: Option<Inspection>,
+    /// The cluster's response, with the ID and certificate of the node.
     welcome: Welcome,
 }
 
@@ -153,10 +155,10 @@ impl NodeFolder {
         self.check_token(&config.token)?;
         check_address(&config.address).map_err(FolderError::Invalid)?;
         let initial_config_bytes = fs::read(self.file()).ok();
-        let explicit_replaces = config.replaces;
+        let is_replacement_explicit = config.replaces.is_some();
         let mut config = config.clone();
         // The key of an earlier attempt is used again. Without one, `request_admission` generates a key.
-        let key = match self.plan(&config, options).await? {
+        let earlier_key = match self.plan(&config, options).await? {
             Plan::NoChange(joined) => return Ok(joined),
             Plan::Enroll { replaces: former } => {
                 config.replaces = config.replaces.or(former);
@@ -167,16 +169,16 @@ impl NodeFolder {
                 fs::read_to_string(self.path().join("node.key")).ok()
             }
         };
-        let mut admission = self.request_admission(&config, key.clone()).await;
+        let mut admission = self.request_admission(&config, earlier_key.clone()).await;
         // A cluster that was restored from a backup may not know the former node of this directory.
-        if explicit_replaces.is_none()
+        if !is_replacement_explicit
             && matches!(admission, Err(FolderError::Join(JoinError::Refused(JoinRefusal::NoSuchNode(_)))))
         {
             config.replaces = None;
-            admission = self.request_admission(&config, key.clone()).await;
+            admission = self.request_admission(&config, earlier_key.clone()).await;
         }
-        // If the cluster refuses the key of the earlier attempt as used, the node applies with a new one.
-        if key.is_some()
+        // If the cluster refuses the key of the earlier attempt as used, the node retries without it.
+        if earlier_key.is_some()
             && matches!(admission, Err(FolderError::Join(JoinError::Refused(JoinRefusal::KeyUsed(_)))))
         {
             admission = self.request_admission(&config, None).await;
@@ -195,10 +197,9 @@ impl NodeFolder {
             NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.io_error(error))?;
         }
         let is_inspected = inspection.is_some();
-        let (replaces, mut silent_voters) = match inspection {
-            Some(inspection) => (inspection.replaced_member.map(|former| former.node), inspection.silent),
-            None => (None, Vec::new()),
-        };
+        let replaced_member = inspection.as_ref().and_then(|inspection| inspection.replaced_member.as_ref());
+        let replaces = replaced_member.map(|member| member.node);
+        let mut silent_voters = inspection.map(|inspection| inspection.silent).unwrap_or_default();
         silent_voters.retain(|voter| Some(*voter) != replaces);
         Ok(Joined::Admitted { node: welcome.node, is_inspected, replaces, silent_voters, kept: archive_dirs })
     }
@@ -209,10 +210,10 @@ impl NodeFolder {
     /// # Errors
     ///
     /// Fails like [`state`](Self::state).
-    pub async fn confirmed_state(&self, members: &[PeerName]) -> Result<FolderState, FolderError> {
+    pub async fn confirmed_state(&self, member_addresses: &[PeerName]) -> Result<FolderState, FolderError> {
         let (state, data_state) = self.folder_and_data_state()?;
         let FolderState::Ready(node) = state else { return Ok(state) };
-        Ok(match self.fetch_members(members).await {
+        Ok(match self.fetch_members(member_addresses).await {
             Ok(members) if members.removed.contains(&node) && !is_member(&members, node) => {
                 FolderState::Removed(node)
             }
@@ -252,10 +253,12 @@ impl NodeFolder {
                     "holds node {node}, which was removed and still runs: stop it"
                 )));
             }
+            // The node was removed, or the cluster knows it as a member although this directory has none of its data.
             Ok(members) if is_member(&members, node) || members.removed.contains(&node) => {
                 return Ok(Plan::Enroll { replaces: Some(node) });
             }
             _ if !has_joined => return Ok(Plan::Repeat(node)),
+            // A cluster that has a leader does not know the node, whose data says that it is a member.
             Ok(members) if members.leader.is_some() && data_state == DataState::Member => {
                 return Err(self.occupied_error(format!(
                     "holds node {node} with the data of a cluster that these members do not belong to: check their \
@@ -265,10 +268,9 @@ impl NodeFolder {
             Ok(_) => Joined::Unconfirmed(node, "it is not a member yet; `status` shows why".to_owned()),
             Err(reason) => Joined::Unconfirmed(node, reason),
         };
-        let members = match config.replaces {
-            Some(_) => self.fetch_members(&config.members).await.ok(),
-            None => None,
-        };
+        // The members only matter for checking the node that is to be replaced.
+        let members =
+            if config.replaces.is_some() { self.fetch_members(&config.members).await.ok() } else { None };
         match self.describe_conflict(config, options, members.as_ref())? {
             Some(conflict) => Err(self.occupied_error(format!("already holds node {node}{conflict}"))),
             None => Ok(Plan::NoChange(joined)),
@@ -277,22 +279,18 @@ impl NodeFolder {
 
     /// Plans the join of a new node. It replaces the node whose certificate for this cluster is left in the directory, if any.
     fn plan_without_config_file(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
-        if has_store(&self.path().join("data")).map_err(|error| self.io_error(error))? {
+        if has_store(&self.path().join(DATA_DIR)).map_err(|error| self.io_error(error))? {
             return Err(self.occupied_error(format!(
                 "has a node's data, but no {CONFIG_FILE}: put that file back, or move the directory data away"
             )));
         }
-        let credentials = self
-            .tls_paths()
-            .files()
-            .read()
-            .ok()
-            .filter(|credentials| config.token.is_trusted_by(credentials));
-        let former = credentials.and_then(|credentials| match credentials.identity().caller {
-            Caller::Node(node) => Some(node),
-            Caller::Client | Caller::Operator => None,
-        });
-        Ok(Plan::Enroll { replaces: former })
+        if let Ok(credentials) = self.tls_paths().files().read()
+            && config.token.is_trusted_by(&credentials)
+            && let Caller::Node(former) = credentials.identity().caller
+        {
+            return Ok(Plan::Enroll { replaces: Some(former) });
+        }
+        Ok(Plan::Enroll { replaces: None })
     }
 
     /// Describes an option that the node in this directory does not have, and what to do instead. The text continues the
@@ -304,9 +302,9 @@ impl NodeFolder {
         members: Option<&Members>,
     ) -> Result<Option<String>, FolderError> {
         let NodeFile { settings, runnable, .. } = NodeFile::read(&self.file())?;
-        let is_still_member = |former: &NodeId| {
-            *former != settings.node_id && members.is_none_or(|members| is_member(members, *former))
-        };
+        // If the members are unknown, any other node may still be one.
+        let may_be_other_member =
+            |node: NodeId| node != settings.node_id && members.is_none_or(|members| is_member(members, node));
         Ok(if runnable.advertise_address != config.address {
             let address = runnable.advertise_address;
             Some(format!(
@@ -318,15 +316,20 @@ impl NodeFolder {
             Some(format!(", with other metrics: change metrics_address in {CONFIG_FILE}, and restart it"))
         } else if self.is_learner && settings.votes {
             Some(", which has joined as a voter: use `member demote`".to_owned())
+        } else if let Some(former) = config.replaces
+            && may_be_other_member(former)
+        {
+            Some(format!(
+                ": if `member list` shows no replacement of node {former} in progress, use `member remove {former}`"
+            ))
         } else {
-            config.replaces.filter(is_still_member).map(|former| {
-                format!(": if `member list` shows no replacement of node {former} in progress, use `member remove {former}`")
-            })
+            None
         })
     }
 
-    async fn fetch_members(&self, members: &[PeerName]) -> Result<Members, String> {
-        let (client, _) = self.open_node_client(members)?;
+    /// Asks the cluster for its members. The error is the reason for [`Joined::Unconfirmed`].
+    async fn fetch_members(&self, member_addresses: &[PeerName]) -> Result<Members, String> {
+        let (client, _own_address) = self.open_node_client(member_addresses)?;
         let members = client.members().await;
         client.close();
         members.map_err(|error| error.to_string())
@@ -337,9 +340,9 @@ impl NodeFolder {
         let Ok((client, own_address)) = self.open_node_client(member_addresses) else { return false };
         // If the cluster does not answer, the node counts as not running elsewhere.
         let listed_members = client.members().await.map(|reply| reply.members).unwrap_or_default();
-        let address =
+        let listed_address =
             listed_members.into_iter().filter(|member| member.node == node).find_map(|member| member.address);
-        let is_running = match address {
+        let is_running = match listed_address {
             Some(address) if address != own_address => {
                 client.status(&address).await.is_ok_and(|status| status.node == node)
             }
@@ -361,7 +364,9 @@ impl NodeFolder {
         Ok((client, file.runnable.advertise_address))
     }
 
-    /// Has the node inspected and admitted. Without a key, it generates one.
+    /// Asks a member to check that it reaches the node's address (the inspection), and then asks the cluster to admit the node.
+    ///
+    /// Generates a key if `key` is `None`.
     async fn request_admission(
         &self,
         config: &JoinConfig,
@@ -373,17 +378,21 @@ impl NodeFolder {
         };
         let started_at = Instant::now();
         let mut config = config.clone();
-        let environment = || Environment::for_client().map_err(JoinError::Socket);
-        let existing_file = NodeFile::read(&self.file())
-            .ok()
-            .filter(|file| file.runnable.advertise_address == config.address);
-        let bind_address = existing_file
-            .map_or_else(|| template::bind_address(&config.address), |file| file.settings.bind_address);
-        let inspection = config.inspect(&environment()?, &key, bind_address).await?;
-        let former = inspection.as_ref().and_then(|inspection| inspection.replaced_member.as_ref());
-        config.replaces = former.map(|former| former.node).or(config.replaces);
+        let new_environment = || Environment::for_client().map_err(JoinError::Socket);
+        let bind_address = match NodeFile::read(&self.file()) {
+            Ok(file) if file.runnable.advertise_address == config.address => file.settings.bind_address,
+            Ok(_) | Err(_) => template::bind_address(&config.address),
+        };
+        let inspection = config.inspect(&new_environment()?, &key, bind_address).await?;
+        if let Some(inspection) = &inspection
+            && let Some(former) = &inspection.replaced_member
+        {
+            config.replaces = Some(former.node);
+        }
+        // The enrollment gets the remaining time, but at least enough for one request.
         config.timeout = config.timeout.saturating_sub(started_at.elapsed()).max(REQUEST_TIMEOUT);
-        let environment = environment()?;
+        let environment = new_environment()?;
+        // If this directory has the CA, no other node may be able to sign the certificate, so the node does that while it waits.
         let welcome = tokio::select! {
             biased;
             welcome = config.enroll(&environment, &key) => welcome?,
@@ -401,7 +410,7 @@ impl NodeFolder {
 
     /// Signs the certificates of joining nodes, if this directory has the key of the token's CA or of one below it.
     async fn sign_joins_forever(&self, config: &JoinConfig) -> ! {
-        // This principal has no name. If it is revoked, the node signs as `FALLBACK_SIGNER`.
+        // This is the default principal `operator`, which has no name.
         let mut principal = Caller::Operator.into();
         loop {
             sleep(SIGNING_POLL_INTERVAL).await;
@@ -411,13 +420,16 @@ impl NodeFolder {
                 Some(DenialKind::Revoked) if principal.name().is_none() => {
                     principal = FALLBACK_SIGNER.parse().expect("a valid name")
                 }
+                // Back off after any other denial.
                 Some(_) => sleep(REQUEST_TIMEOUT).await,
                 None => {}
             }
         }
     }
 
-    /// Signs once, as an operator whose certificate stays in memory. Returns the reason if the cluster denies that.
+    /// Signs the pending joins once, as an operator whose certificate stays in memory.
+    ///
+    /// Returns the reason if the cluster denies access to that operator, and `None` after success or any other failure.
     async fn sign_pending_joins_as(
         &self,
         principal: Principal,
@@ -446,6 +458,7 @@ impl NodeFolder {
         peers.sort();
         peers.dedup();
         let former = inspection.and_then(|inspection| inspection.replaced_member.as_ref());
+        // The node inherits the rack and the role of the member that it replaces.
         let rack = self.rack.as_deref().or(former.and_then(|former| former.rack.as_deref()));
         let is_learner = self.is_learner || former.is_some_and(|former| !former.votes);
         let mut changes = template::placement_settings(rack, is_learner);
@@ -460,19 +473,11 @@ impl NodeFolder {
                     &peers,
                     options,
                 ));
-                // Only an inspection tells whether the former node was still a learner.
+                // The file says `learner`, but the former node may have been promoted since. Only an inspection tells.
                 if inspection.is_some() && !is_learner && !settings.votes {
                     changes.push(template::setting(Some("raft"), "learner", &false));
                 }
-                let text = decode(&existing_bytes).unwrap_or_default();
-                // If the layout of the file prevents an edit, the file is regenerated with one line for each key.
-                template::apply_settings(&text, &changes).or_else(|| {
-                    tracing::warn!(
-                        "{CONFIG_FILE} was regenerated; your previous version is in {CONFIG_FILE}.earlier"
-                    );
-                    self.write(&format!("{CONFIG_FILE}.earlier"), existing_bytes).ok()?;
-                    template::apply_settings(&template::with_all_keys(&text)?, &changes)
-                })
+                self.edit_config(&existing_bytes, &changes)
             }
             // The directory has no configuration file yet.
             Err(_) => {
@@ -481,14 +486,29 @@ impl NodeFolder {
                 template::apply_settings(&text, &changes)
             }
         };
-        let invalid_config = || {
-            FolderError::Invalid(format!(
+        let Some(text) = text else {
+            return Err(FolderError::Invalid(format!(
                 "cannot make a valid {CONFIG_FILE} from these options and the cluster's settings"
-            ))
+            )));
         };
-        let mut inherited = template::basic_settings(&welcome.settings);
-        inherited.extend(inspection.iter().flat_map(|inspection| inspection.settings.clone()));
-        Ok(template::inherit(&text.ok_or_else(invalid_config)?, &inherited))
+        let mut inherited_settings = template::basic_settings(&welcome.settings);
+        if let Some(inspection) = inspection {
+            inherited_settings.extend_from_slice(&inspection.settings);
+        }
+        Ok(template::inherit(&text, &inherited_settings))
+    }
+
+    /// Returns the existing file with `changes`, or `None` if that gives no valid file.
+    ///
+    /// If the layout of the file prevents an edit, this saves a copy, and regenerates the text with one line for each key.
+    fn edit_config(&self, existing_bytes: &[u8], changes: &[Setting]) -> Option<String> {
+        let text = decode(existing_bytes).unwrap_or_default();
+        if let Some(edited_text) = template::apply_settings(&text, changes) {
+            return Some(edited_text);
+        }
+        tracing::warn!("{CONFIG_FILE} was regenerated; your previous version is in {CONFIG_FILE}.earlier");
+        self.write(&format!("{CONFIG_FILE}.earlier"), existing_bytes).ok()?;
+        template::apply_settings(&template::with_all_keys(&text)?, changes)
     }
 
     /// Writes the files of an admitted node. Returns the directories that have received those of a former one.
@@ -500,12 +520,16 @@ impl NodeFolder {
         config_text: &str,
     ) -> Result<Vec<PathBuf>, FolderError> {
         let existing_file = NodeFile::read(&self.file()).ok();
-        let data_dir = existing_file
-            .as_ref()
-            .map_or_else(|| self.path().join("data"), |file| file.runnable.data_dir.clone());
-        let former = existing_file.map(|file| file.settings.node_id).filter(|former| *former != welcome.node);
+        let data_dir = match &existing_file {
+            Some(file) => file.runnable.data_dir.clone(),
+            None => self.path().join(DATA_DIR),
+        };
+        let former = match existing_file {
+            Some(file) if file.settings.node_id != welcome.node => Some(file.settings.node_id),
+            Some(_) | None => None,
+        };
         let _data_lock = SystemFolder::claim(&data_dir)?;
-        let write_files = || {
+        let write_files = || -> io::Result<Vec<PathBuf>> {
             let mut archive_dirs = Vec::from_iter(self.archive_former_files(key, former)?);
             if let Some(former) = former {
                 // The marker records that the former node has been a member, so it counts as lost once its data is moved.
@@ -517,12 +541,13 @@ impl NodeFolder {
             self.write("node.key", key)?;
             remove_if_present(&self.path().join(FIRST_TOKEN_FILE))?;
             self.finish_setup(locked_folder, config_text, &data_dir)?;
-            remove_if_present(&self.path().join(PENDING_KEY_FILE)).map(|()| archive_dirs)
+            remove_if_present(&self.path().join(PENDING_KEY_FILE))?;
+            Ok(archive_dirs)
         };
         write_files().map_err(|error| self.io_error(error))
     }
 
-    /// Copies the key, the certificates and the file of the former node, unless a copy of that key exists.
+    /// Copies the key, the certificates and `node.yaml` of the former node into a subdirectory, unless a copy of that key exists.
     ///
     /// Returns the directory of the copy, or `None` if this directory has no key other than `new_key`.
     pub(super) fn archive_former_files(
@@ -534,8 +559,10 @@ impl NodeFolder {
         if former_key == new_key.as_bytes() {
             return Ok(None);
         }
-        let mut dir_name =
-            former.map_or(format!("{FORMER_PREFIX}node"), |former| format!("{FORMER_PREFIX}{former}"));
+        let mut dir_name = match former {
+            Some(former) => format!("{FORMER_PREFIX}{former}"),
+            None => format!("{FORMER_PREFIX}node"),
+        };
         while let Ok(archived_key) = fs::read(self.path().join(&dir_name).join("node.key")) {
             if archived_key == former_key {
                 return Ok(Some(self.path().join(dir_name)));
@@ -572,7 +599,8 @@ fn move_data_aside(data_dir: &Path, former: NodeId) -> io::Result<Option<PathBuf
         }
     }
     super::folder::sync(&removed_dir)?;
-    super::folder::sync(data_dir).map(|()| Some(removed_dir))
+    super::folder::sync(data_dir)?;
+    Ok(Some(removed_dir))
 }
 
 pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
@@ -582,17 +610,18 @@ pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Returns whether a node is a member, even one that is suspended because of a damaged disk.
 fn is_member(members: &Members, node: NodeId) -> bool {
     members.members.iter().any(|member| member.node == node) || members.suspended.contains(&node)
 }
 
-/// Returns the lineage of the cluster that has admitted a node. Below feature level 6, it has none.
+/// Returns the lineage (ID and generation) of the cluster that has admitted a node. A cluster below feature level 6 has none.
 async fn fetch_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> Option<Lineage> {
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?;
-    // The addresses in the welcome are asked first, because one that the operator has named may lead to several clusters.
-    // The operator's are the fallback, because they may be the only ones that this host reaches.
-    let client =
-        open_client(&welcome.credentials(config.token.cluster.clone(), key), config.members.clone()).ok()?;
+    let credentials = welcome.credentials(config.token.cluster.clone(), key);
+    let client = open_client(&credentials, config.members.clone()).ok()?;
+    // The addresses in the welcome are asked first, because an address that the operator has given may lead to several clusters.
+    // The operator's addresses are the fallback, because they may be the only ones that this host reaches.
     let mut lineage = first_reported_lineage(&client, &welcome.members).await;
     if lineage.is_none() {
         lineage = first_reported_lineage(&client, &config.members).await;
@@ -613,10 +642,9 @@ async fn first_reported_lineage(client: &Client, addresses: &[PeerName]) -> Opti
         let client = client.clone();
         let address = address.clone();
         requests.spawn(async move {
-            match timeout(REQUEST_TIMEOUT, client.health(&address)).await {
-                Ok(Ok(Some(health))) => health.lineage,
-                Ok(Ok(None) | Err(_)) | Err(_) => None,
-            }
+            let Ok(response) = timeout(REQUEST_TIMEOUT, client.health(&address)).await else { return None };
+            let Ok(Some(health)) = response else { return None };
+            health.lineage
         });
     }
     while let Some(response) = requests.join_next().await {

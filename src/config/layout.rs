@@ -7,6 +7,8 @@ use std::{fs, io};
 pub(super) const CONFIG_FILE: &str = "node.yaml";
 /// The directory of the CA, next to the configuration file.
 pub(super) const AUTHORITY_DIR: &str = "authority";
+/// The data directory that `init` and `join` create, next to the configuration file.
+pub(super) const DATA_DIR: &str = "data";
 /// The request that registers the first join token. `init` writes it, and the node deletes it once it has succeeded.
 pub(super) const FIRST_TOKEN_FILE: &str = "first-token.pub";
 /// The marker of `init` and `join`. It is empty until the node has been a member, and then contains its ID.
@@ -17,6 +19,11 @@ pub(super) const REMOVED_PREFIX: &str = "removed-";
 /// Returns whether a name in a data directory stays there when the node's data is set aside.
 pub(super) fn is_permanent_entry(name: &str) -> bool {
     [MARKER_FILE, "lock", "lost+found"].contains(&name) || name.starts_with(REMOVED_PREFIX)
+}
+
+/// Returns whether a directory is missing, or holds nothing that a node has stored. An error counts as `false`.
+pub(super) fn lacks_store(data_dir: &Path) -> bool {
+    matches!(has_store(data_dir), Ok(false))
 }
 
 /// Returns whether a directory holds anything that a node has stored.

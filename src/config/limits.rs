@@ -12,48 +12,88 @@ use crate::node::Limits;
 use crate::quic::{ConnectionLimits, MemoryBudget};
 use crate::wire::FRAME_BYTES_MAX;
 
-/// Declares the keys of the section, and how they are read and listed. Each has the name of its field in the settings.
-macro_rules! keys {
-    (connections: $($(#[$of_connection:meta])? $connection:ident)*; requests: $($(#[$of_request:meta])? $request:ident)*) => {
-        /// Keys of the section.
+/// Declares [`Section`] and the functions that read and visit its keys.
+///
+/// Each key under `connections` is a field of [`ConnectionLimits`], and each key under `requests` a field of [`Limits`]. Only
+/// `frame_timeout_ms` is spelled out, because its field is a `Duration` with another name.
+macro_rules! declare_section {
+    (
+        connections: [$($(#[$connection_attribute:meta])? $connection_key:ident,)*],
+        requests: [$($(#[$request_attribute:meta])? $request_key:ident,)*],
+    ) => {
+        /// The `limits` section. A key that the file leaves out is `None`.
         #[derive(Default, Deserialize)]
         #[serde(deny_unknown_fields)]
         pub(super) struct Section {
-            $($(#[$of_connection])? $connection: Option<Spanned<u64>>,)*
+            $($(#[$connection_attribute])? $connection_key: Option<Spanned<u64>>,)*
             #[serde(default, deserialize_with = "super::quantity::millis")]
             frame_timeout_ms: Option<Spanned<u64>>,
-            $($(#[$of_request])? $request: Option<Spanned<u64>>,)*
+            $($(#[$request_attribute])? $request_key: Option<Spanned<u64>>,)*
         }
 
-        fn read_connection_keys(section: &Section, default: ConnectionLimits) -> Result<ConnectionLimits, ConfigError> {
-            let default_timeout_ms = saturating_u64(default.frame_timeout.as_millis());
+        fn read_connection_keys(
+            section: &Section,
+            defaults: ConnectionLimits,
+        ) -> Result<ConnectionLimits, ConfigError> {
+            let default_timeout_ms = saturating_u64(defaults.frame_timeout.as_millis());
             Ok(ConnectionLimits {
-                $($connection: positive_or_default(stringify!($connection), &section.$connection, default.$connection)?,)*
-                frame_timeout: Duration::from_millis(positive_or_default("frame_timeout_ms", &section.frame_timeout_ms, default_timeout_ms)?),
+                $($connection_key: positive_or_default(
+                    stringify!($connection_key),
+                    &section.$connection_key,
+                    defaults.$connection_key,
+                )?,)*
+                frame_timeout: Duration::from_millis(positive_or_default(
+                    "frame_timeout_ms",
+                    &section.frame_timeout_ms,
+                    default_timeout_ms,
+                )?),
             })
         }
 
-        fn read_request_keys(section: &Section, default: Limits) -> Result<Limits, ConfigError> {
-            Ok(Limits { $($request: positive_or_default(stringify!($request), &section.$request, default.$request)?,)* ..default })
+        fn read_request_keys(section: &Section, defaults: Limits) -> Result<Limits, ConfigError> {
+            Ok(Limits {
+                $($request_key: positive_or_default(
+                    stringify!($request_key),
+                    &section.$request_key,
+                    defaults.$request_key,
+                )?,)*
+                ..defaults
+            })
         }
 
         /// Passes each key and its value to `visit`.
-        pub(super) fn visit_keys(connections: &ConnectionLimits, limits: &Limits, mut visit: impl FnMut(&str, &dyn Display)) {
-            $(visit(stringify!($connection), &connections.$connection);)*
+        pub(super) fn visit_keys(
+            connections: &ConnectionLimits,
+            limits: &Limits,
+            mut visit: impl FnMut(&str, &dyn Display),
+        ) {
+            $(visit(stringify!($connection_key), &connections.$connection_key);)*
             visit("frame_timeout_ms", &connections.frame_timeout.as_millis());
-            $(visit(stringify!($request), &limits.$request);)*
+            $(visit(stringify!($request_key), &limits.$request_key);)*
         }
     };
 }
 
-keys! {
-    connections: connections_max client_connections_max handshakes_max requests_per_stream_max requests_max
-        #[serde(default, deserialize_with = "super::quantity::bytes")] callers_bytes_max;
-    requests:
-        #[serde(default, deserialize_with = "super::quantity::bytes")] command_bytes_max
-        proposals_max reads_max
-        #[serde(default, deserialize_with = "super::quantity::bytes")] reads_bytes_max
-        #[serde(default, deserialize_with = "super::quantity::bytes")] snapshot_state_bytes_max
+declare_section! {
+    connections: [
+        connections_max,
+        client_connections_max,
+        handshakes_max,
+        requests_per_stream_max,
+        requests_max,
+        #[serde(default, deserialize_with = "super::quantity::bytes")]
+        callers_bytes_max,
+    ],
+    requests: [
+        #[serde(default, deserialize_with = "super::quantity::bytes")]
+        command_bytes_max,
+        proposals_max,
+        reads_max,
+        #[serde(default, deserialize_with = "super::quantity::bytes")]
+        reads_bytes_max,
+        #[serde(default, deserialize_with = "super::quantity::bytes")]
+        snapshot_state_bytes_max,
+    ],
 }
 
 /// Returns the budget from which the other keys take their defaults.
@@ -65,14 +105,11 @@ pub(super) fn memory_budget(configured: Option<&Spanned<u64>>) -> Result<MemoryB
 }
 
 impl Section {
-    /// Returns whether it raises the limit on all connections, but leaves that on clients at its default.
+    /// Returns whether the file raises `connections_max`, but leaves `client_connections_max` at its default.
     pub(super) fn raises_total_but_not_client_limit(&self) -> bool {
-        let default = ConnectionLimits::default().connections_max;
-        self.client_connections_max.is_none()
-            && self
-                .connections_max
-                .as_ref()
-                .is_some_and(|connections_max| to_usize(connections_max.value) > default)
+        let Some(connections_max) = &self.connections_max else { return false };
+        let is_raised = to_usize(connections_max.value) > ConnectionLimits::default().connections_max;
+        is_raised && self.client_connections_max.is_none()
     }
 }
 
@@ -81,12 +118,16 @@ pub(super) fn connection_limits(
     section: &Section,
     budget: MemoryBudget,
 ) -> Result<ConnectionLimits, ConfigError> {
-    let mut limits = read_connection_keys(section, budget.connections(ConnectionLimits::default()))?;
+    let defaults = budget.connections(ConnectionLimits::default());
+    let mut limits = read_connection_keys(section, defaults)?;
     let connections_max = limits.connections_max;
     let client_connections_max = limits.client_connections_max;
     match &section.client_connections_max {
-        // By default, a quarter of the connections is reserved for nodes.
-        None => limits.client_connections_max = client_connections_max.min(connections_max / 4 * 3).max(1),
+        None => {
+            // By default, a quarter of the connections is reserved for nodes, but clients get at least one.
+            let unreserved_connections = connections_max / 4 * 3;
+            limits.client_connections_max = client_connections_max.min(unreserved_connections).max(1);
+        }
         Some(configured) if client_connections_max >= connections_max => {
             let problem = format!(
                 "no connection is left for nodes: use less than connections_max, which is {connections_max}"
@@ -105,9 +146,9 @@ pub(super) fn connection_limits(
     }
 }
 
-/// Returns `limits` with the limits on requests from the file.
-pub(super) fn request_limits(section: &Section, limits: Limits) -> Result<Limits, ConfigError> {
-    let limits = read_request_keys(section, limits)?;
+/// Returns `defaults` with the limits on requests from the file.
+pub(super) fn request_limits(section: &Section, defaults: Limits) -> Result<Limits, ConfigError> {
+    let limits = read_request_keys(section, defaults)?;
     if let Some(configured) = &section.command_bytes_max
         && limits.command_bytes_max > COMMAND_BYTES_MAX
     {
@@ -117,20 +158,20 @@ pub(super) fn request_limits(section: &Section, limits: Limits) -> Result<Limits
     Ok(limits)
 }
 
-/// Minimum of `callers_bytes_max`. An answer may be as long as a frame, and must leave room for another one.
+/// Minimum of `callers_bytes_max`: two responses that each fill a frame, and a margin of 1 MiB.
 const CALLERS_BYTES_MIN: usize = 2 * FRAME_BYTES_MAX + 1024 * 1024;
 /// Maximum of `command_bytes_max`. A frame contains a command together with other commands and their metadata.
 const COMMAND_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
-/// Returns a number of 1 or more that fits into `T`.
+/// Returns the configured number, which must be positive and fit into `T`, or `default` if the file does not have the key.
 fn positive_or_default<T: TryFrom<u64>>(
     key: &str,
     configured: &Option<Spanned<u64>>,
     default: T,
 ) -> Result<T, ConfigError> {
-    let key = format!("cluster.limits.{key}");
-    check_positive(&key, configured.as_ref())?;
+    let key_path = format!("cluster.limits.{key}");
+    check_positive(&key_path, configured.as_ref())?;
     let Some(configured) = configured else { return Ok(default) };
     T::try_from(configured.value)
-        .map_err(|_| invalid_value(&key, configured, "the number is too large: use a smaller one"))
+        .map_err(|_| invalid_value(&key_path, configured, "the number is too large: use a smaller one"))
 }

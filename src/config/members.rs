@@ -1,8 +1,8 @@
 //! Remembers the addresses of the members and the lineage of the cluster, so that commands reach that cluster and no other.
 //!
-//! `node.members` has one address per line, and `node.lineage` the lineage. Both are caches next to `node.yaml`, or in the data
-//! directory if that place is read-only. Nothing fails if one is missing or damaged. A node that `join` has set up enters
-//! only the cluster with that lineage.
+//! `node.members` has one address per line, and `node.lineage` the lineage: the ID and generation of the cluster. Both are
+//! caches next to `node.yaml`, or in the data directory if that place is read-only. Nothing fails if one is missing or damaged.
+//! A node that `join` has set up enters only the cluster with that lineage.
 #![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
 
 use std::fs;
@@ -19,6 +19,13 @@ use crate::quic::{Client, LocalAddress};
 const MEMBERS_CACHE: &str = "members";
 const LINEAGE_CACHE: &str = "lineage";
 
+/// The two places of a cache.
+struct CachePaths {
+    /// The path of the configuration file, with the name of the cache as its extension.
+    next_to_file: PathBuf,
+    in_data_dir: PathBuf,
+}
+
 impl NodeFile {
     /// Returns the addresses at which a client should look for the cluster: those in the file, followed by those of the
     /// [remembered](Self::remember_members) members.
@@ -33,24 +40,30 @@ impl NodeFile {
         addresses
     }
 
-    pub(super) fn remembered_addresses(&self) -> impl Iterator<Item = PeerName> {
-        let texts = self.cache_paths(MEMBERS_CACHE).map(|path| fs::read_to_string(path).unwrap_or_default());
-        Vec::from_iter(texts.iter().flat_map(|text| text.lines()).filter_map(|line| line.trim().parse().ok()))
-            .into_iter()
+    /// Returns the cached addresses of the members. Skips a file that is unreadable, and a line that is no address.
+    pub(super) fn remembered_addresses(&self) -> Vec<PeerName> {
+        let CachePaths { next_to_file, in_data_dir } = self.cache_paths(MEMBERS_CACHE);
+        let mut addresses = Vec::new();
+        for path in [next_to_file, in_data_dir] {
+            let Ok(text) = fs::read_to_string(path) else { continue };
+            addresses.extend(text.lines().filter_map(|line| line.trim().parse::<PeerName>().ok()));
+        }
+        addresses
     }
 
     /// Returns the lineage of the node's cluster, if the node, `join`, a recovery or a restore has recorded it.
     #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
-        let [next_to_file, in_data_dir] = self.cache_paths(LINEAGE_CACHE);
+        let CachePaths { next_to_file, in_data_dir } = self.cache_paths(LINEAGE_CACHE);
         let read_lineage = |path: &Path| fs::read_to_string(path).ok()?.parse().ok();
+        // A copy in the data directory is the newer one, because a successful write next to the file deletes it.
         read_lineage(&in_data_dir).or_else(|| read_lineage(&next_to_file))
     }
 
-    /// Prepares a new client for this node's cluster.
+    /// Directs a new client to this node's cluster.
     ///
     /// The client then refuses nodes of another [lineage](Self::lineage). On the node's own host, it also dials the node at
-    /// the address on which that listens.
+    /// its bind address instead of its advertised address.
     pub fn direct(&self, client: &Client) {
         if let Some(lineage) = self.lineage() {
             client.expect_lineage(lineage);
@@ -59,6 +72,7 @@ impl NodeFile {
         let advertised = self.runnable.advertise_address.clone();
         let ip =
             if bind_address.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bind_address.ip() };
+        // An existing data directory shows that this is the node's own host.
         if let Ok(listening) = SocketAddr::new(ip, bind_address.port()).to_string().parse::<PeerName>()
             && listening != advertised
             && self.runnable.data_dir.exists()
@@ -73,8 +87,7 @@ impl NodeFile {
     ///
     /// Fails if that directory is not writable.
     pub fn remember_members(&self, members: &Members) -> io::Result<()> {
-        let [next_to_file, _] = self.cache_paths(MEMBERS_CACHE);
-        write_cache(&next_to_file, &address_lines(members))
+        write_cache(&self.cache_paths(MEMBERS_CACHE).next_to_file, &address_lines(members))
     }
 
     /// Stores the addresses of the members for the running node, which can fall back to its data directory.
@@ -93,16 +106,12 @@ impl NodeFile {
 
     /// Forgets the lineage, because the node begins without the data of that cluster.
     pub(super) fn forget_lineage(&self) {
-        for path in self.cache_paths(LINEAGE_CACHE) {
-            let _ = fs::remove_file(path);
-        }
+        self.remove_cache(LINEAGE_CACHE);
     }
 
-    /// Forgets the members and the lineage, and stores that of a restored cluster instead.
+    /// Forgets the members and the lineage after a restore or a recovery, and stores the new `lineage` if there is one.
     pub(super) fn reset_caches(&self, lineage: Option<Lineage>) {
-        for path in self.cache_paths(MEMBERS_CACHE) {
-            let _ = fs::remove_file(path);
-        }
+        self.remove_cache(MEMBERS_CACHE);
         self.forget_lineage();
         if let Some(lineage) = lineage {
             let _ = self.remember_lineage(lineage);
@@ -111,7 +120,7 @@ impl NodeFile {
 
     /// Stores a cache next to the configuration file or, if that fails, in the data directory.
     fn write_cache_with_fallback(&self, cache_name: &str, text: &str) -> io::Result<()> {
-        let [next_to_file, in_data_dir] = self.cache_paths(cache_name);
+        let CachePaths { next_to_file, in_data_dir } = self.cache_paths(cache_name);
         if write_cache(&next_to_file, text).is_err() {
             return write_cache(&in_data_dir, text);
         }
@@ -119,9 +128,17 @@ impl NodeFile {
         Ok(())
     }
 
-    /// Returns the two places of a cache: next to the configuration file, and in the data directory.
-    fn cache_paths(&self, cache_name: &str) -> [PathBuf; 2] {
-        [self.path.with_extension(cache_name), self.runnable.data_dir.join(cache_name)]
+    fn remove_cache(&self, cache_name: &str) {
+        let CachePaths { next_to_file, in_data_dir } = self.cache_paths(cache_name);
+        let _ = fs::remove_file(next_to_file);
+        let _ = fs::remove_file(in_data_dir);
+    }
+
+    fn cache_paths(&self, cache_name: &str) -> CachePaths {
+        CachePaths {
+            next_to_file: self.path.with_extension(cache_name),
+            in_data_dir: self.runnable.data_dir.join(cache_name),
+        }
     }
 }
 
@@ -130,6 +147,7 @@ fn address_lines(members: &Members) -> String {
     addresses.flat_map(|address| [address.as_str(), "\n"]).collect()
 }
 
+/// Replaces a file atomically, unless it already has this text.
 fn write_cache(path: &Path, text: &str) -> io::Result<()> {
     if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
         return Ok(());
@@ -137,5 +155,6 @@ fn write_cache(path: &Path, text: &str) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
     file.write_all(text.as_bytes())?;
     file.as_file().set_permissions(fs::Permissions::from_mode(0o644))?;
-    file.persist(path).map(drop).map_err(|error| error.error)
+    file.persist(path)?;
+    Ok(())
 }

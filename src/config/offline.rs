@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use super::file::{NodeFile, NodeFileError};
 use super::folder::{FolderError, NodeFolder};
-use super::founding::write_founding_record;
-use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE};
+use super::founding::{draw_segment_salt, write_founding_record};
+use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE};
 use super::survivors::{find_running, reaches_quorum};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::PeerName;
@@ -15,7 +15,7 @@ use crate::driver::{
     Owner, ReadOnly, SegmentStorage, Storage as _, StorageError, SystemFolder, is_being_quarantined,
 };
 use crate::node::{Durable, ForcedRecovery};
-use crate::quic::{Credentials, system_entropy};
+use crate::quic::Credentials;
 use crate::storage::backup::{
     Backup, BackupError, Contents, abandon_restore, back_up_with_database, begin_restore, check_restored,
     check_vacant, has_node_data, lock_output, verify_database,
@@ -78,19 +78,21 @@ impl NodeFile {
     ///
     /// # Errors
     ///
-    /// [`OfflineError`] if the node is running, if `backup_path` exists, or if the database has no whole state of this node.
+    /// [`OfflineError`] if the node is running, if `backup_path` exists, or if the database has no complete state of this node.
     pub fn back_up(
         &self,
         mut state_machine: impl StateMachine,
         backup_path: &Path,
     ) -> Result<Contents, OfflineError> {
         let (mut storage, owner) = self.open_read_only(&state_machine)?;
-        let backup_result = lock_output(backup_path).and_then(|(folder, name)| {
-            back_up_with_database(&mut storage, &mut state_machine, &owner, &folder, name)
+        let backup_result = lock_output(backup_path).and_then(|(output_folder, file_name)| {
+            back_up_with_database(&mut storage, &mut state_machine, &owner, &output_folder, file_name)
         });
-        Ok(backup_result.map_err(|error| {
-            if let BackupError::Io(error) = error { error_with_path(backup_path, &error) } else { error }
-        })?)
+        match backup_result {
+            Ok(contents) => Ok(contents),
+            Err(BackupError::Io(error)) => Err(error_with_path(backup_path, &error).into()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Does what `rivven-cluster restore --unsafe --yes` does, and replaces everything in the database of a state on disk.
@@ -101,7 +103,8 @@ impl NodeFile {
     /// # Errors
     ///
     /// [`OfflineError`] if the data directory is not empty, if the backup is damaged, if `state_machine` cannot load it, or if one of
-    /// its members still answers. A node that has data is unchanged then. Any other does not start until a restore succeeds or [is abandoned](Self::abandon_restore).
+    /// its members still answers. A node that has data is then unchanged. A node without data does not start until a restore
+    /// succeeds or [is abandoned](Self::abandon_restore).
     #[expect(clippy::disallowed_types, reason = "this reads the backup")]
     pub fn restore(
         &self,
@@ -114,13 +117,15 @@ impl NodeFile {
                 std::fs::File::open(backup_path).map_err(|error| error_with_path(backup_path, &error))?,
             ))
         };
+        // The backup is read twice, so that it is verified completely before anything is restored.
         open_backup()?.verify()?;
         self.restore_backup(open_backup()?.for_machine(&mut state_machine)?)
     }
 
     /// Restores an open backup, like [`restore`](Self::restore). Call [`begin_restore`](Self::begin_restore) before you open it.
     ///
-    /// In a directory of `init` that is new or belongs to another node, both methods do what [`NodeFolder::restore`] does.
+    /// If `init` has created the directory, and its node has not run yet or is not that of the backup, both methods do what
+    /// [`NodeFolder::restore`] does.
     ///
     /// # Errors
     ///
@@ -128,23 +133,26 @@ impl NodeFile {
     /// members still answers.
     pub fn restore_backup(&self, backup: Backup<impl Read>) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
-        if let Some(folder) = self.folder_needing_setup(&backup)? {
-            return folder.restore(backup, &Default::default());
+        if let Some(node_folder) = self.folder_needing_setup(&backup)? {
+            let default_options = Default::default();
+            return node_folder.restore(backup, &default_options);
         }
         let owner = self.owner()?;
         let backup = backup.for_owner(&owner)?;
-        let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
-        let folder = SystemFolder::claim(&self.runnable.data_dir)?;
-        check_vacant(&folder)?;
+        let salt = draw_segment_salt().map_err(BackupError::from)?;
+        let data_folder = SystemFolder::claim(&self.runnable.data_dir)?;
+        check_vacant(&data_folder)?;
         let credentials = self.credentials()?;
         check_restore_has_no_conflict(&backup, &credentials, self.own_address()?)?;
+        // A restore is a forced recovery with this node as the only survivor, which gives the cluster a new lineage.
         let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
-        let contents = backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?;
+        let contents =
+            backup.restore_to(&data_folder, |folder| SegmentStorage::open(folder, &owner, salt))?;
         self.reset_caches(lineage);
         Ok(contents)
     }
 
-    /// Prevents this node from starting until a restore succeeds, unless it has data. Returns whether it did.
+    /// Prevents this node from starting until a restore succeeds, unless it has data. Returns whether it is prevented.
     ///
     /// The node would otherwise bootstrap an empty cluster after a failed restore. The methods that restore call this first. Call
     /// it yourself before a step of your own that can fail, such as downloading the backup or [`Backup::read`]. If you
@@ -159,7 +167,8 @@ impl NodeFile {
 
     /// Discards a failed or interrupted restore, as `rivven-cluster restore --abandon` does. Returns whether there was one.
     ///
-    /// The node can then start without data, and one that is fresh from `init` has its founding record again. Delete the database of a state on disk, too, which may have a part of the backup.
+    /// The node can then start without data, and one that is fresh from `init` has its founding record again. Delete the
+    /// database of a state on disk, too, which may have a part of the backup.
     ///
     /// # Errors
     ///
@@ -178,10 +187,12 @@ impl NodeFile {
     ///
     /// [`OfflineError`] if it is of another node, or if the certificate cannot be read.
     pub fn check_backup(&self, backup: &Backup<impl Read>) -> Result<(), OfflineError> {
-        self.folder_needing_setup(backup).map(drop)
+        self.folder_needing_setup(backup)?;
+        Ok(())
     }
 
-    /// Checks a backup like [`check_backup`](Self::check_backup), and returns it with the owner that it gets in this directory.
+    /// Checks a backup like [`check_backup`](Self::check_backup), and returns it with the owner (cluster and node ID) that
+    /// a restore in this directory would give it.
     ///
     /// # Errors
     ///
@@ -203,10 +214,12 @@ impl NodeFile {
         let is_backup_of_this_node =
             expected_owner.as_ref().is_ok_and(|owner| backup.check_owner(owner).is_ok());
         // The file of the first token exists until the first node has bootstrapped its cluster.
-        let needs_only_data = is_backup_of_this_node && !has_sibling(FIRST_TOKEN_FILE);
+        let is_fresh_from_init = || has_sibling(FIRST_TOKEN_FILE);
+        let needs_only_data = is_backup_of_this_node && !is_fresh_from_init();
         let is_set_up_by_init =
             || self.path.ends_with(CONFIG_FILE) && has_sibling(MARKER_FILE) && has_sibling(AUTHORITY_DIR);
         if !needs_only_data && is_set_up_by_init() {
+            // Removing the file name leaves the directory.
             let node_dir = self.path.with_file_name("");
             return Ok(Some(NodeFolder::open(node_dir)?));
         }
@@ -225,11 +238,13 @@ impl NodeFile {
         Ok(verify_database(&storage.recover()?, &mut state_machine)?)
     }
 
+    /// Returns the cluster and node ID to which the store must belong.
     fn owner(&self) -> Result<Owner, NodeFileError> {
         let credentials = self.credentials()?;
         Ok(Owner { cluster: credentials.identity().cluster.clone(), node: self.settings.node_id })
     }
 
+    /// Opens the store without changing it, and points a state on disk to the data directory.
     fn open_read_only(
         &self,
         state_machine: &impl StateMachine,
@@ -243,8 +258,8 @@ impl NodeFile {
             );
         }
         check_restored(&folder)?;
-        if let Some(stored) = state_machine.stored() {
-            stored.set_default_directory(&self.runnable.data_dir);
+        if let Some(state_on_disk) = state_machine.stored() {
+            state_on_disk.set_default_directory(&self.runnable.data_dir);
         }
         // A read-only store writes no segment, so it needs no salt.
         let salt = 0;
@@ -279,12 +294,12 @@ impl NodeFolder {
         Ok(if self.file().exists() {
             NodeFile::read(&self.file())?.runnable.data_dir
         } else {
-            self.path().join("data")
+            self.path().join(DATA_DIR)
         })
     }
 }
 
-/// Marks a data directory as incompletely restored, unless it has data. Returns whether it did.
+/// Marks a data directory as incompletely restored, unless it has data. Returns whether it is marked.
 fn begin_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
     // A directory with data must stay unchanged, and claiming it would write to its lock file.
     if data_dir.exists() && has_node_data(&SystemFolder::look(data_dir)?)? {
@@ -295,6 +310,7 @@ fn begin_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
 
 /// Discards an incomplete restore in a data directory. Returns whether there was one.
 fn abandon_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
+    // `check_restored` succeeds if no restore is incomplete.
     if !data_dir.exists() || check_restored(&SystemFolder::look(data_dir)?).is_ok() {
         return Ok(false);
     }
@@ -309,7 +325,7 @@ fn error_with_path(path: &Path, error: &io::Error) -> BackupError {
 impl NodeFile {
     /// Checks that a recovery of this node creates no second cluster beside a running one. `durable` is the state of this node.
     ///
-    /// No member that it knows may still reach a quorum. An independent copy only needs an address of its own.
+    /// No member that this node knows may still be connected to a quorum. An independent copy only needs an address of its own.
     ///
     /// # Errors
     ///
@@ -329,6 +345,7 @@ impl NodeFile {
         }
         let search_result = find_running(&credentials, addresses, |address, status| match status {
             Some(status) => reaches_quorum(status).then_some(OfflineError::HasQuorum(address)),
+            // The member has rejected the request for its status.
             None => Some(OfflineError::RefusedByMember(address)),
         });
         match search_result.map_err(OfflineError::Search)? {
@@ -344,7 +361,7 @@ impl NodeFile {
     }
 }
 
-/// Checks that no node answers at `own_address`, and that no member of the backup does unless the restore is independent and elsewhere.
+/// Checks that no running node conflicts with the cluster that a restore of `backup` would create at `own_address`.
 pub(super) fn check_restore_has_no_conflict(
     backup: &Backup<impl Read>,
     credentials: &Credentials,
@@ -354,7 +371,9 @@ pub(super) fn check_restore_has_no_conflict(
     check_no_conflicting_node(member_addresses, backup.is_independent(), credentials, own_address)
 }
 
-/// Checks that no running node conflicts with a new cluster at `own_address`. The addresses are those of the original cluster.
+/// Checks that no running node conflicts with a new cluster at `own_address`.
+///
+/// `member_addresses` are those of the original cluster. An independent cluster is a copy that does not supersede the original.
 fn check_no_conflicting_node(
     mut member_addresses: Vec<PeerName>,
     is_independent: bool,
@@ -366,13 +385,10 @@ fn check_no_conflicting_node(
     if is_independent && !member_addresses.contains(own_address) {
         member_addresses.clear();
     }
-    let addresses = member_addresses
-        .iter()
-        .filter(|address| *address != own_address)
-        .chain([own_address])
-        .cloned()
-        .collect();
-    let search_result = find_running(credentials, addresses, |address, status| {
+    let mut probed_addresses = member_addresses.clone();
+    probed_addresses.retain(|address| address != own_address);
+    probed_addresses.push(own_address.clone());
+    let search_result = find_running(credentials, probed_addresses, |address, status| {
         // A node that was started again with an empty disk belongs to no cluster.
         let has_no_cluster = status.is_some_and(|status| status.formation.cluster().is_none());
         if address != *own_address && has_no_cluster {

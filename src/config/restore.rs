@@ -25,8 +25,9 @@ use std::path::{Path, PathBuf};
 use super::directive::{ENROLLED_COMMENT, FOUNDED_COMMENT};
 use super::file::NodeFile;
 use super::folder::{FolderError, NodeFolder, sync};
+use super::founding::draw_segment_salt;
 use super::joining::remove_if_present;
-use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE};
+use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE};
 use super::offline::{OfflineError, check_restore_has_no_conflict};
 use super::settings::{Settings, check_address};
 use super::template::{self, NodeOptions};
@@ -36,7 +37,7 @@ use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
 use crate::driver::{Owner, SegmentStorage, SystemFolder};
 use crate::node::Caller;
-use crate::quic::{Authority, CredentialFiles, Credentials, Identity, read_without_keys, system_entropy};
+use crate::quic::{Authority, CredentialFiles, Credentials, Identity, read_without_keys};
 use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, discard_store_for_restore};
 
 /// Name of the configuration file while the data is being restored.
@@ -122,7 +123,7 @@ impl NodeFolder {
             options,
         )?);
         let data_dir = Settings::parse(&config_text, self.path()).ok().and_then(|settings| settings.data_dir);
-        let data_folder = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
+        let data_folder = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join(DATA_DIR)))?;
         let was_interrupted = existing_file.is_none() && self.path().join(STAGED_FILE).exists();
         if was_interrupted {
             // No node has used the data of the earlier attempt, so it is discarded.
@@ -145,7 +146,7 @@ impl NodeFolder {
         // A CA that is mounted read-only stays unmarked.
         let _ = FOUNDED_COMMENT.append_to_file(&self.path().join(AUTHORITY_DIR).join("ca.pem"));
         self.write_config(&config_text, existing_file.is_some()).map_err(|error| self.io_error(error))?;
-        let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
+        let salt = draw_segment_salt().map_err(BackupError::from)?;
         let contents =
             backup.restore_to(&data_folder, |data_folder| SegmentStorage::open(data_folder, &owner, salt))?;
         if let Err(error) = self.write_data_marker() {
@@ -197,7 +198,7 @@ impl NodeFolder {
 
     /// Marks the default data directory as `init` and `join` do.
     fn write_data_marker(&self) -> io::Result<()> {
-        let data_dir = self.path().join("data");
+        let data_dir = self.path().join(DATA_DIR);
         if data_dir.is_dir() {
             fs::write(data_dir.join(MARKER_FILE), "")?;
             sync(&data_dir)?;
