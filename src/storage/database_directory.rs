@@ -38,7 +38,7 @@ impl Stored {
         }
         #[cfg(target_os = "linux")]
         for name in directory.with_path_in_error("", Folder::list)? {
-            directory.with_path_in_error(&name, |folder| folder.evict(&name))?;
+            directory.with_path_in_error(&name, |folder| folder.evict_from_page_cache(&name))?;
         }
         Ok(())
     }

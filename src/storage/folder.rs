@@ -127,21 +127,21 @@ const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub struct SystemFolder {
     path: PathBuf,
     /// `None` if the directory is opened only to read it and has no lock file, or if [`SystemFolder::of_others`] has opened it.
-    _lock: Option<Arc<Lock>>,
+    _lock: Option<Arc<LockGuard>>,
     is_writable: bool,
     /// Whether the file system can write and sync in one call.
-    has_dsync: bool,
+    supports_dsync: bool,
     /// Whether a node runs on the directory. Opening a file then waits for a free file descriptor, instead of failing.
-    is_in_service: Arc<AtomicBool>,
+    waits_for_descriptors: Arc<AtomicBool>,
 }
 
 /// A locked file.
 #[derive(Debug)]
 #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
-struct Lock(fs::File);
+struct LockGuard(fs::File);
 
 /// Closing the file is not enough: a child process that another thread is starting shares the lock until its `exec`.
-impl Drop for Lock {
+impl Drop for LockGuard {
     fn drop(&mut self) {
         let _ = self.0.unlock();
     }
@@ -162,28 +162,30 @@ impl SystemFolder {
         let result = fs::create_dir_all(path).and_then(|()| {
             fs::File::options().write(true).create(true).truncate(false).open(path.join(LOCK_FILE_NAME))
         });
-        let lock = result.map_err(|error| open_error(path, &error))?;
-        check_lock(path, lock.try_lock())?;
+        let lock_file = result.map_err(|error| open_error(path, &error))?;
+        check_lock_result(path, lock_file.try_lock())?;
         // The process ID is only for the error messages of other processes. The lock works without it, as on a full
         // disk.
-        let _ = lock.set_len(0).and_then(|()| (&lock).write_all(std::process::id().to_string().as_bytes()));
+        let _ = lock_file
+            .set_len(0)
+            .and_then(|()| (&lock_file).write_all(std::process::id().to_string().as_bytes()));
         Ok(SystemFolder {
             path: path.to_owned(),
-            _lock: Some(Arc::new(Lock(lock))),
+            _lock: Some(Arc::new(LockGuard(lock_file))),
             is_writable: true,
-            has_dsync: dsync::is_supported(path),
-            is_in_service: Arc::default(),
+            supports_dsync: dsync::is_supported(path),
+            waits_for_descriptors: Arc::default(),
         })
     }
 
     /// Opens the directory read-only and with a shared lock, for [`SystemFolder::look`].
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
-    pub(super) fn open_to_read(path: &Path) -> Result<SystemFolder, StorageError> {
+    pub(super) fn open_read_only(path: &Path) -> Result<SystemFolder, StorageError> {
         fs::read_dir(path).map_err(|error| open_error(path, &error))?;
         let lock = match fs::File::open(path.join(LOCK_FILE_NAME)) {
             Ok(lock) => {
-                check_lock(path, lock.try_lock_shared())?;
-                Some(Arc::new(Lock(lock)))
+                check_lock_result(path, lock.try_lock_shared())?;
+                Some(Arc::new(LockGuard(lock)))
             }
             // The directory is a copy without the lock file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -193,8 +195,8 @@ impl SystemFolder {
             path: path.to_owned(),
             _lock: lock,
             is_writable: false,
-            has_dsync: false,
-            is_in_service: Arc::default(),
+            supports_dsync: false,
+            waits_for_descriptors: Arc::default(),
         })
     }
 
@@ -207,8 +209,8 @@ impl SystemFolder {
             path: path.to_owned(),
             _lock: None,
             is_writable: true,
-            has_dsync: false,
-            is_in_service: Arc::default(),
+            supports_dsync: false,
+            waits_for_descriptors: Arc::default(),
         }
     }
 
@@ -216,7 +218,7 @@ impl SystemFolder {
     ///
     /// Skips anything but a regular file that this process can write.
     #[cfg(target_os = "linux")]
-    pub(super) fn evict(&self, name: &str) -> io::Result<()> {
+    pub(super) fn evict_from_page_cache(&self, name: &str) -> io::Result<()> {
         use io::ErrorKind::{ExecutableFileBusy, NotFound, PermissionDenied, ReadOnlyFilesystem};
         if !self.path.join(name).is_file() {
             return Ok(());
@@ -238,7 +240,7 @@ impl SystemFolder {
 
     /// Creates and locks one file instead of the directory. Returns `None` if another handle has locked it.
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
-    pub(super) fn lock_file(self, name: &str) -> io::Result<Option<SystemFolder>> {
+    pub(super) fn try_lock_file(self, name: &str) -> io::Result<Option<SystemFolder>> {
         let path = self.path.join(name);
         let file = fs::File::options().write(true).create(true).truncate(false).open(&path)?;
         // A file system without locks, such as a mounted bucket, can still store the file.
@@ -249,7 +251,7 @@ impl SystemFolder {
         if !is_lock_free || !is_same_file {
             return Ok(None);
         }
-        Ok(Some(SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
+        Ok(Some(SystemFolder { _lock: Some(Arc::new(LockGuard(file))), ..self }))
     }
 
     /// Marks the directory as used by a running node: from now on, opening a file waits for a free file descriptor.
@@ -262,7 +264,7 @@ impl SystemFolder {
         let spare_descriptors: io::Result<Vec<fs::File>> =
             (0..SPARE_DESCRIPTORS).map(|_| fs::File::open(&self.path)).collect();
         spare_descriptors.map_err(|error| open_error(&self.path, &error))?;
-        self.is_in_service.store(true, Ordering::Relaxed);
+        self.waits_for_descriptors.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -271,7 +273,7 @@ impl SystemFolder {
     /// A lack of descriptors says nothing about the disk, and a peak of load can hit all nodes together. To the node, the wait is a slow disk.
     #[expect(clippy::disallowed_methods, reason = "the system signals no free descriptor")]
     fn retry_until_descriptor_is_free<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        if !self.is_in_service.load(Ordering::Relaxed) {
+        if !self.waits_for_descriptors.load(Ordering::Relaxed) {
             return open();
         }
         let mut has_warned = false;
@@ -298,7 +300,7 @@ fn open_error(path: &Path, error: &io::Error) -> StorageError {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
-fn check_lock(path: &Path, lock_result: Result<(), fs::TryLockError>) -> Result<(), StorageError> {
+fn check_lock_result(path: &Path, lock_result: Result<(), fs::TryLockError>) -> Result<(), StorageError> {
     match lock_result {
         Ok(()) => Ok(()),
         Err(fs::TryLockError::WouldBlock) => {
@@ -328,7 +330,7 @@ fn sync_if_on_device(path: &Path, device: u64) -> io::Result<bool> {
 
 /// Returns whether a failed sync of a parent directory can be ignored, because it is unsupported or not permitted. In
 /// either case, this process did not create that directory.
-fn needs_no_sync(error: &io::Error) -> bool {
+fn is_sync_unavailable(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     matches!(error.kind(), InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported)
 }
@@ -376,7 +378,7 @@ impl Folder for SystemFolder {
                 Ok(true) => {}
                 // This ancestor is on another file system, so it was not created together with the directory.
                 Ok(false) => break,
-                Err(error) if needs_no_sync(&error) => break,
+                Err(error) if is_sync_unavailable(&error) => break,
                 Err(error) => return Err(error),
             }
         }
@@ -384,7 +386,7 @@ impl Folder for SystemFolder {
     }
 
     fn write_synced(&self, file: &mut fs::File, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        if self.has_dsync {
+        if self.supports_dsync {
             let is_durable = dsync::write(&*file, offset, bytes)?;
             if is_durable {
                 return Ok(());
@@ -460,7 +462,7 @@ mod tests {
     fn reader_does_not_ignore_a_lock_file_that_it_cannot_open() {
         let directory = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(LOCK_FILE_NAME, directory.path().join(LOCK_FILE_NAME)).unwrap();
-        assert_matches!(SystemFolder::open_to_read(directory.path()), Err(StorageError::Open { .. }));
+        assert_matches!(SystemFolder::open_read_only(directory.path()), Err(StorageError::Open { .. }));
     }
 
     #[test]
@@ -481,9 +483,9 @@ mod tests {
 
     #[test]
     fn only_a_directory_in_service_waits_for_a_descriptor() {
-        for (is_in_service, expected) in [(false, Errno::MFILE), (true, Errno::NOENT)] {
+        for (waits_for_descriptors, expected) in [(false, Errno::MFILE), (true, Errno::NOENT)] {
             let folder = SystemFolder::of_others(Path::new("unused"));
-            folder.is_in_service.store(is_in_service, Ordering::Relaxed);
+            folder.waits_for_descriptors.store(waits_for_descriptors, Ordering::Relaxed);
             let errors = RefCell::new([Errno::MFILE, Errno::NFILE, Errno::NOENT].into_iter());
             let result = folder
                 .retry_until_descriptor_is_free::<()>(|| Err(errors.borrow_mut().next().unwrap().into()));

@@ -97,10 +97,10 @@ fn rename_store_files<F: Folder>(folder: &F) -> io::Result<()> {
     let mut number = names.iter().filter_map(|name| quarantine_number(name)).max().unwrap_or(0);
     // An interrupted quarantine keeps its number, because a salvage reads only the files of one number.
     let would_overwrite = |name: &String| names.contains(&format!("damaged.{number}.{name}"));
-    let is_resumed = interrupted_number(folder) == Some(number);
+    let is_resumed = read_marker_number(folder) == Some(number);
     if !is_resumed || names.iter().any(would_overwrite) {
         number += 1;
-        write_marker(folder, number)?;
+        write_in_progress_marker(folder, number)?;
     }
     for name in names.iter().filter(|name| is_store_file(name)) {
         folder.rename(name, &format!("damaged.{number}.{name}"))?;
@@ -116,7 +116,7 @@ fn quarantine_number(name: &str) -> Option<u64> {
 }
 
 /// Makes the marker of the quarantine with this number durable.
-fn write_marker<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
+fn write_in_progress_marker<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
     let is_marker_new = !folder.list()?.iter().any(|name| name == IN_PROGRESS_MARKER);
     let result = folder.create(IN_PROGRESS_MARKER).and_then(|mut file| {
         // On a full disk, an empty marker must do.
@@ -134,7 +134,7 @@ fn write_marker<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
 }
 
 /// Returns the number of an interrupted quarantine, unless its marker is empty or torn.
-fn interrupted_number<F: Folder>(folder: &F) -> Option<u64> {
+fn read_marker_number<F: Folder>(folder: &F) -> Option<u64> {
     let mut bytes = [0; 8];
     folder.open(IN_PROGRESS_MARKER).ok()?.read(0, &mut bytes).ok()?;
     // Quarantines are numbered from 1, so zeros are a torn write.
@@ -175,7 +175,7 @@ mod tests {
     fn resumed_quarantine_overwrites_no_file() {
         let directory = tempfile::tempdir().unwrap();
         let folder = SystemFolder::of_others(directory.path());
-        write_marker(&folder, 1).unwrap();
+        write_in_progress_marker(&folder, 1).unwrap();
         folder.create("damaged.1.log-1").unwrap();
         folder.create("log-1").unwrap();
         quarantine_store(&folder).unwrap();

@@ -92,6 +92,6 @@ impl SystemFolder {
     ///
     /// The same as for [`SystemFolder::claim`].
     pub fn look(path: &Path) -> Result<ReadOnly<SystemFolder>, StorageError> {
-        SystemFolder::open_to_read(path).map(ReadOnly)
+        SystemFolder::open_read_only(path).map(ReadOnly)
     }
 }

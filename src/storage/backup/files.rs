@@ -54,7 +54,7 @@ pub(crate) fn lock_output(path: &Path) -> Result<(SystemFolder, &str), BackupErr
     }
     // Other programs may use the directory, so only the file is locked.
     let unlocked_folder = SystemFolder::of_others(directory);
-    let Some(folder) = unlocked_folder.lock_file(&temporary_name(name))? else {
+    let Some(folder) = unlocked_folder.try_lock_file(&temporary_name(name))? else {
         return Err(BackupError::InProgress(path.display().to_string()));
     };
     Ok((folder, name))

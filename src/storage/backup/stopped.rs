@@ -101,16 +101,16 @@ fn write_logs(
     on_gap: OnGap,
     writer: &mut Writer<impl Write>,
 ) -> Result<Vec<Gap>, BackupError> {
-    let mut started_partitions = BTreeSet::new();
+    let mut written_partitions = BTreeSet::new();
     let mut gaps = Vec::new();
-    let mut result = Ok(());
-    let mut write = |partition: PartitionId, batch: Batch| -> Result<(), BackupError> {
+    let mut write_result = Ok(());
+    let mut write_batch = |partition: PartitionId, batch: Batch| -> Result<(), BackupError> {
         // A batch without a payload stands for damaged records.
         if batch.records.is_empty() {
             on_gap.add_or_fail(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
         }
         // The first batch may be partly trimmed.
-        let is_first_batch = started_partitions.insert(partition);
+        let is_first_batch = written_partitions.insert(partition);
         if is_first_batch {
             writer.write_change(Change { partition, what: What::Restart(batch.first) })?;
         }
@@ -119,13 +119,13 @@ fn write_logs(
     storage.read_all(logs, &mut |partition, batch| {
         // A store may also visit its tombstone logs.
         if logs.get(partition).is_some() {
-            result = write(partition, batch);
+            write_result = write_batch(partition, batch);
         }
-        result.is_ok()
+        write_result.is_ok()
     })?;
-    result?;
+    write_result?;
     for (partition, log) in logs.iter() {
-        if !started_partitions.contains(&partition) {
+        if !written_partitions.contains(&partition) {
             writer.write_change(Change { partition, what: What::Restart(log.start()) })?;
         }
         writer.write_change(Change { partition, what: What::Trim(log.start()) })?;

@@ -5,7 +5,7 @@ use core::ops::RangeInclusive;
 use redb::{ReadTransaction, ReadableDatabase as _, ReadableTable, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 
-use super::{RedbStorage, damage_error, encode_record};
+use super::{RedbStorage, damage_error, encode_value};
 use crate::base::id::{Offset, PartitionId, TopicId};
 use crate::base::primitives::saturating_u32;
 use crate::partition::log::{Change, Entry, Logs, Read, What};
@@ -25,23 +25,23 @@ struct LogBounds {
     high_watermark: Offset,
 }
 
-const LOGS: TableDefinition<'_, LogKey, &[u8]> = TableDefinition::new("partition logs");
+const LOG_BOUNDS: TableDefinition<'_, LogKey, &[u8]> = TableDefinition::new("partition logs");
 const BATCHES: TableDefinition<'_, BatchKey, &[u8]> = TableDefinition::new("partition batches");
 
 const ALL_OFFSETS: RangeInclusive<u64> = 0..=u64::MAX;
 
-type LogTable<'a> = redb::Table<'a, LogKey, &'static [u8]>;
+type BoundsTable<'a> = redb::Table<'a, LogKey, &'static [u8]>;
 type BatchTable<'a> = redb::Table<'a, BatchKey, &'static [u8]>;
 
 impl RedbStorage {
     pub(super) fn create_log_tables(&self, transaction: &WriteTransaction) -> Result<(), StorageError> {
-        transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        transaction.open_table(LOG_BOUNDS).map_err(|error| self.storage_error(error))?;
         transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         Ok(())
     }
 
     pub(super) fn read_logs(&self, transaction: &ReadTransaction) -> Result<Logs<()>, StorageError> {
-        let bounds_table = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        let bounds_table = transaction.open_table(LOG_BOUNDS).map_err(|error| self.storage_error(error))?;
         let batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         let mut logs = Logs::default();
         for row in bounds_table.iter().map_err(|error| self.storage_error(error))? {
@@ -72,7 +72,8 @@ impl RedbStorage {
         if changes.is_empty() {
             return Ok(());
         }
-        let mut bounds_table = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        let mut bounds_table =
+            transaction.open_table(LOG_BOUNDS).map_err(|error| self.storage_error(error))?;
         let mut batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         for change in changes {
             self.apply_log_change(&mut bounds_table, &mut batches, change)?;
@@ -82,7 +83,7 @@ impl RedbStorage {
 
     fn apply_log_change(
         &self,
-        bounds_table: &mut LogTable<'_>,
+        bounds_table: &mut BoundsTable<'_>,
         batches: &mut BatchTable<'_>,
         change: &Change,
     ) -> Result<(), StorageError> {
@@ -97,26 +98,26 @@ impl RedbStorage {
                 end = batch.end();
             }
             What::Truncate(offset) => {
-                self.drop_batches(batches, (topic, number), offset.value()..=u64::MAX)?;
+                self.remove_batches(batches, (topic, number), offset.value()..=u64::MAX)?;
                 self.shorten_last_batch(batches, (topic, number), *offset)?;
-                self.drop_trimmed_batches(batches, (topic, number), start)?;
+                self.remove_trimmed_batches(batches, (topic, number), start)?;
                 end = end.min(*offset).max(start);
                 high_watermark = high_watermark.min(end);
             }
             What::Trim(new_start) => {
                 start = start.max(*new_start);
                 end = end.max(start);
-                self.drop_trimmed_batches(batches, (topic, number), start)?;
+                self.remove_trimmed_batches(batches, (topic, number), start)?;
             }
             What::Restart(new_start) => {
-                self.drop_batches(batches, (topic, number), ALL_OFFSETS)?;
+                self.remove_batches(batches, (topic, number), ALL_OFFSETS)?;
                 start = *new_start;
                 end = *new_start;
                 high_watermark = *new_start;
             }
             What::Committed(offset) => high_watermark = *offset,
             What::Remove => {
-                self.drop_batches(batches, (topic, number), ALL_OFFSETS)?;
+                self.remove_batches(batches, (topic, number), ALL_OFFSETS)?;
                 bounds_table.remove((topic, number)).map_err(|error| self.storage_error(error))?;
                 return Ok(());
             }
@@ -125,9 +126,11 @@ impl RedbStorage {
         if stored_bounds.is_none() && !creates_log {
             return Ok(());
         }
-        let record =
-            encode_record(&checksum_key(topic, number, 0), &LogBounds { start, end, high_watermark });
-        bounds_table.insert((topic, number), record.as_slice()).map_err(|error| self.storage_error(error))?;
+        let encoded =
+            encode_value(&checksum_key(topic, number, 0), &LogBounds { start, end, high_watermark });
+        bounds_table
+            .insert((topic, number), encoded.as_slice())
+            .map_err(|error| self.storage_error(error))?;
         Ok(())
     }
 
@@ -138,15 +141,15 @@ impl RedbStorage {
         batch: &Batch,
     ) -> Result<(), StorageError> {
         let first_offset = batch.first.value();
-        let record = encode_record(&checksum_key(topic, number, first_offset), batch);
+        let encoded = encode_value(&checksum_key(topic, number, first_offset), batch);
         batches
-            .insert((topic, number, first_offset), record.as_slice())
+            .insert((topic, number, first_offset), encoded.as_slice())
             .map_err(|error| self.storage_error(error))?;
         Ok(())
     }
 
     /// Removes the batches that begin at one of these offsets.
-    fn drop_batches(
+    fn remove_batches(
         &self,
         batches: &mut BatchTable<'_>,
         (topic, number): LogKey,
@@ -189,7 +192,7 @@ impl RedbStorage {
     }
 
     /// Removes the batches whose records are all before `start`.
-    fn drop_trimmed_batches(
+    fn remove_trimmed_batches(
         &self,
         batches: &mut BatchTable<'_>,
         key: LogKey,
@@ -201,7 +204,7 @@ impl RedbStorage {
         if first_kept_offset == 0 {
             return Ok(());
         }
-        self.drop_batches(batches, key, 0..=first_kept_offset - 1)
+        self.remove_batches(batches, key, 0..=first_kept_offset - 1)
     }
 
     pub(super) fn read_batches(&self, read: &Read) -> Result<Vec<Batch>, StorageError> {
@@ -278,7 +281,7 @@ impl RedbStorage {
             let (_, _, next_first) = key.value();
             return Ok(Offset::new(next_first));
         }
-        let bounds_table = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        let bounds_table = transaction.open_table(LOG_BOUNDS).map_err(|error| self.storage_error(error))?;
         let bounds = bounds_table.get((topic, number)).map_err(|error| self.storage_error(error))?;
         let bounds =
             bounds.ok_or_else(|| damage_error(&self.place, &name((topic, number)), "it is missing"))?;
@@ -286,7 +289,7 @@ impl RedbStorage {
     }
 
     fn decode_bounds(&self, (topic, number): LogKey, value: &[u8]) -> Result<LogBounds, StorageError> {
-        self.decode_record(&name((topic, number)), &checksum_key(topic, number, 0), value)
+        self.decode_value(&name((topic, number)), &checksum_key(topic, number, 0), value)
     }
 
     fn decode_batch(
@@ -295,7 +298,7 @@ impl RedbStorage {
         value: &[u8],
     ) -> Result<Batch, StorageError> {
         let name = format!("the batch at {first_offset} of {}", name((topic, number)));
-        let batch: Batch = self.decode_record(&name, &checksum_key(topic, number, first_offset), value)?;
+        let batch: Batch = self.decode_value(&name, &checksum_key(topic, number, first_offset), value)?;
         if batch.first != Offset::new(first_offset) {
             return Err(damage_error(&self.place, &name, &format!("it holds the batch at {}", batch.first)));
         }

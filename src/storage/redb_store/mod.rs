@@ -47,14 +47,14 @@ const FORMAT: u32 = 5;
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
 
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
-const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
+const RAFT_LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const SNAPSHOTS: TableDefinition<'_, PartKey, &[u8]> = TableDefinition::new("snapshots");
 /// Size of one part of a snapshot's state, in bytes.
 const PART_BYTES: usize = 256 * 1024;
 
 /// Record that names the current snapshot. The state of the snapshot is in another table.
 #[derive(serde::Deserialize, serde::Serialize)]
-struct SnapshotRecord {
+struct SnapshotHeader {
     at: Position,
     membership: Membership,
     /// Length of the state, in bytes.
@@ -63,11 +63,11 @@ struct SnapshotRecord {
     checksum: u64,
 }
 
-impl SnapshotRecord {
-    fn of(snapshot: &Snapshot) -> SnapshotRecord {
+impl SnapshotHeader {
+    fn of(snapshot: &Snapshot) -> SnapshotHeader {
         let length = to_u64(snapshot.state.len());
         let checksum = xxh3_64(&snapshot.state);
-        SnapshotRecord { at: snapshot.at, membership: snapshot.membership.clone(), length, checksum }
+        SnapshotHeader { at: snapshot.at, membership: snapshot.membership.clone(), length, checksum }
     }
 }
 
@@ -148,17 +148,17 @@ impl RedbStorage {
     fn create(path: &Path, owner: &Owner) -> Result<(), StorageError> {
         let temporary_path = path.with_extension("new");
         let place = temporary_path.display().to_string();
-        let create = || Self::open_file(place.clone(), owner, &temporary_path);
+        let open_temporary = || Self::open_file(place.clone(), owner, &temporary_path);
         let io_failure =
             |error: std::io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
-        match create() {
+        match open_temporary() {
             // The store is closed before its file is renamed.
             Ok(store) => drop(store),
             Err(in_use @ StorageError::InUse { .. }) => return Err(in_use),
             Err(_) if temporary_path.exists() => {
                 // This is the leftover of a crash. Nothing in it was ever acknowledged.
                 std::fs::remove_file(&temporary_path).map_err(io_failure)?;
-                drop(create()?);
+                drop(open_temporary()?);
             }
             Err(error) => return Err(error),
         }
@@ -185,9 +185,9 @@ impl RedbStorage {
     ) -> Result<RedbStorage, StorageError> {
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES);
-        let create = || builder.create_with_backend(RewritingBackend::new(backend));
+        let open_database = || builder.create_with_backend(RewritingBackend::new(backend));
         // The outer error is a panic of redb.
-        let result = catch_unwind(AssertUnwindSafe(create));
+        let result = catch_unwind(AssertUnwindSafe(open_database));
         let database = match result {
             Ok(Ok(database)) => database,
             Ok(Err(DatabaseError::DatabaseAlreadyOpen)) => return Err(StorageError::InUse { place }),
@@ -199,7 +199,7 @@ impl RedbStorage {
         };
         let mut store = RedbStorage { database: PanicSafeDatabase(Some(database)), place };
         store.check_pages()?;
-        store.catch_panic(|| store.check_owner(owner))?;
+        store.catch_panic(|| store.initialize_or_check_owner(owner))?;
         Ok(store)
     }
 
@@ -223,11 +223,11 @@ impl RedbStorage {
     }
 
     /// Writes the owner to a new store, or checks the owner of an existing one.
-    fn check_owner(&self, owner: &Owner) -> Result<(), StorageError> {
+    fn initialize_or_check_owner(&self, owner: &Owner) -> Result<(), StorageError> {
         let transaction = self.begin_write()?;
         {
             let mut meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
-            transaction.open_table(LOG).map_err(|error| self.storage_error(error))?;
+            transaction.open_table(RAFT_LOG).map_err(|error| self.storage_error(error))?;
             transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
             self.create_log_tables(&transaction)?;
             match self.read_meta::<u32>(&meta, "format")? {
@@ -254,19 +254,19 @@ impl RedbStorage {
     fn read_durable(&self) -> Result<Durable, StorageError> {
         let transaction = self.database.begin_read().map_err(|error| self.storage_error(error))?;
         let meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
-        let log = transaction.open_table(LOG).map_err(|error| self.storage_error(error))?;
+        let raft_log = transaction.open_table(RAFT_LOG).map_err(|error| self.storage_error(error))?;
         let mut entries = Vec::new();
-        for row in log.iter().map_err(|error| self.storage_error(error))? {
+        for row in raft_log.iter().map_err(|error| self.storage_error(error))? {
             let (key, value) = row.map_err(|error| self.storage_error(error))?;
             let name = format!("log entry {}", key.value());
-            let entry: Entry = self.decode_record(&name, &key.value().to_le_bytes(), value.value())?;
+            let entry: Entry = self.decode_value(&name, &key.value().to_le_bytes(), value.value())?;
             if entry.at.index != LogIndex::new(key.value()) {
                 return Err(damage_error(&self.place, &name, &format!("it holds entry {}", entry.at.index)));
             }
             entries.push(entry);
         }
-        let snapshot = match self.read_meta::<SnapshotRecord>(&meta, "snapshot")? {
-            Some(stored_record) => Some(self.read_snapshot(&transaction, stored_record)?),
+        let snapshot = match self.read_meta::<SnapshotHeader>(&meta, "snapshot")? {
+            Some(stored_header) => Some(self.read_snapshot(&transaction, stored_header)?),
             None => None,
         };
         Ok(Durable {
@@ -331,23 +331,23 @@ impl RedbStorage {
         if snapshot.is_none() && compact.is_none() && entries.is_empty() {
             return Ok(());
         }
-        let mut log = transaction.open_table(LOG).map_err(|error| self.storage_error(error))?;
+        let mut raft_log = transaction.open_table(RAFT_LOG).map_err(|error| self.storage_error(error))?;
         // Each `retain_in` removes its whole range. An installed snapshot replaces all entries.
         if snapshot.is_some() {
-            log.retain_in::<u64, _>(.., |_, _| false).map_err(|error| self.storage_error(error))?;
+            raft_log.retain_in::<u64, _>(.., |_, _| false).map_err(|error| self.storage_error(error))?;
         }
         if let Some(snapshot) = compact {
             let compacted_range = ..=snapshot.at.index.value();
-            log.retain_in(compacted_range, |_, _| false).map_err(|error| self.storage_error(error))?;
+            raft_log.retain_in(compacted_range, |_, _| false).map_err(|error| self.storage_error(error))?;
         }
         if let Some(first_entry) = entries.first() {
             let replaced_range = first_entry.at.index.value()..;
-            log.retain_in(replaced_range, |_, _| false).map_err(|error| self.storage_error(error))?;
+            raft_log.retain_in(replaced_range, |_, _| false).map_err(|error| self.storage_error(error))?;
         }
         for entry in entries {
             let index = entry.at.index.value();
-            let record = encode_record(&index.to_le_bytes(), entry);
-            log.insert(index, record.as_slice()).map_err(|error| self.storage_error(error))?;
+            let encoded = encode_value(&index.to_le_bytes(), entry);
+            raft_log.insert(index, encoded.as_slice()).map_err(|error| self.storage_error(error))?;
         }
         Ok(())
     }
@@ -365,13 +365,17 @@ impl RedbStorage {
         let is_saved = parts.next().is_some();
         drop(parts);
         if !is_saved {
-            self.put_parts(snapshots, snapshot)?;
+            self.put_snapshot_parts(snapshots, snapshot)?;
         }
-        self.put_meta(meta, "snapshot", &SnapshotRecord::of(snapshot))
+        self.put_meta(meta, "snapshot", &SnapshotHeader::of(snapshot))
     }
 
     /// Writes the state of a snapshot in parts. An empty state is one empty part.
-    fn put_parts(&self, snapshots: &mut SnapshotTable<'_>, snapshot: &Snapshot) -> Result<(), StorageError> {
+    fn put_snapshot_parts(
+        &self,
+        snapshots: &mut SnapshotTable<'_>,
+        snapshot: &Snapshot,
+    ) -> Result<(), StorageError> {
         let position = snapshot.at;
         let mut parts: Vec<&[u8]> = snapshot.state.chunks(PART_BYTES).collect();
         if parts.is_empty() {
@@ -389,16 +393,18 @@ impl RedbStorage {
         let transaction = self.begin_write()?;
         {
             let meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
-            let current = self.read_meta::<SnapshotRecord>(&meta, "snapshot")?.map(|current| current.at);
+            let current_position = self
+                .read_meta::<SnapshotHeader>(&meta, "snapshot")?
+                .map(|current_position| current_position.at);
             let mut snapshots =
                 transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
             let is_current =
-                |key: PartKey| current.is_some_and(|position| part_keys_of(position).contains(&key));
+                |key: PartKey| current_position.is_some_and(|position| part_keys_of(position).contains(&key));
             snapshots
                 .retain_in::<PartKey, _>(.., |key, _| is_current(key))
                 .map_err(|error| self.storage_error(error))?;
-            if current != Some(snapshot.at) {
-                self.put_parts(&mut snapshots, snapshot)?;
+            if current_position != Some(snapshot.at) {
+                self.put_snapshot_parts(&mut snapshots, snapshot)?;
             }
         }
         transaction.commit().map_err(|error| self.storage_error(error))
@@ -407,30 +413,30 @@ impl RedbStorage {
     fn read_snapshot(
         &self,
         transaction: &redb::ReadTransaction,
-        stored_record: SnapshotRecord,
+        stored_header: SnapshotHeader,
     ) -> Result<Snapshot, StorageError> {
         let snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
         let mut state = BytesMut::new();
         for part in
-            snapshots.range(part_keys_of(stored_record.at)).map_err(|error| self.storage_error(error))?
+            snapshots.range(part_keys_of(stored_header.at)).map_err(|error| self.storage_error(error))?
         {
             let (_, part) = part.map_err(|error| self.storage_error(error))?;
             state.extend_from_slice(part.value());
         }
         let snapshot = Snapshot {
-            at: stored_record.at,
-            membership: stored_record.membership.clone(),
+            at: stored_header.at,
+            membership: stored_header.membership.clone(),
             state: state.freeze(),
         };
-        let actual_record = SnapshotRecord::of(&snapshot);
-        if (actual_record.length, actual_record.checksum) != (stored_record.length, stored_record.checksum) {
+        let actual_header = SnapshotHeader::of(&snapshot);
+        if (actual_header.length, actual_header.checksum) != (stored_header.length, stored_header.checksum) {
             let reason = format!(
                 "it has {} bytes with checksum {:016x}, not {} with {:016x}",
-                actual_record.length, actual_record.checksum, stored_record.length, stored_record.checksum
+                actual_header.length, actual_header.checksum, stored_header.length, stored_header.checksum
             );
             return Err(damage_error(
                 &self.place,
-                &format!("the snapshot at {}", stored_record.at.index),
+                &format!("the snapshot at {}", stored_header.at.index),
                 &reason,
             ));
         }
@@ -442,8 +448,8 @@ impl RedbStorage {
         meta: &impl ReadableTable<&'static str, &'static [u8]>,
         key: &str,
     ) -> Result<Option<T>, StorageError> {
-        let record = meta.get(key).map_err(|error| self.storage_error(error))?;
-        record.map(|record| self.decode_record(key, key.as_bytes(), record.value())).transpose()
+        let encoded = meta.get(key).map_err(|error| self.storage_error(error))?;
+        encoded.map(|encoded| self.decode_value(key, key.as_bytes(), encoded.value())).transpose()
     }
 
     fn put_meta<T: Serialize>(
@@ -452,18 +458,18 @@ impl RedbStorage {
         key: &str,
         value: &T,
     ) -> Result<(), StorageError> {
-        let record = encode_record(key.as_bytes(), value);
-        meta.insert(key, record.as_slice()).map_err(|error| self.storage_error(error))?;
+        let encoded = encode_value(key.as_bytes(), value);
+        meta.insert(key, encoded.as_slice()).map_err(|error| self.storage_error(error))?;
         Ok(())
     }
 
-    fn decode_record<T: DeserializeOwned>(
+    fn decode_value<T: DeserializeOwned>(
         &self,
         name: &str,
         key: &[u8],
-        record: &[u8],
+        encoded: &[u8],
     ) -> Result<T, StorageError> {
-        let Some((stored_checksum, body)) = record.split_first_chunk::<8>() else {
+        let Some((stored_checksum, body)) = encoded.split_first_chunk::<8>() else {
             return Err(damage_error(&self.place, name, "it is shorter than its checksum"));
         };
         let stored_checksum = u64::from_le_bytes(*stored_checksum);
@@ -511,11 +517,11 @@ impl Storage for RedbStorage {
     }
 }
 
-fn encode_record<T: Serialize>(key: &[u8], value: &T) -> Vec<u8> {
+fn encode_value<T: Serialize>(key: &[u8], value: &T) -> Vec<u8> {
     let body = codec::encode(value);
-    let mut record = checksum(key, &body).to_le_bytes().to_vec();
-    record.extend_from_slice(&body);
-    record
+    let mut encoded = checksum(key, &body).to_le_bytes().to_vec();
+    encoded.extend_from_slice(&body);
+    encoded
 }
 
 fn checksum(key: &[u8], body: &[u8]) -> u64 {

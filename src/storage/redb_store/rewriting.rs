@@ -32,14 +32,14 @@ impl<B: StorageBackend> RewritingBackend<B> {
         if self.is_rewritten.load(Ordering::Acquire) {
             return Ok(());
         }
-        let end = self.backend.len()?;
+        let file_length = self.backend.len()?;
         let mut chunk = vec![0; CHUNK_BYTES];
         let mut offset = 0;
-        while offset < end {
-            let length = to_usize(end - offset).min(CHUNK_BYTES);
-            self.backend.read(offset, &mut chunk[..length])?;
-            self.backend.write(offset, &chunk[..length])?;
-            offset += to_u64(length);
+        while offset < file_length {
+            let chunk_length = to_usize(file_length - offset).min(CHUNK_BYTES);
+            self.backend.read(offset, &mut chunk[..chunk_length])?;
+            self.backend.write(offset, &chunk[..chunk_length])?;
+            offset += to_u64(chunk_length);
         }
         self.backend.sync_data()?;
         self.is_rewritten.store(true, Ordering::Release);

@@ -20,14 +20,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::content::{LoadedSegment, read_file};
 use super::current::SegmentInfo;
-use super::folder::AnyFolder;
+use super::folder::DynFolder;
 use super::gap::Gap;
 use super::replay::{Replay, Successor};
 use crate::base::codec;
 use crate::base::primitives::to_usize;
 use crate::storage::folder::Bytes as FileBytes;
 
-pub(super) const NAME: &str = "checkpoint";
+pub(super) const FILE_NAME: &str = "checkpoint";
 const TEMPORARY_NAME: &str = "checkpoint.new";
 /// Format of the file. Raise it when a type inside of `Replay` changes.
 const FORMAT: u64 = 1;
@@ -40,8 +40,8 @@ const SEGMENT_BYTES_PER_CHECKPOINT_BYTE: u64 = 8;
 const INTERVALS_PER_JOB: u64 = 16;
 
 /// Reads the checkpoint, if it belongs to a log that consists of the segments `segment_numbers`.
-pub(super) fn load(folder: &dyn AnyFolder, owner_hash: u64, segment_numbers: &[u64]) -> Option<Replay> {
-    let bytes = read_file(folder, NAME, FileBytes::read).ok()?;
+pub(super) fn load(folder: &dyn DynFolder, owner_hash: u64, segment_numbers: &[u64]) -> Option<Replay> {
+    let bytes = read_file(folder, FILE_NAME, FileBytes::read).ok()?;
     let (checksum, body) = bytes.split_first_chunk()?;
     if u64::from_le_bytes(*checksum) != xxh3_64_with_seed(body, FORMAT) {
         return None;
@@ -71,7 +71,7 @@ pub(super) fn load(folder: &dyn AnyFolder, owner_hash: u64, segment_numbers: &[u
 }
 
 /// Replaces the checkpoint. Returns its length in bytes, or `None` if it cannot be written.
-pub(super) fn save(folder: &dyn AnyFolder, replay: &Replay) -> Option<u64> {
+pub(super) fn save(folder: &dyn DynFolder, replay: &Replay) -> Option<u64> {
     let mut bytes = vec![0; CHECKSUM_BYTES];
     codec::encode_into(replay, &mut bytes);
     let checksum = xxh3_64_with_seed(&bytes[CHECKSUM_BYTES..], FORMAT);
@@ -80,7 +80,7 @@ pub(super) fn save(folder: &dyn AnyFolder, replay: &Replay) -> Option<u64> {
         let mut file = folder.create(TEMPORARY_NAME)?;
         file.write(0, &bytes)?;
         file.sync()?;
-        folder.rename(TEMPORARY_NAME, NAME)
+        folder.rename(TEMPORARY_NAME, FILE_NAME)
     };
     if let Err(error) = write() {
         tracing::debug!(%error, "cannot write a checkpoint");
@@ -94,7 +94,7 @@ pub(super) fn save(folder: &dyn AnyFolder, replay: &Replay) -> Option<u64> {
 ///
 /// It gives up if a segment is released meanwhile, or has damage outside of payloads.
 fn advance(
-    folder: &dyn AnyFolder,
+    folder: &dyn DynFolder,
     owner_hash: u64,
     full_segments: &[SegmentInfo],
     segments_max: u64,
@@ -114,9 +114,12 @@ fn advance(
             replay.apply_gap(number, &gap);
             continue;
         }
-        let mut content = LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
-        let replayed_segment =
-            replay.replay_segment(&mut content, || Successor::after(folder, number, owner_hash)).ok()?.info;
+        let mut loaded_segment =
+            LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
+        let replayed_segment = replay
+            .replay_segment(&mut loaded_segment, || Successor::after(folder, number, owner_hash))
+            .ok()?
+            .info;
         if replayed_segment.end != expected_segment.end {
             return None;
         }
@@ -130,40 +133,40 @@ fn advance(
 }
 
 /// Runs the jobs that bring the checkpoint forward, one at a time.
-pub(super) struct Checkpoints {
-    folder: Box<dyn AnyFolder>,
+pub(super) struct Checkpointer {
+    folder: Box<dyn DynFolder>,
     /// Receives the length of the checkpoint when the running job has released the directory.
-    job: Option<mpsc::Receiver<Option<u64>>>,
+    job_result: Option<mpsc::Receiver<Option<u64>>>,
     /// Number of the segment that was the current one when the last job began.
     last_job_segment: u64,
     /// Length of the last checkpoint, in bytes.
-    length: u64,
+    checkpoint_bytes: u64,
 }
 
-impl Checkpoints {
-    pub(super) fn new(folder: Box<dyn AnyFolder>, segment: u64) -> Checkpoints {
-        Checkpoints { folder, job: None, last_job_segment: segment, length: 0 }
+impl Checkpointer {
+    pub(super) fn new(folder: Box<dyn DynFolder>, segment: u64) -> Checkpointer {
+        Checkpointer { folder, job_result: None, last_job_segment: segment, checkpoint_bytes: 0 }
     }
 
     /// Starts a job if the previous job has ended, and enough segments were filled since it began.
     pub(super) fn start_if_due(&mut self, owner_hash: u64, full_segments: &[SegmentInfo]) {
-        match self.job.as_ref().map(mpsc::Receiver::try_recv) {
+        match self.job_result.as_ref().map(mpsc::Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return,
-            Some(Ok(Some(length))) => self.length = length,
+            Some(Ok(Some(length))) => self.checkpoint_bytes = length,
             Some(Ok(None) | Err(TryRecvError::Disconnected)) | None => {}
         }
-        self.job = None;
+        self.job_result = None;
         let Some(last_segment) = full_segments.last() else { return };
         if last_segment.is_gap() {
             return;
         }
-        let interval_segments =
-            INTERVAL_SEGMENTS_MIN.max(self.length * SEGMENT_BYTES_PER_CHECKPOINT_BYTE / last_segment.length);
+        let interval_segments = INTERVAL_SEGMENTS_MIN
+            .max(self.checkpoint_bytes * SEGMENT_BYTES_PER_CHECKPOINT_BYTE / last_segment.length);
         if last_segment.number + 1 < self.last_job_segment + interval_segments {
             return;
         }
         let (sender, job) = mpsc::channel();
-        self.job = Some(job);
+        self.job_result = Some(job);
         self.last_job_segment = last_segment.number + 1;
         let folder = self.folder.share();
         let full_segments = full_segments.to_vec();
@@ -176,9 +179,9 @@ impl Checkpoints {
 }
 
 /// Releases the directory, so that it can be opened again at once.
-impl Drop for Checkpoints {
+impl Drop for Checkpointer {
     fn drop(&mut self) {
-        if let Some(job) = self.job.take() {
+        if let Some(job) = self.job_result.take() {
             self.folder.wait_for_jobs();
             let _ = job.recv();
         }

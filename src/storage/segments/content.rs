@@ -6,7 +6,7 @@
 
 use std::io;
 
-use super::folder::{AnyFile, AnyFolder};
+use super::folder::{DynFile, DynFolder};
 use super::format::Record;
 use super::logs::{self, LocatedChange, PayloadLocation};
 use super::record::{
@@ -26,7 +26,7 @@ const BLOCK_BYTES: usize = 4096;
 
 /// A segment in memory.
 pub(super) struct LoadedSegment {
-    pub(super) header: SegmentHeader,
+    pub(super) segment_header: SegmentHeader,
     pub(super) bytes: Vec<u8>,
     /// The bytes that were corrected. The file still has the wrong ones.
     pub(super) corrections: Vec<Correction>,
@@ -83,19 +83,19 @@ impl DecodedRecord {
 
     /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is a placeholder.
     pub(super) fn lacks_payload_of(&self, entry: &Entry<PayloadLocation>) -> bool {
-        entry.length == 0 || self.damaged_payloads.binary_search(&entry.records.at).is_ok()
+        entry.length == 0 || self.damaged_payloads.binary_search(&entry.records.offset).is_ok()
     }
 }
 
 /// Reason why one segment cannot be read.
 pub(super) enum SegmentError {
     /// The file system has failed.
-    System(io::Error),
+    Io(io::Error),
     /// The segment belongs to another node or cluster.
-    Owner,
+    OtherOwner,
     Header(HeaderError),
     /// Its content is damaged, for this reason.
-    Body(String),
+    Damaged(String),
 }
 
 impl SegmentError {
@@ -103,11 +103,11 @@ impl SegmentError {
         let place = place.to_owned();
         let record = segment_name(number);
         match self {
-            SegmentError::System(error) if is_bad_block(&error) => {
+            SegmentError::Io(error) if is_bad_block(&error) => {
                 StorageError::Damaged { place, record, reason: format!("the disk cannot read it: {error}") }
             }
-            SegmentError::System(error) => StorageError::Failed { place, reason: error.to_string() },
-            SegmentError::Owner => StorageError::Foreign { place },
+            SegmentError::Io(error) => StorageError::Failed { place, reason: error.to_string() },
+            SegmentError::OtherOwner => StorageError::Foreign { place },
             SegmentError::Header(HeaderError::Format(found)) => {
                 StorageError::Format { place, found, supported: super::record::FORMAT }
             }
@@ -115,7 +115,7 @@ impl SegmentError {
                 let reason = "its header is invalid".to_owned();
                 StorageError::Damaged { place, record, reason }
             }
-            SegmentError::Body(reason) => StorageError::Damaged { place, record, reason },
+            SegmentError::Damaged(reason) => StorageError::Damaged { place, record, reason },
         }
     }
 }
@@ -123,18 +123,17 @@ impl SegmentError {
 impl LoadedSegment {
     /// Reads a whole segment.
     pub(super) fn load(
-        folder: &dyn AnyFolder,
+        folder: &dyn DynFolder,
         number: u64,
         owner_hash: u64,
     ) -> Result<LoadedSegment, SegmentError> {
-        let bytes =
-            read_file(folder, &segment_name(number), FileBytes::read).map_err(SegmentError::System)?;
+        let bytes = read_file(folder, &segment_name(number), FileBytes::read).map_err(SegmentError::Io)?;
         LoadedSegment::from_bytes(bytes, number, owner_hash)
     }
 
     /// Reads a segment, with zeros for the blocks that the disk cannot read.
     pub(super) fn load_with_bad_blocks_zeroed(
-        folder: &dyn AnyFolder,
+        folder: &dyn DynFolder,
         number: u64,
         owner_hash: u64,
     ) -> Result<LoadedSegment, SegmentError> {
@@ -143,13 +142,13 @@ impl LoadedSegment {
 
     /// Like [`LoadedSegment::load_with_bad_blocks_zeroed`], from the file `name`.
     pub(super) fn load_file_with_bad_blocks_zeroed(
-        folder: &dyn AnyFolder,
+        folder: &dyn DynFolder,
         name: &str,
         number: u64,
         owner_hash: u64,
     ) -> Result<LoadedSegment, SegmentError> {
         LoadedSegment::from_bytes(
-            read_file(folder, name, read_with_bad_blocks_zeroed).map_err(SegmentError::System)?,
+            read_file(folder, name, read_with_bad_blocks_zeroed).map_err(SegmentError::Io)?,
             number,
             owner_hash,
         )
@@ -164,14 +163,15 @@ impl LoadedSegment {
         };
         let header = header.map_err(SegmentError::Header)?;
         if header.owner_hash != owner_hash {
-            return Err(SegmentError::Owner);
+            return Err(SegmentError::OtherOwner);
         }
         if header.number != number {
-            return Err(SegmentError::Body(format!("its header belongs to segment {}", header.number)));
+            return Err(SegmentError::Damaged(format!("its header belongs to segment {}", header.number)));
         }
-        let mut content = LoadedSegment { header, bytes, corrections: Vec::new(), previous_record: None };
-        content.correct_header(0, &header.encode());
-        Ok(content)
+        let mut segment =
+            LoadedSegment { segment_header: header, bytes, corrections: Vec::new(), previous_record: None };
+        segment.correct_header(0, &header.encode());
+        Ok(segment)
     }
 
     /// Overwrites the header at `offset` with `expected`, and records each byte that differs as a correction.
@@ -186,7 +186,7 @@ impl LoadedSegment {
             }
         }
         actual.copy_from_slice(expected);
-        let name = segment_name(self.header.number);
+        let name = segment_name(self.segment_header.number);
         tracing::warn!(
             "the header at byte {offset} of {name} is damaged; it is corrected, but check the disk"
         );
@@ -203,10 +203,10 @@ impl LoadedSegment {
         let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(rest).ok()?;
         let payload_bytes = to_usize(logs::payload_bytes(record.logs()));
         let body = rest.get(..head_bytes.checked_add(payload_bytes)?)?;
-        let next_header = self.record_header(offset + record_bytes(body.len()));
-        let mut candidates = links
-            .into_iter()
-            .map(|link| self.header.record_header(offset, link.serial, link.previous_checksum, body));
+        let next_header = self.intact_record_header(offset + record_bytes(body.len()));
+        let mut candidates = links.into_iter().map(|link| {
+            self.segment_header.build_record_header(offset, link.serial, link.previous_checksum, body)
+        });
         // A header that continues a known predecessor is no leftover in a recycled file, so its other fields confirm it.
         let has_predecessor = offset > SEGMENT_HEADER_BYTES;
         let header = candidates.find(|candidate| {
@@ -238,7 +238,7 @@ impl LoadedSegment {
                 let mut bytes = damaged_header.encode();
                 bytes[position] ^= mask;
                 if let Some(header) = RecordHeader::decode_unchecked(&bytes)
-                    && self.header.is_valid_header(offset, header)
+                    && self.segment_header.is_valid_header(offset, header)
                 {
                     links.push(ChainLink::of(header));
                 }
@@ -254,10 +254,10 @@ impl LoadedSegment {
     }
 
     /// Returns the header of the record at `offset`, if the whole record is valid or can be corrected.
-    pub(super) fn valid_record_header(&mut self, offset: u64) -> Option<RecordHeader> {
-        let header = self.record_header(offset).or_else(|| self.rebuild_header(offset))?;
+    pub(super) fn verify_or_correct_record(&mut self, offset: u64) -> Option<RecordHeader> {
+        let header = self.intact_record_header(offset).or_else(|| self.rebuild_header(offset))?;
         self.previous_record = Some(PreviousRecord { end: offset + record_bytes(header.length), header });
-        if self.header.is_valid_body(offset, header, self.body(offset, header)) {
+        if self.segment_header.is_valid_body(offset, header, self.body(offset, header)) {
             return Some(header);
         }
         let is_corrected = self.correct_flipped_bit(offset, header);
@@ -265,9 +265,9 @@ impl LoadedSegment {
     }
 
     /// Returns the header at `offset` if it is valid, whatever the state of its body.
-    pub(super) fn record_header(&self, offset: u64) -> Option<RecordHeader> {
+    pub(super) fn intact_record_header(&self, offset: u64) -> Option<RecordHeader> {
         let header = RecordHeader::decode(self.bytes.get(to_usize(offset)..)?)?;
-        self.header.is_valid_header(offset, header).then_some(header)
+        self.segment_header.is_valid_header(offset, header).then_some(header)
     }
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
@@ -278,17 +278,17 @@ impl LoadedSegment {
     /// - Its first payload is intact, so the damage has not spread from the head to the payloads.
     /// - The head ends with the length of a batch. Damage that spreads from the head to the first payload changes that length,
     ///   and then the record does not decode. Only high watermarks may follow that length, so the caller must not use them.
-    pub(super) fn decode_with_damaged_payload(&self, offset: u64) -> Option<DecodedRecord> {
-        let header = self.record_header(offset)?;
+    pub(super) fn decode_invalid_record(&self, offset: u64) -> Option<DecodedRecord> {
+        let header = self.intact_record_header(offset)?;
         let decoded = self.decode(offset, header).ok()?;
         let payloads = decoded.changes().filter_map(|change| change.batch().map(|(_, entry)| entry.records));
         let is_damaged = |payload: &PayloadLocation| {
             payload.length > 0 && !records::is_sound(&self.bytes[payload.range()])
         };
-        let damaged_payloads: Vec<u64> = payloads.filter(is_damaged).map(|payload| payload.at).collect();
+        let damaged_payloads: Vec<u64> = payloads.filter(is_damaged).map(|payload| payload.offset).collect();
         if logs::has_seal(decoded.record.logs()) {
             let head = &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_offset)];
-            return logs::is_sealed(head, header.serial)
+            return logs::has_valid_seal(head, header.serial)
                 .then_some(DecodedRecord { damaged_payloads, ..decoded });
         }
         let changes_without_watermarks = decoded
@@ -304,10 +304,10 @@ impl LoadedSegment {
     }
 
     /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
-    pub(super) fn decode_despite_damaged_payload(&mut self, offset: u64) -> Option<DecodedRecord> {
-        match self.valid_record_header(offset) {
+    pub(super) fn decode_allowing_damaged_payloads(&mut self, offset: u64) -> Option<DecodedRecord> {
+        match self.verify_or_correct_record(offset) {
             Some(header) => self.decode(offset, header).ok(),
-            None => self.decode_with_damaged_payload(offset),
+            None => self.decode_invalid_record(offset),
         }
     }
 
@@ -317,14 +317,14 @@ impl LoadedSegment {
 
     pub(super) fn decode(&self, offset: u64, header: RecordHeader) -> Result<DecodedRecord, SegmentError> {
         let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
-            .map_err(|error| SegmentError::Body(error.to_string()))?;
+            .map_err(|error| SegmentError::Damaged(error.to_string()))?;
         let payload_bytes = to_u64(header.length - head_bytes);
         if payload_bytes != logs::payload_bytes(record.logs()) {
             let reason =
                 format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
-            return Err(SegmentError::Body(reason));
+            return Err(SegmentError::Damaged(reason));
         }
-        let segment = self.header.number;
+        let segment = self.segment_header.number;
         let payloads_offset = offset + to_u64(RECORD_HEADER_BYTES + head_bytes);
         Ok(DecodedRecord {
             header,
@@ -339,25 +339,28 @@ impl LoadedSegment {
 
     /// Corrects a record in which one bit of a payload has flipped. Returns whether it was such a record.
     fn correct_flipped_bit(&mut self, offset: u64, header: RecordHeader) -> bool {
-        let Some(bit) = self.header.find_flipped_bit(offset, header, self.body(offset, header)) else {
+        let Some(bit) = self.segment_header.find_flipped_bit(offset, header, self.body(offset, header))
+        else {
             return false;
         };
-        let byte = to_usize(offset) + RECORD_HEADER_BYTES + bit / 8;
+        let byte_offset = to_usize(offset) + RECORD_HEADER_BYTES + bit / 8;
         let mask = 1 << (bit % 8);
-        self.bytes[byte] ^= mask;
+        self.bytes[byte_offset] ^= mask;
         let is_now_intact = |change: LocatedChange<'_>| {
             let Some(payload) = change.batch().map(|(_, entry)| entry.records.range()) else { return false };
-            payload.contains(&byte) && records::is_sound(&self.bytes[payload])
+            payload.contains(&byte_offset) && records::is_sound(&self.bytes[payload])
         };
         if !self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(is_now_intact)) {
             // No payload confirms the correction, so it is undone.
-            self.bytes[byte] ^= mask;
+            self.bytes[byte_offset] ^= mask;
             return false;
         }
-        let name = segment_name(self.header.number);
-        tracing::warn!("a bit has flipped at byte {byte} of {name}; it is corrected, but check the disk");
+        let name = segment_name(self.segment_header.number);
+        tracing::warn!(
+            "a bit has flipped at byte {byte_offset} of {name}; it is corrected, but check the disk"
+        );
         metrics::counter!("rivven_damage_found_total").increment(1);
-        self.corrections.push(Correction { offset: to_u64(byte), byte: self.bytes[byte] });
+        self.corrections.push(Correction { offset: to_u64(byte_offset), byte: self.bytes[byte_offset] });
         true
     }
 
@@ -368,7 +371,7 @@ impl LoadedSegment {
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut first_hole = None;
         while offset < end {
-            if let Some(decoded) = self.decode_despite_damaged_payload(offset)
+            if let Some(decoded) = self.decode_allowing_damaged_payloads(offset)
                 && decoded.is_confirmed
             {
                 offset += record_bytes(decoded.header.length);
@@ -383,21 +386,25 @@ impl LoadedSegment {
 }
 
 /// Reads the first record of a segment, if it is valid.
-pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner_hash: u64) -> Option<DecodedRecord> {
-    let mut content = LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
-    let header = content.valid_record_header(SEGMENT_HEADER_BYTES)?;
-    content.decode(SEGMENT_HEADER_BYTES, header).ok()
+pub(super) fn read_first_record(
+    folder: &dyn DynFolder,
+    number: u64,
+    owner_hash: u64,
+) -> Option<DecodedRecord> {
+    let mut segment = LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
+    let header = segment.verify_or_correct_record(SEGMENT_HEADER_BYTES)?;
+    segment.decode(SEGMENT_HEADER_BYTES, header).ok()
 }
 
 /// Returns whether a valid record with a serial number above `serial` lies at `offset` or later, even at a wrong place.
 ///
 /// If the disk misdirects a write onto the last records, the misplaced record is the only sign that they are lost.
-pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64) -> bool {
-    let length = content.length();
+pub(super) fn has_later_record(segment: &LoadedSegment, offset: u64, serial: u64) -> bool {
+    let length = segment.length();
 
-    let offset_finder = OffsetFinder::new(&content.header);
+    let offset_finder = OffsetFinder::new(&segment.segment_header);
     let has_later_record_at = |position: u64| {
-        let bytes = &content.bytes[to_usize(position)..];
+        let bytes = &segment.bytes[to_usize(position)..];
         let Some(header) = RecordHeader::decode(bytes) else { return false };
         if header.serial <= serial {
             return false;
@@ -406,7 +413,7 @@ pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64
         // Bytes that are no header rarely yield a possible offset, so few bodies are checksummed in vain.
         let is_possible = original_offset < length && original_offset.is_multiple_of(ALIGNMENT);
         let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
-        is_possible && content.header.is_valid_body(original_offset, header, body)
+        is_possible && segment.segment_header.is_valid_body(original_offset, header, body)
     };
     // A write that has replaced the first record can begin in the padding of the segment's header.
     let search_start = if offset == SEGMENT_HEADER_BYTES { 0 } else { offset };
@@ -415,9 +422,9 @@ pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64
 
 /// Reads a whole file with `read`.
 pub(super) fn read_file(
-    folder: &dyn AnyFolder,
+    folder: &dyn DynFolder,
     name: &str,
-    read: fn(&dyn AnyFile, u64, &mut [u8]) -> io::Result<()>,
+    read: fn(&dyn DynFile, u64, &mut [u8]) -> io::Result<()>,
 ) -> io::Result<Vec<u8>> {
     let file = folder.open(name)?;
     let mut bytes = vec![0; to_usize(file.length()?)];
@@ -427,7 +434,7 @@ pub(super) fn read_file(
 
 /// Fills `buffer` from a file, with zeros for the blocks that the disk has lost.
 pub(super) fn read_with_bad_blocks_zeroed(
-    file: &dyn AnyFile,
+    file: &dyn DynFile,
     mut offset: u64,
     mut buffer: &mut [u8],
 ) -> io::Result<()> {

@@ -5,7 +5,7 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::folder::{AnyFolder, File};
+use super::folder::{BoxedFile, DynFolder};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::spares::{Creation, Spare, create_zeroed, segment_name};
 use crate::base::id::{Offset, PartitionId};
@@ -13,7 +13,7 @@ use crate::base::primitives::to_u64;
 
 /// The segment to which new records are written.
 pub(super) struct CurrentSegment {
-    pub(super) file: File,
+    pub(super) file: BoxedFile,
     pub(super) header: SegmentHeader,
     pub(super) length: u64,
     /// Offset of the first record after the state.
@@ -21,8 +21,8 @@ pub(super) struct CurrentSegment {
     /// Offset at which the next record begins.
     pub(super) end: u64,
     /// Serial number and checksum of the last record.
-    pub(super) serial: u64,
-    pub(super) checksum: u32,
+    pub(super) last_serial: u64,
+    pub(super) last_checksum: u32,
     /// Highest index of a Raft entry in the segment.
     pub(super) highest_index: u64,
 }
@@ -57,13 +57,13 @@ impl CurrentSegment {
     /// returns.
     ///
     /// Its first record continues after the record with this serial number and checksum.
-    pub(super) fn start(
-        folder: &dyn AnyFolder,
+    pub(super) fn create(
+        folder: &dyn DynFolder,
         header: SegmentHeader,
         length: u64,
         spare: Option<Spare>,
-        serial: u64,
-        checksum: u32,
+        last_serial: u64,
+        last_checksum: u32,
     ) -> io::Result<CurrentSegment> {
         let (mut file, temporary_name, length) = match &spare {
             Some(spare) => (folder.open(&spare.name)?, spare.name.as_str(), spare.length),
@@ -82,15 +82,15 @@ impl CurrentSegment {
             length,
             records_start: SEGMENT_HEADER_BYTES,
             end: SEGMENT_HEADER_BYTES,
-            serial,
-            checksum,
+            last_serial,
+            last_checksum,
             highest_index: 0,
         })
     }
 
     /// Returns whether a crash has left this segment without its state. Only the earlier segments have the state then.
     pub(super) fn lacks_state(&self) -> bool {
-        self.end == SEGMENT_HEADER_BYTES && self.serial > 0
+        self.end == SEGMENT_HEADER_BYTES && self.last_serial > 0
     }
 
     /// Writes the record in `buffer`, which contains the state, and syncs the file.
@@ -109,13 +109,13 @@ impl CurrentSegment {
     pub(super) fn write_record_with(
         &mut self,
         buffer: &mut Vec<u8>,
-        write: impl FnOnce(&mut File, u64, &[u8]) -> io::Result<()>,
+        write: impl FnOnce(&mut BoxedFile, u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        let serial = self.serial + 1;
-        let checksum = self.header.finish_record(self.end, serial, self.checksum, buffer);
+        let serial = self.last_serial + 1;
+        let checksum = self.header.finish_record(self.end, serial, self.last_checksum, buffer);
         write(&mut self.file, self.end, buffer)?;
-        self.serial = serial;
-        self.checksum = checksum;
+        self.last_serial = serial;
+        self.last_checksum = checksum;
         self.end += to_u64(buffer.len());
         Ok(())
     }
@@ -135,14 +135,14 @@ impl CurrentSegment {
 
 /// The progress of moving the live batches out of one segment.
 #[derive(Debug, Default)]
-pub(super) struct Mover {
+pub(super) struct MoveProgress {
     pub(super) segment: u64,
     /// Logs that may still have batches in it, each with the offset before which it has none.
     pub(super) pending: VecDeque<(PartitionId, Offset)>,
     pub(super) is_damaged: bool,
 }
 
-impl Mover {
+impl MoveProgress {
     pub(super) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }

@@ -3,7 +3,7 @@
 use super::{checkpoint, verification};
 
 /// Prefixes of the names of all files of a segment log.
-const FILE_PREFIXES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
+const FILE_PREFIXES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::FILE_NAME];
 
 /// Returns whether a file with this name belongs to a segment log.
 pub(crate) fn is_store_file(name: &str) -> bool {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-use super::logs::{LogBounds, LogRecord};
+use super::logs::{LogBounds, StoredChange};
 use crate::base::id::{BootId, LogIndex};
 use crate::formation;
 use crate::raft::{Entry, HardState, Membership, Position};
@@ -35,11 +35,11 @@ pub(super) enum Record<'a> {
     /// The complete state. It replaces what earlier records have set.
     State(Cow<'a, State>),
     /// The changes of one write batch.
-    Batch(Change<'a>),
+    Batch(StoredWriteBatch<'a>),
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) struct Change<'a> {
+pub(super) struct StoredWriteBatch<'a> {
     pub(super) boot: Option<BootId>,
     pub(super) standing: Option<formation::FormationState>,
     pub(super) hard_state: Option<HardState>,
@@ -49,10 +49,10 @@ pub(super) struct Change<'a> {
     pub(super) compact: Option<SnapshotMetadata>,
     pub(super) entries: Cow<'a, [Entry]>,
     /// Changes of partition logs. The payloads of their batches follow after this record.
-    pub(super) logs: Cow<'a, [LogRecord]>,
+    pub(super) logs: Cow<'a, [StoredChange]>,
 }
 
-impl Change<'_> {
+impl StoredWriteBatch<'_> {
     /// Returns whether it adds or removes entries of Raft.
     pub(super) fn changes_entries(&self) -> bool {
         self.snapshot.is_some() || !self.entries.is_empty()

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::content::{SegmentError, read_file};
-use super::folder::AnyFolder;
+use super::folder::DynFolder;
 use super::spares::{GAP_SUFFIX, LIVE_FILE_PREFIX, segment_name};
 use crate::base::codec;
 use crate::base::id::{Offset, PartitionId};
@@ -41,58 +41,64 @@ pub(super) struct Gap {
 impl Gap {
     /// Reads the gap with this number, if there is one.
     pub(super) fn load(
-        folder: &dyn AnyFolder,
-        number: u64,
+        folder: &dyn DynFolder,
+        segment_number: u64,
         owner_hash: u64,
     ) -> Result<Option<Gap>, SegmentError> {
-        Gap::load_with_prefix(folder, LIVE_FILE_PREFIX, number, owner_hash)
+        Gap::load_with_prefix(folder, LIVE_FILE_PREFIX, segment_number, owner_hash)
     }
 
     /// Like [`Gap::load`], for a file whose name has a prefix, such as that of a quarantine.
     pub(super) fn load_with_prefix(
-        folder: &dyn AnyFolder,
+        folder: &dyn DynFolder,
         prefix: &str,
-        number: u64,
+        segment_number: u64,
         owner_hash: u64,
     ) -> Result<Option<Gap>, SegmentError> {
-        let bytes = match read_file(folder, &format!("{prefix}{}", name(number)), FileBytes::read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            result => result.map_err(SegmentError::System)?,
-        };
+        let bytes =
+            match read_file(folder, &format!("{prefix}{}", file_name(segment_number)), FileBytes::read) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                result => result.map_err(SegmentError::Io)?,
+            };
         if let Some((stored_checksum, body)) = bytes.split_first_chunk()
-            && *stored_checksum == checksum(body, number, owner_hash)
+            && *stored_checksum == checksum(body, segment_number, owner_hash)
             && let Ok(gap) = codec::decode_state(body)
         {
             return Ok(Some(gap));
         }
-        Err(SegmentError::Body(format!("the checksum of its {GAP_SUFFIX} file does not match")))
+        Err(SegmentError::Damaged(format!("the checksum of its {GAP_SUFFIX} file does not match")))
     }
 
     /// Returns the change that removes from a log what no longer counts.
-    pub(super) fn change(&self, partition: PartitionId) -> What {
+    pub(super) fn change_for(&self, partition: PartitionId) -> What {
         self.live_ends.get(&partition).map_or(What::Remove, |end| What::Truncate(*end))
     }
 
-    pub(super) fn save(&self, folder: &dyn AnyFolder, number: u64, owner_hash: u64) -> io::Result<()> {
+    pub(super) fn save(
+        &self,
+        folder: &dyn DynFolder,
+        segment_number: u64,
+        owner_hash: u64,
+    ) -> io::Result<()> {
         let body = codec::encode(self);
         let mut file = folder.create(TEMPORARY_NAME)?;
-        file.write(0, &[&checksum(&body, number, owner_hash)[..], &body].concat())?;
+        file.write(0, &[&checksum(&body, segment_number, owner_hash)[..], &body].concat())?;
         file.sync()?;
-        folder.rename(TEMPORARY_NAME, &name(number))
+        folder.rename(TEMPORARY_NAME, &file_name(segment_number))
     }
 }
 
 /// Renames the file of a segment that the log no longer needs, so that an operator can examine it.
-pub(super) fn quarantine(folder: &dyn AnyFolder, number: u64) -> io::Result<()> {
-    let name = segment_name(number);
+pub(super) fn quarantine(folder: &dyn DynFolder, segment_number: u64) -> io::Result<()> {
+    let name = segment_name(segment_number);
     // Quarantines of a whole store are numbered from 1.
     folder.rename(&name, &format!("damaged.0.{name}"))
 }
 
-pub(super) fn name(number: u64) -> String {
-    segment_name(number) + GAP_SUFFIX
+pub(super) fn file_name(segment_number: u64) -> String {
+    segment_name(segment_number) + GAP_SUFFIX
 }
 
-fn checksum(body: &[u8], number: u64, owner_hash: u64) -> [u8; 8] {
-    xxh3_64_with_seed(body, owner_hash ^ number).to_le_bytes()
+fn checksum(body: &[u8], segment_number: u64, owner_hash: u64) -> [u8; 8] {
+    xxh3_64_with_seed(body, owner_hash ^ segment_number).to_le_bytes()
 }

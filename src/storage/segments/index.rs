@@ -26,13 +26,13 @@ const SAMPLED_EXTENTS_MAX: usize = 256;
 /// Location of all parts of all logs, and the live bytes in each segment.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct Index {
-    logs: SortedMap<PartitionId, Log>,
+    logs: SortedMap<PartitionId, IndexedLog>,
     /// The data that is not deleted, by segment number. Segments without any are absent.
     live: SortedMap<u64, LiveData>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-struct Log {
+struct IndexedLog {
     start: Offset,
     end: Offset,
     high_watermark: Offset,
@@ -63,7 +63,7 @@ struct LiveData {
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct LiveBytes {
     /// Live bytes in the segments up to the given one.
-    pub(super) up_to_last: u64,
+    pub(super) in_prefix: u64,
     /// Live bytes in all segments.
     pub(super) total: u64,
 }
@@ -99,16 +99,16 @@ impl LogExtent {
     }
 }
 
-impl Log {
-    fn new(start: Offset) -> Log {
-        Log { start, end: start, high_watermark: start, extents: VecDeque::new() }
+impl IndexedLog {
+    fn new(start: Offset) -> IndexedLog {
+        IndexedLog { start, end: start, high_watermark: start, extents: VecDeque::new() }
     }
 }
 
 impl Index {
     /// Sets the bounds of a log. The replay adds the missing extents when it reaches the records to which their batches were moved.
     pub(super) fn set_bounds(&mut self, LogBounds { partition, start, end, high_watermark }: LogBounds) {
-        let log = self.logs.entry(partition).or_insert_with(|| Log::new(start));
+        let log = self.logs.entry(partition).or_insert_with(|| IndexedLog::new(start));
         log.start = start;
         log.end = end;
         log.high_watermark = high_watermark;
@@ -117,7 +117,7 @@ impl Index {
 
     /// Returns whether the segments from `first_segment` on contain every record of every log.
     pub(super) fn is_complete_from(&self, first_segment: u64) -> bool {
-        let is_complete = |log: &Log| {
+        let is_complete = |log: &IndexedLog| {
             let mut covered_end = log.start;
             for extent in &log.extents {
                 if extent.first > covered_end {
@@ -147,7 +147,7 @@ impl Index {
     }
 
     /// Returns the offset of the first record of a log.
-    pub(super) fn start(&self, partition: PartitionId) -> Option<Offset> {
+    pub(super) fn log_start(&self, partition: PartitionId) -> Option<Offset> {
         self.logs.get(&partition).map(|log| log.start)
     }
 
@@ -167,7 +167,7 @@ impl Index {
 
     /// Returns the bounds of all logs.
     pub(super) fn log_bounds(&self) -> Vec<LogBounds> {
-        let bounds_of = |(partition, log): (&PartitionId, &Log)| LogBounds {
+        let bounds_of = |(partition, log): (&PartitionId, &IndexedLog)| LogBounds {
             partition: *partition,
             start: log.start,
             end: log.end,
@@ -185,8 +185,8 @@ impl Index {
     }
 
     /// Returns the bytes that a log takes in the segments. For a long log, they are estimated from a sample of its extents.
-    pub(super) fn bytes_of(&self, partition: PartitionId) -> u64 {
-        let Some(Log { extents, .. }) = self.logs.get(&partition) else { return 0 };
+    pub(super) fn estimated_bytes_of(&self, partition: PartitionId) -> u64 {
+        let Some(IndexedLog { extents, .. }) = self.logs.get(&partition) else { return 0 };
         let sample_step = extents.len().div_ceil(SAMPLED_EXTENTS_MAX).max(1);
         let sample = extents.iter().step_by(sample_step);
         let sample_count = to_u64(sample.len()).max(1);
@@ -208,7 +208,7 @@ impl Index {
     }
 
     fn append(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
-        let log = self.logs.entry(partition).or_insert_with(|| Log::new(Offset::default()));
+        let log = self.logs.entry(partition).or_insert_with(|| IndexedLog::new(Offset::default()));
         log.end = entry.end();
         let new_extent = LogExtent::of(entry);
         let live = self.live.entry(new_extent.segment).or_default();
@@ -270,7 +270,7 @@ impl Index {
         match change {
             What::Append(_) => {}
             What::Restart(start) => {
-                let old_log = logs.insert(partition, Log::new(*start));
+                let old_log = logs.insert(partition, IndexedLog::new(*start));
                 for removed_extent in old_log.iter().flat_map(|log| &log.extents) {
                     subtract_from_live_data(live, removed_extent);
                 }
@@ -312,9 +312,9 @@ impl Index {
 
     /// Returns the live bytes in the segments up to `last_segment`, and in all segments.
     pub(super) fn live_bytes(&self, last_segment: u64) -> LiveBytes {
-        let up_to_last: u64 = self.live.range(..=last_segment).map(|(_, live)| live.bytes).sum();
+        let in_prefix: u64 = self.live.range(..=last_segment).map(|(_, live)| live.bytes).sum();
         let after_last: u64 = self.live.range(last_segment + 1..).map(|(_, live)| live.bytes).sum();
-        LiveBytes { up_to_last, total: up_to_last + after_last }
+        LiveBytes { in_prefix, total: in_prefix + after_last }
     }
 
     pub(super) fn total_live_bytes(&self) -> u64 {
@@ -322,7 +322,7 @@ impl Index {
     }
 }
 
-impl Log {
+impl IndexedLog {
     /// Removes or shortens the extents that reach before the start or beyond the end of the log.
     fn drop_extents_outside_range(&mut self, live: &mut SortedMap<u64, LiveData>) {
         let start = self.start;
@@ -423,6 +423,6 @@ mod tests {
         index.change(LOG, &What::Truncate(Offset::new(495)));
         assert_eq!((extents(&index), index.is_in_use(2)), (vec![(485, 495, 3)], false));
         index.change(LOG, &What::Remove);
-        assert_eq!((index.is_in_use(3), index.live_bytes(9)), (false, LiveBytes { up_to_last: 0, total: 0 }));
+        assert_eq!((index.is_in_use(3), index.live_bytes(9)), (false, LiveBytes { in_prefix: 0, total: 0 }));
     }
 }

@@ -40,7 +40,7 @@ const SEAL_BYTES: usize = 9;
 pub(super) struct PayloadLocation {
     pub(super) segment: u64,
     /// Offset of the payload in the segment.
-    pub(super) at: u64,
+    pub(super) offset: u64,
     pub(super) length: u32,
     /// All zeros, unless the location comes from the [positions](super::positions) of a segment.
     pub(super) fingerprint: Fingerprint,
@@ -58,13 +58,13 @@ impl Fingerprint {
 
 impl PayloadLocation {
     pub(super) fn new(segment: u64, offset: u64, length: u32) -> PayloadLocation {
-        PayloadLocation { segment, at: offset, length, fingerprint: Fingerprint::default() }
+        PayloadLocation { segment, offset, length, fingerprint: Fingerprint::default() }
     }
 
     /// Returns the bytes that the payload takes in its segment.
     pub(super) fn range(&self) -> Range<usize> {
-        let start = usize::try_from(self.at).unwrap_or(usize::MAX);
-        let end = usize::try_from(self.at + u64::from(self.length)).unwrap_or(usize::MAX);
+        let start = usize::try_from(self.offset).unwrap_or(usize::MAX);
+        let end = usize::try_from(self.offset + u64::from(self.length)).unwrap_or(usize::MAX);
         start..end
     }
 }
@@ -80,7 +80,7 @@ pub(super) struct LogBounds {
 
 /// A change of a partition's log, without the payload.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct LogRecord {
+pub(super) struct StoredChange {
     partition: PartitionId,
     operation: LogOperation,
 }
@@ -125,12 +125,12 @@ impl BatchHeader {
 /// Changes of partition logs in a write batch, and the payloads that belong to them.
 #[derive(Debug, Default)]
 pub(super) struct LogWrites {
-    pub(super) records: Vec<LogRecord>,
+    pub(super) changes: Vec<StoredChange>,
     payloads: Vec<Bytes>,
 }
 
 impl LogWrites {
-    pub(super) fn of(changes: &[log::Change]) -> LogWrites {
+    pub(super) fn from_changes(changes: &[log::Change]) -> LogWrites {
         let mut log_writes = LogWrites::default();
         for change in changes {
             let operation = match &change.what {
@@ -144,7 +144,7 @@ impl LogWrites {
                 | What::Committed(_)
                 | What::Remove) => LogOperation::Change(other.clone()),
             };
-            log_writes.records.push(LogRecord { partition: change.partition, operation });
+            log_writes.changes.push(StoredChange { partition: change.partition, operation });
         }
         log_writes
     }
@@ -154,7 +154,7 @@ impl LogWrites {
     /// It must come before the changes of the write batch, because these may delete it.
     pub(super) fn push_moved(&mut self, partition: PartitionId, batch: Batch) {
         let operation = LogOperation::Moved(BatchHeader::of(&Entry::of(&batch, ())));
-        self.records.push(LogRecord { partition, operation });
+        self.changes.push(StoredChange { partition, operation });
         self.payloads.push(batch.records);
     }
 
@@ -163,9 +163,9 @@ impl LogWrites {
         if self.payloads.is_empty() {
             return false;
         }
-        // The placeholder has the length of a seal in the encoding, and `seal` overwrites it.
+        // The placeholder has the length of a seal in the encoding, and `write_seal` overwrites it.
         let operation = LogOperation::Change(What::Committed(Offset::new(u64::MAX)));
-        self.records.push(LogRecord { partition: SEAL_PARTITION, operation });
+        self.changes.push(StoredChange { partition: SEAL_PARTITION, operation });
         true
     }
 
@@ -182,35 +182,35 @@ impl LogWrites {
     }
 
     pub(super) fn append(&mut self, other: LogWrites) {
-        self.records.extend(other.records);
+        self.changes.extend(other.changes);
         self.payloads.extend(other.payloads);
     }
 }
 
 /// Fills in the seal at the end of `head`, which is the body of the record `serial` without its payloads.
-pub(super) fn seal(head: &mut [u8], serial: u64) {
+pub(super) fn write_seal(head: &mut [u8], serial: u64) {
     let (covered_bytes, seal) = head.split_at_mut(head.len() - SEAL_BYTES);
-    seal.copy_from_slice(&checksum(covered_bytes, serial));
+    seal.copy_from_slice(&encode_seal(covered_bytes, serial));
 }
 
 /// Returns whether `head` ends with a valid seal.
-pub(super) fn is_sealed(head: &[u8], serial: u64) -> bool {
+pub(super) fn has_valid_seal(head: &[u8], serial: u64) -> bool {
     head.split_last_chunk::<SEAL_BYTES>()
-        .is_some_and(|(covered_bytes, seal)| *checksum(covered_bytes, serial) == *seal)
+        .is_some_and(|(covered_bytes, seal)| *encode_seal(covered_bytes, serial) == *seal)
 }
 
 /// Returns whether these changes end with a seal, valid or not.
-pub(super) fn has_seal(records: &[LogRecord]) -> bool {
-    records.last().is_some_and(|last| last.partition == SEAL_PARTITION)
+pub(super) fn has_seal(changes: &[StoredChange]) -> bool {
+    changes.last().is_some_and(|last| last.partition == SEAL_PARTITION)
 }
 
 /// Returns the seal for these bytes. Its highest bit is set, so that its encoding always has [`SEAL_BYTES`].
-fn checksum(covered_bytes: &[u8], serial: u64) -> Vec<u8> {
+fn encode_seal(covered_bytes: &[u8], serial: u64) -> Vec<u8> {
     codec::encode(&(xxh3_64_with_seed(covered_bytes, serial) | 1 << 63))
 }
 
 /// Returns the batch without a payload that stands for lost records.
-pub(super) fn placeholder(offsets: Range<Offset>, epoch: LeaderEpoch) -> Batch {
+pub(super) fn placeholder_batch(offsets: Range<Offset>, epoch: LeaderEpoch) -> Batch {
     let count = saturating_u32(offsets.end.value() - offsets.start.value());
     Batch {
         first: offsets.start,
@@ -223,12 +223,12 @@ pub(super) fn placeholder(offsets: Range<Offset>, epoch: LeaderEpoch) -> Batch {
 }
 
 /// Returns the length of the payloads that belong to these changes, in bytes.
-pub(super) fn payload_bytes(records: &[LogRecord]) -> u64 {
-    let payload_length = |record: &LogRecord| match record.operation {
+pub(super) fn payload_bytes(changes: &[StoredChange]) -> u64 {
+    let payload_length = |change: &StoredChange| match change.operation {
         LogOperation::Append(header) | LogOperation::Moved(header) => u64::from(header.length),
         LogOperation::Change(_) => 0,
     };
-    records.iter().map(payload_length).sum()
+    changes.iter().map(payload_length).sum()
 }
 
 /// A change of a partition's log, with the location of its payload.
@@ -256,7 +256,7 @@ impl LocatedChange<'_> {
 
 /// Returns these changes with the locations of their payloads, which begin at `offset` in `segment`.
 pub(super) fn locate(
-    records: &[LogRecord],
+    records: &[StoredChange],
     segment: u64,
     mut offset: u64,
 ) -> impl Iterator<Item = LocatedChange<'_>> {
@@ -265,8 +265,8 @@ pub(super) fn locate(
         offset += u64::from(length);
         location
     };
-    let changes = records.iter().filter(|record| record.partition != SEAL_PARTITION);
-    changes.map(move |LogRecord { partition, operation }| match operation {
+    let changes = records.iter().filter(|change| change.partition != SEAL_PARTITION);
+    changes.map(move |StoredChange { partition, operation }| match operation {
         LogOperation::Append(header) => {
             LocatedChange::Appended(*partition, header.entry(location(header.length)))
         }
@@ -278,7 +278,7 @@ pub(super) fn locate(
 }
 
 /// Applies a change to the logs.
-pub(super) fn replay(logs: &mut Logs<()>, change: &LocatedChange<'_>) {
+pub(super) fn apply_change(logs: &mut Logs<()>, change: &LocatedChange<'_>) {
     match change {
         LocatedChange::Appended(partition, entry) => logs.append(*partition, entry.with(())),
         LocatedChange::Moved(partition, entry) => {
@@ -291,7 +291,7 @@ pub(super) fn replay(logs: &mut Logs<()>, change: &LocatedChange<'_>) {
 }
 
 /// Creates logs with these bounds. Their batches are added later.
-pub(super) fn from_bounds(bounds: &[LogBounds]) -> Logs<()> {
+pub(super) fn empty_logs_with_bounds(bounds: &[LogBounds]) -> Logs<()> {
     let mut logs = Logs::default();
     for LogBounds { partition, start, end, high_watermark } in bounds {
         logs.begin(*partition, *start, *end, *high_watermark);
@@ -300,12 +300,12 @@ pub(super) fn from_bounds(bounds: &[LogBounds]) -> Logs<()> {
 }
 
 /// Returns whether one of these changes may delete batches.
-pub(super) fn may_delete_batches(records: &[LogRecord]) -> bool {
-    let may_delete = |record: &LogRecord| match &record.operation {
+pub(super) fn may_delete_batches(changes: &[StoredChange]) -> bool {
+    let may_delete = |change: &StoredChange| match &change.operation {
         LogOperation::Append(_)
         | LogOperation::Moved(_)
         | LogOperation::Change(What::Append(_) | What::Committed(_)) => false,
         LogOperation::Change(What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Remove) => true,
     };
-    records.iter().any(may_delete)
+    changes.iter().any(may_delete)
 }

@@ -79,8 +79,8 @@ use std::io;
 use std::sync::Arc;
 
 use self::current::CurrentSegment;
-use self::format::{Change, Record, SnapshotMetadata, State};
-use self::logs::{LogRecord, LogWrites};
+use self::format::{Record, SnapshotMetadata, State, StoredWriteBatch};
+use self::logs::{LogWrites, StoredChange};
 use self::positions::BatchPositions;
 use self::record::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
 use self::recovery::lost_records_error;
@@ -108,7 +108,7 @@ const SHORT_RECORD_BYTES: usize = 4096;
 impl SegmentLog {
     /// Writes a batch as one record, and makes it durable.
     fn append(&mut self, batch: &WriteBatch) -> io::Result<()> {
-        self.append_with(batch, LogWrites::of(&batch.logs))
+        self.append_with(batch, LogWrites::from_changes(&batch.logs))
     }
 
     /// Writes a batch, with these changes of partition logs.
@@ -122,17 +122,17 @@ impl SegmentLog {
         }
         let has_emptied_segment = self.move_next_batches(&mut log_writes)?;
         let has_seal = log_writes.reserve_seal();
-        let change = Change {
+        let change = StoredWriteBatch {
             boot: batch.boot,
             standing: batch.standing.clone(),
             hard_state: batch.hard_state,
             snapshot: batch.snapshot.as_ref().map(metadata),
             compact: batch.compact.as_ref().map(metadata),
             entries: Cow::Borrowed(&batch.entries),
-            logs: Cow::Borrowed(&log_writes.records),
+            logs: Cow::Borrowed(&log_writes.changes),
         };
         let record = Record::Batch(change);
-        self.encode(&record);
+        self.encode_into_buffer(&record);
         let payloads_start = self.buffer.len();
         log_writes.copy_payloads_to(&mut self.buffer);
         let has_snapshot = batch.snapshot.is_some() || batch.compact.is_some();
@@ -142,7 +142,10 @@ impl SegmentLog {
         let has_written_state = self.rotate_if_needed(log_writes.payloads().len())?;
         if has_seal {
             // The seal covers the serial number, which a state record before this one has just changed if there is one.
-            logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..payloads_start], self.current.serial + 1);
+            logs::write_seal(
+                &mut self.buffer[RECORD_HEADER_BYTES..payloads_start],
+                self.current.last_serial + 1,
+            );
         }
         if let Some(last_entry) = batch.entries.last() {
             self.current.highest_index = self.current.highest_index.max(last_entry.at.index.value());
@@ -150,7 +153,7 @@ impl SegmentLog {
         let payloads_offset = self.current.end + to_u64(payloads_start);
         self.write_and_sync()?;
         self.is_last_batch_confirmed = false;
-        self.index_batches(&log_writes, payloads_offset);
+        self.index_changes(&log_writes, payloads_offset);
         if let Record::Batch(change) = &record {
             self.state.apply(change);
         }
@@ -158,22 +161,22 @@ impl SegmentLog {
             self.on_snapshot_written()?;
         }
         let may_have_obsolete_segment =
-            has_emptied_segment || has_snapshot || logs::may_delete_batches(&log_writes.records);
+            has_emptied_segment || has_snapshot || logs::may_delete_batches(&log_writes.changes);
         if has_written_state || may_have_obsolete_segment {
             self.release_segments()?;
         }
         // Without partition logs, a checkpoint saves no time.
         if has_written_state && self.index.partitions().next().is_some() {
-            self.checkpoints.start_if_due(self.owner_hash, self.full_segments.make_contiguous());
+            self.checkpointer.start_if_due(self.owner_hash, self.full_segments.make_contiguous());
         }
         self.preallocate_if_due();
         Ok(())
     }
 
     /// Adds the changes that were just written to the index and the position cache. Their payloads begin at `payloads_offset`.
-    fn index_batches(&mut self, log_writes: &LogWrites, payloads_offset: u64) {
+    fn index_changes(&mut self, log_writes: &LogWrites, payloads_offset: u64) {
         let mut payloads = log_writes.payloads().iter();
-        for change in logs::locate(&log_writes.records, self.current.header.number, payloads_offset) {
+        for change in logs::locate(&log_writes.changes, self.current.header.number, payloads_offset) {
             self.index.apply(&change);
             if let Some((partition, entry)) = change.batch() {
                 let payload = payloads.next().expect("each batch has a payload");
@@ -187,7 +190,7 @@ impl SegmentLog {
         let segment_number = self.current.header.number;
         let snapshot_position = self.state.snapshot.as_ref().map(|metadata| metadata.at);
         lock(&self.snapshot_state).current = snapshot_position;
-        self.spares.record_segments_per_snapshot(segment_number - self.last_compaction_segment);
+        self.spares.set_segments_per_snapshot(segment_number - self.last_compaction_segment);
         self.last_compaction_segment = segment_number;
         if self.has_reported_full {
             self.snapshots.remove_obsolete()?;
@@ -218,48 +221,48 @@ impl SegmentLog {
     /// records after it. The record has `batch_count` batches of partitions. Returns whether a state was written.
     fn rotate_if_needed(&mut self, batch_count: usize) -> io::Result<bool> {
         let lacks_state = self.current.lacks_state();
-        let needed_bytes = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
+        let record_length = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
         let has_holes = self.scrub.has_holes(self.current.header.number);
         // Whether to begin the next segment even if the record fits into this one.
-        let must_rotate = if self.is_out_of_space {
+        let rotates_early = if self.is_out_of_space {
             false
         } else if has_holes {
             true
-        } else if self.displaces_trailer(needed_bytes, batch_count) {
+        } else if self.displaces_trailer(record_length, batch_count) {
             self.try_ensure_next_file()?
         } else {
             false
         };
-        if !lacks_state && !must_rotate && self.current.end + needed_bytes <= self.current.length {
+        if !lacks_state && !rotates_early && self.current.end + record_length <= self.current.length {
             return Ok(false);
         }
         let batch_record = core::mem::take(&mut self.buffer);
         self.state.logs = self.index.log_bounds();
-        self.encode(&Record::State(Cow::Owned(self.state.clone())));
-        let state_and_record_bytes = needed_bytes + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
+        self.encode_into_buffer(&Record::State(Cow::Owned(self.state.clone())));
+        let state_and_record_bytes = record_length + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
         if lacks_state {
             // This segment needs a state even if the batch goes to the next one: recovery treats an empty segment as damage,
             // unless it is the last.
             self.current.write_state(&mut self.buffer.clone())?;
         }
-        if must_rotate || self.current.end + needed_bytes > self.current.length {
+        if rotates_early || self.current.end + record_length > self.current.length {
             self.rotate(state_and_record_bytes)?;
         }
         self.buffer = batch_record;
         Ok(true)
     }
 
-    /// Returns whether a record of `needed_bytes` bytes fits into the current segment, but only in place of its trailer.
+    /// Returns whether a record of `record_length` bytes fits into the current segment, but only in place of its trailer.
     ///
     /// A record of more than a quarter of the segment does not count, because the trailer is not worth that much unused space.
-    fn displaces_trailer(&self, needed_bytes: u64, batch_count: usize) -> bool {
+    fn displaces_trailer(&self, record_length: u64, batch_count: usize) -> bool {
         let CurrentSegment { length, records_start, end, .. } = self.current;
         let positions = self.position_cache.get(self.current.header.number);
         let trailer_bytes = to_u64(positions.map_or(0, |positions| positions.trailer_bytes(batch_count)));
         let has_records = records_start < end;
         let fits_only_without_trailer =
-            (end + needed_bytes..end + needed_bytes + trailer_bytes).contains(&length);
-        let is_trailer_worth_rotating = needed_bytes <= length / 4;
+            (end + record_length..end + record_length + trailer_bytes).contains(&length);
+        let is_trailer_worth_rotating = record_length <= length / 4;
         has_records && is_trailer_worth_rotating && fits_only_without_trailer
     }
 
@@ -279,7 +282,7 @@ impl SegmentLog {
     }
 
     /// Replaces the content of the buffer with a record, whose header is left empty.
-    fn encode(&mut self, record: &Record<'_>) {
+    fn encode_into_buffer(&mut self, record: &Record<'_>) {
         self.buffer.clear();
         self.buffer.resize(RECORD_HEADER_BYTES, 0);
         codec::encode_into(record, &mut self.buffer);
@@ -299,13 +302,13 @@ impl SegmentLog {
             self.preallocator.wait();
             spare = self.spares.take(length);
         }
-        let next = CurrentSegment::start(
+        let next = CurrentSegment::create(
             &*self.folder,
             header,
             length,
             spare,
-            self.current.serial,
-            self.current.checksum,
+            self.current.last_serial,
+            self.current.last_checksum,
         )?;
         let previous = core::mem::replace(&mut self.current, next);
         self.full_segments.push_back(previous.info());
@@ -320,7 +323,7 @@ impl SegmentLog {
 }
 
 impl Record<'_> {
-    fn logs(&self) -> &[LogRecord] {
+    fn logs(&self) -> &[StoredChange] {
         match self {
             Record::State(_) => &[],
             Record::Batch(change) => &change.logs,
@@ -334,7 +337,7 @@ impl State {
         self.snapshot.as_ref().map_or(0, |metadata| metadata.at.index.value())
     }
 
-    fn apply(&mut self, change: &Change<'_>) {
+    fn apply(&mut self, change: &StoredWriteBatch<'_>) {
         self.boot = change.boot.unwrap_or(self.boot);
         self.hard_state = change.hard_state.unwrap_or(self.hard_state);
         if let Some(standing) = &change.standing {

@@ -5,8 +5,8 @@
 
 use std::io;
 
-use super::current::Mover;
-use super::logs::{LogWrites, placeholder};
+use super::current::MoveProgress;
+use super::logs::{LogWrites, placeholder_batch};
 use super::recovery::lost_records_error;
 use super::segment_log::SegmentLog;
 use crate::base::id::Offset;
@@ -21,7 +21,7 @@ impl SegmentLog {
         // What an earlier scan could not read may be readable now.
         self.position_cache.remove(segment);
         let pending = self.index.partitions().map(|partition| (partition, Offset::default())).collect();
-        self.mover = Mover { segment, pending, is_damaged: false };
+        self.mover = MoveProgress { segment, pending, is_damaged: false };
     }
 
     /// Adds some of the batches before the changes of a write batch. Returns whether these were the last.
@@ -48,7 +48,7 @@ impl SegmentLog {
                         lost_records_error(self.folder.place(), partition, lost_offsets.clone())
                     );
                     self.mover.is_damaged |= self.position_cache.has_damage(extent.segment);
-                    vec![placeholder(lost_offsets, extent.epoch)]
+                    vec![placeholder_batch(lost_offsets, extent.epoch)]
                 }
             };
             for batch in batches {

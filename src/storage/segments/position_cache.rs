@@ -5,7 +5,7 @@ use std::io;
 
 use super::content::{LoadedSegment, SegmentError};
 use super::current::SegmentInfo;
-use super::folder::AnyFolder;
+use super::folder::DynFolder;
 use super::logs::PayloadLocation;
 use super::positions::BatchPositions;
 use crate::base::id::PartitionId;
@@ -111,7 +111,7 @@ impl PositionCache {
     /// Returns the batch positions of a segment, and scans its file if necessary.
     pub(super) fn get_or_scan(
         &mut self,
-        folder: &dyn AnyFolder,
+        folder: &dyn DynFolder,
         owner_hash: u64,
         segment: &SegmentInfo,
     ) -> io::Result<&BatchPositions> {
@@ -151,21 +151,24 @@ impl PositionCache {
 
 /// Reads a segment, and finds its batches.
 pub(super) fn scan(
-    folder: &dyn AnyFolder,
+    folder: &dyn DynFolder,
     owner_hash: u64,
     segment: &SegmentInfo,
 ) -> io::Result<BatchPositions> {
     let mut load_result = LoadedSegment::load(folder, segment.number, owner_hash);
-    let has_lost_sectors = matches!(&load_result, Err(SegmentError::System(error)) if is_bad_block(error));
+    let has_lost_sectors = matches!(&load_result, Err(SegmentError::Io(error)) if is_bad_block(error));
     if has_lost_sectors {
         load_result = LoadedSegment::load_with_bad_blocks_zeroed(folder, segment.number, owner_hash);
     }
     let mut positions = BatchPositions::default();
     match load_result {
         Ok(content) => positions = scan_content(content, segment.end),
-        Err(SegmentError::System(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(SegmentError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(
-            SegmentError::System(_) | SegmentError::Owner | SegmentError::Header(_) | SegmentError::Body(_),
+            SegmentError::Io(_)
+            | SegmentError::OtherOwner
+            | SegmentError::Header(_)
+            | SegmentError::Damaged(_),
         ) => positions.has_holes = true,
     }
     positions.has_holes |= has_lost_sectors;

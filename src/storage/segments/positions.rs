@@ -183,7 +183,7 @@ impl BatchPositions {
             stamp,
             time,
             length,
-            at: records.at,
+            at: records.offset,
             fingerprint: Fingerprint::of(payload),
         };
         codec::encode_into(&packed, &mut block.encoded);
@@ -204,7 +204,7 @@ impl Block {
             let (packed, consumed_bytes) = codec::decode_prefix(rest).expect("it was encoded here");
             let PackedPosition { count, stamp, time, length, at, fingerprint } = packed;
             let count = count.min(saturating_u32(end.value() - first.value()));
-            let records = PayloadLocation { segment, at, length, fingerprint };
+            let records = PayloadLocation { segment, offset: at, length, fingerprint };
             let entry = Entry { first, epoch: self.epoch, count, stamp, time, length, records };
             first = entry.end();
             rest = &rest[consumed_bytes..];

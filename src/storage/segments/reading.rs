@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::content::read_with_bad_blocks_zeroed;
 use super::current::SegmentInfo;
-use super::folder::AnyFile;
+use super::folder::DynFile;
 use super::logs::{Fingerprint, PayloadLocation};
 use super::positions::BatchPositions;
 use super::segment_log::{OpenSegment, SegmentLog};
@@ -130,7 +130,7 @@ impl SegmentLog {
     fn read_payloads(&mut self, adjacent_entries: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
         let first = adjacent_entries.first().expect("a chunk is not empty");
         let last = adjacent_entries.last().expect("a chunk is not empty");
-        let PayloadLocation { segment, at: offset, .. } = first.records;
+        let PayloadLocation { segment, offset, .. } = first.records;
         let mut bytes = vec![0; last.records.range().end - to_usize(offset)];
         read_with_bad_blocks_zeroed(self.file(segment)?, offset, &mut bytes)?;
         for correction in self.position_cache.get(segment).iter().flat_map(|positions| &positions.corrections)
@@ -150,7 +150,7 @@ impl SegmentLog {
         Ok(bytes.into_boxed_slice().into())
     }
 
-    fn file(&mut self, segment: u64) -> io::Result<&dyn AnyFile> {
+    fn file(&mut self, segment: u64) -> io::Result<&dyn DynFile> {
         if segment == self.current.header.number {
             return Ok(&*self.current.file);
         }

@@ -69,7 +69,7 @@ impl SegmentLog {
     pub(super) fn release_segments(&mut self) -> io::Result<bool> {
         let Some(snapshot) = &self.state.snapshot else { return Ok(false) };
         let snapshot_index = snapshot.at.index.value();
-        self.replace_holes()?;
+        self.replace_segments_with_holes()?;
         let mut released_count = 0;
         while let Some(oldest_segment) = self.full_segments.front().copied()
             && oldest_segment.highest_index <= snapshot_index
@@ -89,9 +89,9 @@ impl SegmentLog {
                 || self.scrub.has_holes(oldest_segment.number);
             self.forget_segment(oldest_segment.number);
             if oldest_segment.is_gap() {
-                self.folder.remove(&gap::name(oldest_segment.number))?;
+                self.folder.remove(&gap::file_name(oldest_segment.number))?;
             } else if is_damaged {
-                self.discard(oldest_segment.number)?;
+                self.discard_damaged_segment(oldest_segment.number)?;
             } else if oldest_segment.length > self.segment_bytes {
                 self.folder.remove(&segment_name(oldest_segment.number))?;
             } else {
@@ -293,7 +293,7 @@ impl SegmentLog {
         let usage = self.usage(self.state.snapshot_index());
         let live_bytes = self.index.live_bytes(usage.last_segment);
         let allowed_waste = live_bytes.total / WASTE_DIVISOR + self.segment_bytes;
-        usage.written_bytes.saturating_sub(live_bytes.up_to_last + allowed_waste)
+        usage.written_bytes.saturating_sub(live_bytes.in_prefix + allowed_waste)
     }
 
     /// Returns the bytes that Raft entries may take, if they are to leave space for further starts and elections.
@@ -412,7 +412,7 @@ impl Usage {
             Pressure::High => live_bytes.total / WASTE_DIVISOR + self.segment_bytes,
             Pressure::Severe => self.segment_bytes,
         };
-        let deleted_bytes = self.written_bytes.saturating_sub(live_bytes.up_to_last);
+        let deleted_bytes = self.written_bytes.saturating_sub(live_bytes.in_prefix);
         (allowed_waste + 1).saturating_sub(deleted_bytes)
     }
 }

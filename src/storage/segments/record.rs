@@ -185,7 +185,8 @@ impl SegmentHeader {
         previous_checksum: u32,
         record: &mut Vec<u8>,
     ) -> u32 {
-        let header = self.record_header(offset, serial, previous_checksum, &record[RECORD_HEADER_BYTES..]);
+        let header =
+            self.build_record_header(offset, serial, previous_checksum, &record[RECORD_HEADER_BYTES..]);
         record[..RECORD_HEADER_BYTES].copy_from_slice(&header.encode());
         let alignment = to_usize(ALIGNMENT);
         record.resize(record.len().next_multiple_of(alignment), 0);
@@ -193,7 +194,7 @@ impl SegmentHeader {
     }
 
     /// Returns the header of a record with this body at `offset`.
-    pub(super) fn record_header(
+    pub(super) fn build_record_header(
         &self,
         offset: u64,
         serial: u64,

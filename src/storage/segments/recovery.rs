@@ -38,7 +38,7 @@ use std::io;
 
 use super::content::{LoadedSegment, has_later_record};
 use super::current::{CurrentSegment, SegmentInfo};
-use super::folder::{AnyFolder, File};
+use super::folder::{BoxedFile, DynFolder};
 use super::format::Record;
 use super::gap::{self, Gap};
 use super::position_cache::scan_content;
@@ -93,7 +93,7 @@ pub(super) struct RecoveredLog {
 
 /// Recovers the log in `folder`, or creates one whose first segment has `first_header`.
 pub(super) fn recover(
-    folder: &dyn AnyFolder,
+    folder: &dyn DynFolder,
     first_header: SegmentHeader,
     segment_bytes: u64,
     scope: &Scope<'_>,
@@ -161,7 +161,7 @@ struct DirectoryListing {
 }
 
 impl DirectoryListing {
-    fn list(folder: &dyn AnyFolder) -> io::Result<DirectoryListing> {
+    fn list(folder: &dyn DynFolder) -> io::Result<DirectoryListing> {
         let mut names = folder.list()?;
         names.sort();
         let segment_numbers = segment_numbers(&names);
@@ -173,7 +173,7 @@ impl DirectoryListing {
     }
 
     fn has_gap(&self, number: u64) -> bool {
-        self.contains(&gap::name(number))
+        self.contains(&gap::file_name(number))
     }
 
     /// Returns whether there is a spare file or a snapshot, which shows that a log has existed here.
@@ -209,7 +209,7 @@ struct LastSegment {
 
 /// Replays a log to its end.
 fn replay_log(
-    folder: &dyn AnyFolder,
+    folder: &dyn DynFolder,
     owner_hash: u64,
     files: &DirectoryListing,
     scope: &Scope<'_>,
@@ -233,7 +233,7 @@ fn replay_log(
 
 /// Reads segments into a replay.
 struct LogReader<'a> {
-    folder: &'a dyn AnyFolder,
+    folder: &'a dyn DynFolder,
     /// Hash of this node and its cluster, which each segment must have in its header.
     owner_hash: u64,
     replay: Replay,
@@ -326,7 +326,7 @@ impl LogReader<'_> {
         let mut first_unconfirmed_offset = None;
         let mut offset = SEGMENT_HEADER_BYTES;
         while offset < segment.end {
-            let Some(decoded) = content.decode_despite_damaged_payload(offset) else {
+            let Some(decoded) = content.decode_allowing_damaged_payloads(offset) else {
                 return Ok(EntryScan::Incomplete { offset });
             };
             match decoded.record {
@@ -410,7 +410,7 @@ impl LogReader<'_> {
 
     /// Replays a segment up to the first offset without a record that continues the log.
     fn replay_segment(&mut self, content: &mut LoadedSegment) -> Result<ReplayedSegment, StorageError> {
-        let number = content.header.number;
+        let number = content.segment_header.number;
         let read_successor = || Successor::after(self.folder, number, self.owner_hash);
         let replayed = self.replay.replay_segment(content, read_successor);
         replayed.map_err(|error| error.into_storage_error(&self.folder.place(), number))
@@ -425,8 +425,8 @@ impl LogReader<'_> {
     ) -> Result<Continuation, StorageError> {
         let SegmentInfo { number: previous_number, end: previous_end, .. } = previous.info;
         let missing_record_error = || self.damage_error(previous_number, previous_end);
-        let first_record = next.valid_record_header(SEGMENT_HEADER_BYTES);
-        if next.header.number != previous_number + 1 {
+        let first_record = next.verify_or_correct_record(SEGMENT_HEADER_BYTES);
+        if next.segment_header.number != previous_number + 1 {
             return Err(missing_record_error());
         }
         if first_record.is_some_and(|header| self.replay.continues_with(header)) {
@@ -553,7 +553,7 @@ fn lacks_needed_segment(replay: &Replay, files: &DirectoryListing, first_number:
 }
 
 /// Removes requests for a verification, and quarantines the segments that a crash has left beside their gaps.
-fn remove_leftovers(folder: &dyn AnyFolder, files: &DirectoryListing, replay: &Replay) -> io::Result<()> {
+fn remove_leftovers(folder: &dyn DynFolder, files: &DirectoryListing, replay: &Replay) -> io::Result<()> {
     for request in files.names.iter().filter(|name| verification::is_request(name)) {
         // A request that cannot be removed is harmless, because the next start has another boot number.
         let _ = folder.remove(request);
@@ -573,7 +573,7 @@ fn remove_leftovers(folder: &dyn AnyFolder, files: &DirectoryListing, replay: &R
 
 /// Opens the last segment for further records, and makes its existing records durable.
 fn reopen_last_segment(
-    folder: &dyn AnyFolder,
+    folder: &dyn DynFolder,
     last_segment: &LastSegment,
     replay: &Replay,
 ) -> io::Result<CurrentSegment> {
@@ -587,19 +587,23 @@ fn reopen_last_segment(
     }
     Ok(CurrentSegment {
         file,
-        header: last_segment.content.header,
+        header: last_segment.content.segment_header,
         length,
         // `written_bytes` counts the records after the state.
         records_start: end - written_bytes,
         end,
-        serial: replay.serial,
-        checksum: replay.checksum,
+        last_serial: replay.serial,
+        last_checksum: replay.checksum,
         highest_index,
     })
 }
 
 /// Repeats the last write to the segment. Then syncs the file, its directory, and the ancestors of that directory.
-fn rewrite_and_sync(folder: &dyn AnyFolder, file: &mut File, last_segment: &LastSegment) -> io::Result<()> {
+fn rewrite_and_sync(
+    folder: &dyn DynFolder,
+    file: &mut BoxedFile,
+    last_segment: &LastSegment,
+) -> io::Result<()> {
     // In a segment without a record, the last write was the header.
     let start = last_segment.last_record_offset.unwrap_or(SEGMENT_HEADER_OFFSET);
     // `info.end` includes the padding of that write, which a truncated file may lack.
@@ -612,13 +616,13 @@ fn rewrite_and_sync(folder: &dyn AnyFolder, file: &mut File, last_segment: &Last
 
 /// Creates the first segment of a new log, and makes the name of the directory durable.
 fn create_first_segment(
-    folder: &dyn AnyFolder,
+    folder: &dyn DynFolder,
     first_header: SegmentHeader,
     segment_bytes: u64,
     replay: &Replay,
 ) -> io::Result<CurrentSegment> {
     let spare_file = None;
-    let current = CurrentSegment::start(
+    let current = CurrentSegment::create(
         folder,
         first_header,
         segment_bytes,

@@ -14,10 +14,10 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::content::{DecodedRecord, LoadedSegment, SegmentError, first_record};
+use super::content::{DecodedRecord, LoadedSegment, SegmentError, read_first_record};
 use super::current::SegmentInfo;
-use super::folder::AnyFolder;
-use super::format::{Change, Record, State};
+use super::folder::DynFolder;
+use super::format::{Record, State, StoredWriteBatch};
 use super::gap::Gap;
 use super::index::Index;
 use super::logs::{self, LocatedChange, LogBounds};
@@ -96,12 +96,11 @@ pub(super) enum Successor {
 
 impl Successor {
     /// Reads what follows the segment `number`, if that is valid.
-    pub(super) fn after(folder: &dyn AnyFolder, number: u64, owner_hash: u64) -> Option<Successor> {
+    pub(super) fn after(folder: &dyn DynFolder, number: u64, owner_hash: u64) -> Option<Successor> {
         match Gap::load(folder, number + 1, owner_hash).ok()? {
             Some(gap) => Some(Successor::Gap(gap)),
-            None => {
-                first_record(folder, number + 1, owner_hash).map(|first| Successor::Record(Box::new(first)))
-            }
+            None => read_first_record(folder, number + 1, owner_hash)
+                .map(|first| Successor::Record(Box::new(first))),
         }
     }
 }
@@ -143,7 +142,7 @@ impl Replay {
             end += record_bytes(header.length);
             if !decoded.is_confirmed {
                 self.first_unconfirmed_record
-                    .get_or_insert(RecordLocation { segment: content.header.number, offset });
+                    .get_or_insert(RecordLocation { segment: content.segment_header.number, offset });
                 self.apply_unconfirmed(&decoded, &mut skipped)?;
                 continue;
             }
@@ -151,7 +150,7 @@ impl Replay {
                 Record::State(_) => records_start = end,
                 // Only the very first record of a log can do without a state before it.
                 Record::Batch(_) if !self.knows_last_record() && header.serial > 1 => {
-                    return Err(SegmentError::Body(
+                    return Err(SegmentError::Damaged(
                         "the records before its first record are missing".to_owned(),
                     ));
                 }
@@ -171,7 +170,7 @@ impl Replay {
         if has_skipped_state {
             self.check_superseded(skipped, read_successor())?;
         }
-        let number = content.header.number;
+        let number = content.segment_header.number;
         let length = content.length();
         Ok(ReplayedSegment {
             info: SegmentInfo { number, length, written_bytes: end - records_start, end, highest_index },
@@ -187,7 +186,7 @@ impl Replay {
         read_successor: impl Fn() -> Option<Successor>,
     ) -> Result<Option<DecodedRecord>, SegmentError> {
         // If the last record is unknown, any valid record continues the log.
-        if let Some(header) = content.valid_record_header(offset)
+        if let Some(header) = content.verify_or_correct_record(offset)
             && (!self.knows_last_record() || self.continues_with(header))
         {
             return Ok(Some(content.decode(offset, header)?));
@@ -198,7 +197,7 @@ impl Replay {
     /// Passes a gap. The next segment supplies the state.
     pub(super) fn apply_gap(&mut self, number: u64, gap: &Gap) {
         for partition in self.index.partitions().collect::<Vec<_>>() {
-            self.change_log(&LocatedChange::Changed(partition, &gap.change(partition)));
+            self.change_log(&LocatedChange::Changed(partition, &gap.change_for(partition)));
         }
         self.serial = UNKNOWN_SERIAL;
         self.full_segments.push_back(SegmentInfo::gap(number, gap.highest_index));
@@ -213,7 +212,7 @@ impl Replay {
         offset: u64,
         read_successor: impl Fn() -> Option<Successor>,
     ) -> Option<DecodedRecord> {
-        let decoded = content.decode_with_damaged_payload(offset)?;
+        let decoded = content.decode_invalid_record(offset)?;
         if !self.continues_with(decoded.header) {
             return None;
         }
@@ -224,8 +223,9 @@ impl Replay {
             Successor::Record(first_record) => is_next_record(first_record.header),
             Successor::Gap(gap) => offset < gap.previous_end,
         };
-        let was_durable = content.record_header(offset + record_bytes(length)).is_some_and(is_next_record)
-            || read_successor().is_some_and(proves_durability);
+        let was_durable =
+            content.intact_record_header(offset + record_bytes(length)).is_some_and(is_next_record)
+                || read_successor().is_some_and(proves_durability);
         was_durable.then_some(decoded)
     }
 
@@ -242,7 +242,7 @@ impl Replay {
                 LocatedChange::Appended(partition, entry)
                     if !self.index.is_continued_by(*partition, entry) =>
                 {
-                    return Err(SegmentError::Body(
+                    return Err(SegmentError::Damaged(
                         "a damaged record does not continue the log of a partition".to_owned(),
                     ));
                 }
@@ -278,7 +278,7 @@ impl Replay {
             Some(Successor::Record(_)) | None => None,
         };
         let Some(Record::State(state)) = next_record else {
-            return Err(SegmentError::Body(
+            return Err(SegmentError::Damaged(
                 "a damaged record contains Raft state that is still needed".to_owned(),
             ));
         };
@@ -342,7 +342,7 @@ impl Replay {
     fn change_log(&mut self, change: &LocatedChange<'_>) {
         self.index.apply(change);
         if let Some(all_batches) = &mut self.all_batches {
-            return logs::replay(all_batches, change);
+            return logs::apply_change(all_batches, change);
         }
         match change {
             LocatedChange::Appended(partition, entry) => self.summaries.add(*partition, entry),
@@ -350,7 +350,7 @@ impl Replay {
                 let high_watermark = self.index.high_watermark(*partition).unwrap_or_default();
                 self.summaries.add_with_watermark(*partition, entry, high_watermark);
                 // A batch is moved whole, even if its first records were trimmed.
-                if let Some(start) = self.index.start(*partition)
+                if let Some(start) = self.index.log_start(*partition)
                     && entry.first < start
                 {
                     self.summaries.change(*partition, &What::Trim(start));
@@ -399,7 +399,7 @@ impl Replay {
         if let Some(all_batches) = self.all_batches.take() {
             return all_batches;
         }
-        let logs = logs::from_bounds(&self.index.log_bounds());
+        let logs = logs::empty_logs_with_bounds(&self.index.log_bounds());
         let summaries = core::mem::take(&mut self.summaries);
         let mut stored_logs: Vec<Stored> = logs.stored();
         for log in &mut stored_logs {
@@ -410,7 +410,7 @@ impl Replay {
 }
 
 /// Applies the changes of a write batch to the entries of Raft.
-pub(super) fn apply_to_raft_entries(entries: &mut Vec<Entry>, change: Change<'_>) {
+pub(super) fn apply_to_raft_entries(entries: &mut Vec<Entry>, change: StoredWriteBatch<'_>) {
     if change.snapshot.is_some() {
         entries.clear();
     }

@@ -87,13 +87,13 @@ impl<F: Folder> Salvage<F> {
                         salvage.corrections.insert((number, correction.offset), correction.byte);
                     }
                 }
-                Err(SegmentError::System(error)) if error.kind() == std::io::ErrorKind::NotFound => {
+                Err(SegmentError::Io(error)) if error.kind() == std::io::ErrorKind::NotFound => {
                     tracing::warn!("{name} is missing, and the file that replaces it is damaged")
                 }
-                Err(error @ (SegmentError::System(_) | SegmentError::Owner)) => {
+                Err(error @ (SegmentError::Io(_) | SegmentError::OtherOwner)) => {
                     return Err(error.into_storage_error(&place, number));
                 }
-                Err(error @ (SegmentError::Header(_) | SegmentError::Body(_))) => {
+                Err(error @ (SegmentError::Header(_) | SegmentError::Damaged(_))) => {
                     tracing::warn!("{}", error.into_storage_error(&place, number))
                 }
             }
@@ -121,7 +121,7 @@ impl<F: Folder> Salvage<F> {
 
     fn apply_gap(&mut self, gap: &Gap) {
         for partition in self.logs.iter().map(|(partition, _)| partition).collect::<Vec<_>>() {
-            self.logs.change(partition, &gap.change(partition));
+            self.logs.change(partition, &gap.change_for(partition));
         }
         self.serial = None;
     }
@@ -199,7 +199,7 @@ impl<F: Folder> Salvage<F> {
         partition: PartitionId,
         entry: &log::Entry<PayloadLocation>,
     ) -> Result<Batch, StorageError> {
-        let PayloadLocation { segment, at, length, .. } = entry.records;
+        let PayloadLocation { segment, offset: at, length, .. } = entry.records;
         let mut bytes = vec![0; entry.records.range().len()];
         let file = self.folder.open(&self.file_name(segment));
         file.and_then(|file| read_with_bad_blocks_zeroed(&file, at, &mut bytes))

@@ -44,7 +44,7 @@ impl SegmentLog {
             self.scrub_ahead.finds_intact(number) && !self.scrub.suspects_of_pass.contains(&number)
         });
         match next_segment {
-            Some(segment) if segment.is_gap() => self.verify_gap(segment.number)?,
+            Some(segment) if segment.is_gap() => self.scrub_gap(segment.number)?,
             Some(segment) if is_intact => report.bytes += segment.length,
             Some(segment) => {
                 report.bytes += segment.length;
@@ -63,13 +63,17 @@ impl SegmentLog {
                 self.append(&WriteBatch::default())?;
             }
         }
-        self.replace_holes()?;
+        self.replace_segments_with_holes()?;
         let remaining_segments =
             self.scrub.pending_segments.iter().filter_map(|number| self.segment(*number));
         report.remaining_bytes += remaining_segments.map(|segment| segment.length).sum::<u64>();
         report.has_suspects = !self.scrub.suspect_queue.is_empty();
-        report.wants_snapshot =
-            self.scrub.holes.keys().next_back().is_some_and(|last_number| self.needs_snapshot(*last_number));
+        report.wants_snapshot = self
+            .scrub
+            .holes
+            .keys()
+            .next_back()
+            .is_some_and(|last_number| self.has_uncompacted_entries_up_to(*last_number));
         self.verify_ahead();
         Ok(report)
     }

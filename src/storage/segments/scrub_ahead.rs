@@ -6,13 +6,13 @@
 use std::sync::mpsc;
 
 use super::current::SegmentInfo;
-use super::folder::AnyFolder;
+use super::folder::DynFolder;
 use super::position_cache::scan;
 use super::positions::BatchPositions;
 
 /// Runs one such job at a time.
 pub(super) struct ScrubAhead {
-    folder: Box<dyn AnyFolder>,
+    folder: Box<dyn DynFolder>,
     job: Option<Job>,
 }
 
@@ -23,7 +23,7 @@ struct Job {
 }
 
 impl ScrubAhead {
-    pub(super) fn new(folder: Box<dyn AnyFolder>) -> ScrubAhead {
+    pub(super) fn new(folder: Box<dyn DynFolder>) -> ScrubAhead {
         ScrubAhead { folder, job: None }
     }
 

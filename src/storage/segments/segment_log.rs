@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use super::checkpoint::Checkpoints;
-use super::current::{CurrentSegment, Mover, SegmentInfo};
-use super::folder::{AnyFolder, File};
+use super::checkpoint::Checkpointer;
+use super::current::{CurrentSegment, MoveProgress, SegmentInfo};
+use super::folder::{BoxedFile, DynFolder};
 use super::format::State;
 use super::index::Index;
 use super::position_cache::PositionCache;
@@ -26,7 +26,7 @@ const POSITION_CACHE_BYTES: usize = 64 * 1024 * 1024;
 
 /// A [`SegmentStorage`](super::SegmentStorage) without the type of its directory, so that it is compiled only once.
 pub(super) struct SegmentLog {
-    pub(super) folder: Box<dyn AnyFolder>,
+    pub(super) folder: Box<dyn DynFolder>,
     pub(super) owner_hash: u64,
     pub(super) salt: u64,
     pub(super) segment_bytes: u64,
@@ -34,7 +34,7 @@ pub(super) struct SegmentLog {
     pub(super) full_segments: VecDeque<SegmentInfo>,
     pub(super) spares: Spares,
     pub(super) preallocator: Preallocator,
-    pub(super) checkpoints: Checkpoints,
+    pub(super) checkpointer: Checkpointer,
     /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
     pub(super) last_compaction_segment: u64,
     /// Whether the disk had no space for the last new file.
@@ -55,7 +55,7 @@ pub(super) struct SegmentLog {
     pub(super) index: Index,
     /// Positions of the batches in the segments that were read last.
     pub(super) position_cache: PositionCache,
-    pub(super) mover: Mover,
+    pub(super) mover: MoveProgress,
     pub(super) scrub: ScrubState,
     pub(super) scrub_ahead: ScrubAhead,
     /// The full segment that was read last.
@@ -72,12 +72,12 @@ pub(super) struct SegmentLog {
 /// The open file of a full segment.
 pub(super) struct OpenSegment {
     pub(super) number: u64,
-    pub(super) file: File,
+    pub(super) file: BoxedFile,
 }
 
 impl SegmentLog {
     pub(super) fn open(
-        folder: Box<dyn AnyFolder>,
+        folder: Box<dyn DynFolder>,
         owner: &Owner,
         salt: u64,
         segment_bytes: u64,
@@ -106,7 +106,7 @@ impl SegmentLog {
         let mut log = SegmentLog {
             scrub_ahead: ScrubAhead::new(folder.share()),
             preallocator: Preallocator::new(folder.share()),
-            checkpoints: Checkpoints::new(folder.share(), recovered.current.header.number),
+            checkpointer: Checkpointer::new(folder.share(), recovered.current.header.number),
             folder,
             owner_hash,
             salt,
@@ -125,7 +125,7 @@ impl SegmentLog {
             snapshot_state,
             index: replay.index,
             position_cache: PositionCache::new(Knob::IndexBytes.or(POSITION_CACHE_BYTES)),
-            mover: Mover::default(),
+            mover: MoveProgress::default(),
             scrub,
             last_read_segment: None,
             buffer: Vec::new(),

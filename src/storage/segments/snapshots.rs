@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::folder::AnyFolder;
+use super::folder::DynFolder;
 use super::spares::{CHUNK_BYTES, DISK_FULL_ADVICE, Spares, is_disk_full};
 use crate::base::primitives::{lock, to_u64, to_usize};
 use crate::partition::upkeep::Scrubbed;
@@ -38,14 +38,14 @@ const DISK_FULL_MARKER: &str = "snapshot.full";
 
 /// Snapshot files of one node.
 pub(super) struct SnapshotFiles {
-    folder: Box<dyn AnyFolder>,
+    folder: Box<dyn DynFolder>,
     snapshot_state: SharedSnapshots,
     spares: Spares,
 }
 
 impl SnapshotFiles {
     pub(super) fn new(
-        folder: Box<dyn AnyFolder>,
+        folder: Box<dyn DynFolder>,
         snapshot_state: SharedSnapshots,
         spares: Spares,
     ) -> SnapshotFiles {

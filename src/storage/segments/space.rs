@@ -40,7 +40,10 @@ impl SegmentLog {
             step_bytes: self.segment_bytes / MEASUREMENTS_PER_SEGMENT,
             capacity: self.capacity(),
             shortage,
-            sizes: partitions.iter().map(|partition| (*partition, self.index.bytes_of(*partition))).collect(),
+            sizes: partitions
+                .iter()
+                .map(|partition| (*partition, self.index.estimated_bytes_of(*partition)))
+                .collect(),
         })
     }
 

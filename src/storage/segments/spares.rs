@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 
-use super::folder::{AnyFolder, File};
+use super::folder::{BoxedFile, DynFolder};
 use crate::base::primitives::{lock, to_u64, to_usize};
 
 /// Number of the first segment of a new log.
@@ -83,7 +83,7 @@ impl Pool {
 
 impl Spares {
     /// Finds the spare files among `names`.
-    pub(super) fn find(folder: &dyn AnyFolder, names: &[String]) -> io::Result<Spares> {
+    pub(super) fn find(folder: &dyn DynFolder, names: &[String]) -> io::Result<Spares> {
         let open_spare =
             |name: &String| Ok(Spare { name: name.clone(), length: folder.open(name)?.length()? });
         let spares = names.iter().filter(|name| name.starts_with("spare-")).map(open_spare);
@@ -100,7 +100,7 @@ impl Spares {
     }
 
     /// Records how many segments were begun between the last two snapshots.
-    pub(super) fn record_segments_per_snapshot(&self, segments: u64) {
+    pub(super) fn set_segments_per_snapshot(&self, segments: u64) {
         self.lock().segments_per_snapshot = to_usize(segments);
     }
 
@@ -117,7 +117,7 @@ impl Spares {
     /// unique.
     pub(super) fn create(
         &self,
-        folder: &dyn AnyFolder,
+        folder: &dyn DynFolder,
         creation: Creation,
         length: u64,
         current_segment: u64,
@@ -140,7 +140,7 @@ impl Spares {
     }
 
     /// Keeps the file of a released segment as a spare, or removes it if there are enough.
-    pub(super) fn recycle(&self, folder: &dyn AnyFolder, segment: u64, length: u64) -> io::Result<()> {
+    pub(super) fn recycle(&self, folder: &dyn DynFolder, segment: u64, length: u64) -> io::Result<()> {
         let mut pool = self.lock();
         let name = segment_name(segment);
         if pool.is_full() {
@@ -153,7 +153,7 @@ impl Spares {
     }
 
     /// Removes a spare file to free space for something else. Returns whether there was one.
-    pub(super) fn remove_one(&self, folder: &dyn AnyFolder) -> io::Result<bool> {
+    pub(super) fn remove_one(&self, folder: &dyn DynFolder) -> io::Result<bool> {
         let mut pool = self.lock();
         let Some(spare) = pool.files.pop() else { return Ok(false) };
         // Until the file is removed, no other one may be given its name.
@@ -168,7 +168,7 @@ impl Spares {
 ///
 /// Otherwise a batch waits until a file of zeros is written and synced, on all nodes at the same time.
 pub(super) struct Preallocator {
-    folder: Box<dyn AnyFolder>,
+    folder: Box<dyn DynFolder>,
     /// Closes when the running job has ended and has released the directory.
     job: Option<mpsc::Receiver<()>>,
     /// Number of the segment that was the current one at the last call of `start`, or 0 before the first call.
@@ -176,7 +176,7 @@ pub(super) struct Preallocator {
 }
 
 impl Preallocator {
-    pub(super) fn new(folder: Box<dyn AnyFolder>) -> Preallocator {
+    pub(super) fn new(folder: Box<dyn DynFolder>) -> Preallocator {
         Preallocator { folder, job: None, segment: 0 }
     }
 
@@ -229,10 +229,10 @@ impl Drop for Preallocator {
 ///
 /// If the disk is full, the file is removed again.
 pub(super) fn create_zeroed(
-    folder: &dyn AnyFolder,
+    folder: &dyn DynFolder,
     creation: Creation,
     length: u64,
-) -> io::Result<(File, &'static str)> {
+) -> io::Result<(BoxedFile, &'static str)> {
     let result = write_zeros(folder, creation, length);
     if result.as_ref().is_err_and(is_disk_full) {
         // A file can be removed from a disk that is only full. If this fails, there is another problem.
@@ -244,7 +244,7 @@ pub(super) fn create_zeroed(
     Ok((result?, creation.name()))
 }
 
-fn write_zeros(folder: &dyn AnyFolder, creation: Creation, length: u64) -> io::Result<File> {
+fn write_zeros(folder: &dyn DynFolder, creation: Creation, length: u64) -> io::Result<BoxedFile> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     let mut file = folder.create(creation.name())?;
     let mut written_bytes = 0;

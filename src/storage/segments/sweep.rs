@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::content::{LoadedSegment, SegmentError};
 use super::current::SegmentInfo;
 use super::index::LogExtent;
-use super::logs::placeholder;
+use super::logs::placeholder_batch;
 use super::positions::BatchPositions;
 use super::recovery::lost_records_error;
 use super::segment_log::SegmentLog;
@@ -130,8 +130,8 @@ impl SegmentLog {
             self.owner_hash,
         ) {
             Ok(content) => content,
-            Err(SegmentError::System(error)) => return Err(self.storage_error(&error)),
-            Err(error @ (SegmentError::Owner | SegmentError::Header(_) | SegmentError::Body(_))) => {
+            Err(SegmentError::Io(error)) => return Err(self.storage_error(&error)),
+            Err(error @ (SegmentError::OtherOwner | SegmentError::Header(_) | SegmentError::Damaged(_))) => {
                 return Ok(ScannedSegment {
                     damage: Some(error.into_storage_error(&place, segment.number)),
                     ..ScannedSegment::default()
@@ -169,7 +169,7 @@ impl ScannedSegment {
             let entries = self.positions.find(partition, extent, from);
             if entries.is_empty() {
                 let lost_offsets = from..self.positions.end_of_missing_records(partition, extent, from);
-                let batch = placeholder(lost_offsets, extent.epoch);
+                let batch = placeholder_batch(lost_offsets, extent.epoch);
                 from = batch.end();
                 if !visit(partition, batch) {
                     return false;
@@ -181,7 +181,7 @@ impl ScannedSegment {
                 let mut batch = entry.batch(payload.map(Bytes::copy_from_slice).unwrap_or_default());
                 // The first of the lost records may have been repaired, and visited at their new place.
                 if batch.records.is_empty() && batch.first < from {
-                    batch = placeholder(from..batch.end(), extent.epoch);
+                    batch = placeholder_batch(from..batch.end(), extent.epoch);
                 }
                 from = batch.end();
                 if !visit(partition, batch) {

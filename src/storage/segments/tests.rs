@@ -6,10 +6,10 @@ use std::fs;
 use rustix::io::Errno;
 use tempfile::TempDir;
 
-use super::checkpoint::Checkpoints;
+use super::checkpoint::Checkpointer;
 use super::content::{LoadedSegment, has_later_record, read_with_bad_blocks_zeroed};
 use super::current::SegmentInfo;
-use super::folder::AnyFolder;
+use super::folder::DynFolder;
 use super::gap::Gap;
 use super::recovery::Scope;
 use super::spares::segment_name;
@@ -82,27 +82,38 @@ fn append(batch: Batch) -> WriteBatch {
     WriteBatch { logs, ..WriteBatch::default() }
 }
 
-fn no_change() -> Change<'static> {
+fn no_change() -> StoredWriteBatch<'static> {
     let (entries, logs) = Default::default();
-    Change { boot: None, standing: None, hard_state: None, snapshot: None, compact: None, entries, logs }
+    StoredWriteBatch {
+        boot: None,
+        standing: None,
+        hard_state: None,
+        snapshot: None,
+        compact: None,
+        entries,
+        logs,
+    }
 }
 
 fn rotate(store: &mut SegmentLog) {
     store.state.logs = store.index.log_bounds();
-    store.encode(&Record::State(Cow::Owned(store.state.clone())));
+    store.encode_into_buffer(&Record::State(Cow::Owned(store.state.clone())));
     store.rotate(0).unwrap();
 }
 
 /// Creates the next segment without its first record, as a crash during a rotation leaves it.
 fn begin_rotation(store: &SegmentLog) {
     let segment = SegmentHeader { number: store.current.header.number + 1, ..store.current.header };
-    CurrentSegment::start(&*store.folder, segment, LENGTH, None, 0, 0).unwrap();
+    CurrentSegment::create(&*store.folder, segment, LENGTH, None, 0, 0).unwrap();
 }
 
 /// Writes a record without a seal, and flips the bits of `mask` in the last byte of its payload.
-fn put_damaged(store: &mut SegmentLog, change: Change<'_>, batch: Batch, mask: u8) {
-    let writing = LogWrites::of(&append(batch).logs);
-    store.encode(&Record::Batch(Change { logs: Cow::Owned(writing.records.clone()), ..change }));
+fn put_damaged(store: &mut SegmentLog, change: StoredWriteBatch<'_>, batch: Batch, mask: u8) {
+    let writing = LogWrites::from_changes(&append(batch).logs);
+    store.encode_into_buffer(&Record::Batch(StoredWriteBatch {
+        logs: Cow::Owned(writing.changes.clone()),
+        ..change
+    }));
     writing.copy_payloads_to(&mut store.buffer);
     let last = store.buffer.len() - 1;
     let at = store.current.end + to_u64(last);
@@ -130,7 +141,7 @@ fn assert_damaged(directory: &TempDir, expected: &str) {
 #[test]
 fn record_with_another_predecessor_is_not_replayed() {
     let (directory, mut store) = booted();
-    store.current.checksum ^= 1;
+    store.current.last_checksum ^= 1;
     store.write(&boot(2)).unwrap();
     assert_damaged(&directory, "later records exist");
 }
@@ -138,7 +149,7 @@ fn record_with_another_predecessor_is_not_replayed() {
 #[test]
 fn log_must_begin_with_its_first_batch_or_a_state() {
     let (directory, mut store) = booted();
-    store.encode(&Record::Batch(no_change()));
+    store.encode_into_buffer(&Record::Batch(no_change()));
     store.rotate(0).unwrap();
     store.folder.remove(&segment_name(1)).unwrap();
     assert_damaged(&directory, "before its first record");
@@ -172,16 +183,16 @@ fn unsealed_damaged_batch_must_continue_its_partition() {
 fn raft_state_of_an_unsealed_damaged_record_must_be_superseded() {
     let metadata = SnapshotMetadata { at: snapshot().at, membership: snapshot().membership };
     for change in [
-        Change { standing: Some(FormationState::Damaged), ..no_change() },
-        Change { snapshot: Some(metadata.clone()), ..no_change() },
-        Change { compact: Some(metadata), ..no_change() },
+        StoredWriteBatch { standing: Some(FormationState::Damaged), ..no_change() },
+        StoredWriteBatch { snapshot: Some(metadata.clone()), ..no_change() },
+        StoredWriteBatch { compact: Some(metadata), ..no_change() },
     ] {
         let (directory, mut store) = booted();
         put_damaged(&mut store, change, batch(0), u8::MAX);
         store.finish().unwrap();
         assert_damaged(&directory, "Raft state that is still needed");
         // A state that does not continue the log supersedes nothing.
-        store.current.checksum ^= 1;
+        store.current.last_checksum ^= 1;
         rotate(&mut store);
         assert_damaged(&directory, "Raft state that is still needed");
     }
@@ -196,7 +207,7 @@ fn bit_is_corrected_only_if_the_payload_checksum_confirms_it() {
         let offset = store.current.end;
         put_damaged(&mut store, no_change(), batch, 1);
         let mut found = content(&store);
-        assert_eq!(found.valid_record_header(offset).is_some(), is_confirmed);
+        assert_eq!(found.verify_or_correct_record(offset).is_some(), is_confirmed);
         assert_eq!(found.bytes != content(&store).bytes, is_confirmed);
     }
 }
@@ -206,7 +217,7 @@ fn misdirected_record_counts_only_if_it_was_written_for_an_aligned_offset() {
     let (_directory, mut store) = booted();
     let end = store.current.end;
     for (written_for, counts) in [(end + 8, true), (end + 9, false)] {
-        store.encode(&Record::Batch(no_change()));
+        store.encode_into_buffer(&Record::Batch(no_change()));
         store.current.header.finish_record(written_for, 2, 0, &mut store.buffer);
         store.current.file.write(end, &store.buffer).unwrap();
         assert_eq!(has_later_record(&content(&store), end, 1), counts);
@@ -220,7 +231,7 @@ fn gap_in_place_of_live_batches_of_the_checkpoint_is_damage() {
     rotate(&mut store);
     rotate(&mut store);
     open(&directory).unwrap();
-    assert!(store.folder.open(checkpoint::NAME).is_ok());
+    assert!(store.folder.open(checkpoint::FILE_NAME).is_ok());
     save_gap(&store);
     assert_damaged(&directory, "a log file that is still needed");
 }
@@ -247,7 +258,7 @@ fn checkpoint_job_stops_at_its_limit_but_not_after_a_gap() {
     gap.save(&*store.folder, 32, store.owner_hash).unwrap();
     store.full_segments[31] = SegmentInfo::gap(32, 0);
     // The job has a limit of 32 segments. The drop waits for it.
-    Checkpoints::new(store.folder.share(), 1)
+    Checkpointer::new(store.folder.share(), 1)
         .start_if_due(store.owner_hash, store.full_segments.make_contiguous());
     let replay = checkpoint::load(&*store.folder, store.owner_hash, &Vec::from_iter(1..=36)).unwrap();
     assert_eq!(replay.full_segments.len(), 33);
@@ -283,9 +294,9 @@ fn moved_batch_does_not_create_a_log() {
 #[test]
 fn discarding_a_segment_ignores_only_a_missing_file() {
     let (directory, mut store) = booted();
-    store.discard(9).unwrap();
+    store.discard_damaged_segment(9).unwrap();
     fs::create_dir(directory.path().join(segment_name(9))).unwrap();
-    assert!(store.discard(9).is_err());
+    assert!(store.discard_damaged_segment(9).is_err());
 }
 
 #[test]
@@ -356,7 +367,7 @@ fn gap_is_not_written_before_the_state_that_must_follow_it() {
     begin_rotation(&store);
     let mut store = open(&directory).unwrap();
     store.scrub.record_holes(1, false);
-    store.replace_holes().unwrap();
+    store.replace_segments_with_holes().unwrap();
     assert_eq!(open(&directory).unwrap().recover().unwrap().boot, BootId::new(1));
 }
 

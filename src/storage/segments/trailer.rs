@@ -17,7 +17,7 @@ use core::cmp::Ordering;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::current::SegmentInfo;
-use super::folder::AnyFile;
+use super::folder::DynFile;
 use super::positions::BatchPositions;
 use crate::base::codec;
 use crate::base::id::{PartitionId, TopicId};
@@ -62,7 +62,7 @@ pub(super) fn encode(
 
 /// Reads the positions of one partition's batches. Returns `None` if the trailer has no intact section for it.
 pub(super) fn read(
-    file: &dyn AnyFile,
+    file: &dyn DynFile,
     owner_hash: u64,
     segment: &SegmentInfo,
     partition: PartitionId,
@@ -80,7 +80,7 @@ pub(super) fn read(
     BatchPositions::decode(partition, blocks)
 }
 
-fn find(file: &dyn AnyFile, segment: &SegmentInfo, partition: PartitionId) -> Option<Section> {
+fn find(file: &dyn DynFile, segment: &SegmentInfo, partition: PartitionId) -> Option<Section> {
     let directory_end = segment.length.checked_sub(to_u64(SECTION_COUNT_BYTES))?;
     let section_count = u64::from(u32::from_le_bytes(read_array(file, directory_end)?));
     let directory_start = directory_end.checked_sub(section_count * to_u64(DIRECTORY_ENTRY_BYTES))?;
@@ -98,7 +98,7 @@ fn find(file: &dyn AnyFile, segment: &SegmentInfo, partition: PartitionId) -> Op
     None
 }
 
-fn read_array<const LENGTH: usize>(file: &dyn AnyFile, offset: u64) -> Option<[u8; LENGTH]> {
+fn read_array<const LENGTH: usize>(file: &dyn DynFile, offset: u64) -> Option<[u8; LENGTH]> {
     let mut bytes = [0; LENGTH];
     file.read(offset, &mut bytes).ok()?;
     Some(bytes)

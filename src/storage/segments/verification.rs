@@ -6,7 +6,7 @@
 
 use std::io;
 
-use super::folder::AnyFolder;
+use super::folder::DynFolder;
 use crate::base::id::BootId;
 
 const PREFIX: &str = "verify-";
@@ -23,7 +23,7 @@ pub(super) fn is_request(file: &str) -> bool {
 }
 
 /// Makes a request durable.
-pub(super) fn request(folder: &dyn AnyFolder, boot: BootId) -> io::Result<()> {
+pub(super) fn request(folder: &dyn DynFolder, boot: BootId) -> io::Result<()> {
     folder.create(&name(boot))?.sync()?;
     folder.sync()
 }
