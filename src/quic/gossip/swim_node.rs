@@ -217,13 +217,13 @@ pub struct SwimNode {
     id: NodeId,
     address: SocketAddr,
     /// Channels to the task that runs the state machine.
-    controls: DriverHandle,
+    driver: DriverHandle,
     /// Number of TLS sessions that other members have resumed.
     resumed_sessions: Arc<AtomicU64>,
     gossip: Gossip,
-    reloader: CertificateReloader,
+    certificate_reloader: CertificateReloader,
     /// Closes the socket when the member is dropped.
-    _port: PortGuard,
+    _port_guard: PortGuard,
 }
 
 impl SwimNode {
@@ -239,24 +239,26 @@ impl SwimNode {
         let bind_address = config.bind_addr;
         let bind_error = |reason| SwimNodeError::Bind { address: bind_address, reason };
         let environment = Environment::system(bind_address).map_err(bind_error)?;
-        let listening = environment.socket.local_addr().map_err(bind_error)?;
-        if config.advertise_addr.is_none() && listening.ip().is_unspecified() {
+        let listen_address = environment.socket.local_addr().map_err(bind_error)?;
+        if config.advertise_addr.is_none() && listen_address.ip().is_unspecified() {
             let seeds = config.known_peers.clone();
             let member_addresses = &[];
-            let derive_address = move || own_address::derive(listening, &seeds, member_addresses);
+            let derive_address = move || own_address::derive(listen_address, &seeds, member_addresses);
             let derived_address = spawn_blocking(derive_address).await.map_err(|_| SwimNodeError::Stopped)?;
-            let address = derived_address.map_err(|reason| {
+            let advertised_address = derived_address.map_err(|reason| {
                 tracing::error!("{reason}");
-                SwimNodeError::Wildcard(listening)
+                SwimNodeError::Wildcard(listen_address)
             })?;
-            if address.ip().is_loopback() {
+            if advertised_address.ip().is_loopback() {
                 tracing::warn!(
-                    "this member advertises {address}, because its seeds are local; for other hosts, set advertise_addr"
+                    "this member advertises {advertised_address}, because its seeds are local; for other hosts, set advertise_addr"
                 );
             } else {
-                tracing::info!("this member advertises {address}; set advertise_addr to use another address");
+                tracing::info!(
+                    "this member advertises {advertised_address}; set advertise_addr to use another address"
+                );
             }
-            config.advertise_addr = Some(address);
+            config.advertise_addr = Some(advertised_address);
         }
         SwimNode::start_on(&config, environment, Box::new(TokioClock::start()))
     }
@@ -268,33 +270,42 @@ impl SwimNode {
         clock: Box<dyn Clock + Send>,
     ) -> Result<SwimNode, SwimNodeError> {
         let bind_error = |reason| SwimNodeError::Bind { address: config.bind_addr, reason };
-        let port = PortGuard::take_over(&mut environment.socket).map_err(bind_error)?;
-        let listening = environment.socket.local_addr().map_err(bind_error)?;
-        let address = config.advertise_addr.unwrap_or(listening);
-        if address.ip().is_unspecified() {
-            return Err(SwimNodeError::Wildcard(address));
+        let port_guard = PortGuard::take_over(&mut environment.socket).map_err(bind_error)?;
+        let listen_address = environment.socket.local_addr().map_err(bind_error)?;
+        let advertised_address = config.advertise_addr.unwrap_or(listen_address);
+        if advertised_address.ip().is_unspecified() {
+            return Err(SwimNodeError::Wildcard(advertised_address));
         }
-        let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
-        if address.is_ipv6() != listening.is_ipv6() && !is_dual_stack {
-            return Err(SwimNodeError::Family { advertised: address, listening });
+        let is_dual_stack = listen_address.is_ipv6() && listen_address.ip().is_unspecified();
+        if advertised_address.is_ipv6() != listen_address.is_ipv6() && !is_dual_stack {
+            return Err(SwimNodeError::Family { advertised: advertised_address, listening: listen_address });
         }
         let (id, cluster, credentials) = resolve_identity(config, &environment)?;
         let resumed_sessions = Arc::default();
         let role = EndpointRole::Gossip { resumed_sessions: Arc::clone(&resumed_sessions) };
-        let (endpoint, reloadable) = endpoint::open(&environment, &credentials, &role)?;
-        let reloader = CertificateReloader::default();
-        reloader.add_endpoint(reloadable);
+        let (endpoint, reloadable_endpoint) = endpoint::open(&environment, &credentials, &role)?;
+        let certificate_reloader = CertificateReloader::default();
+        certificate_reloader.add_endpoint(reloadable_endpoint);
         let boot_id =
             u32::try_from(environment.entropy.stream("swim boot", 0).draw() >> 32).expect("half of 64 bits");
         let (input_sender, input_receiver) = mpsc::channel(INPUTS_MAX);
-        let swim_config = build_config(config, id, cluster.clone(), address, boot_id)?;
+        let protocol_config =
+            build_protocol_config(config, id, cluster.clone(), advertised_address, boot_id)?;
         let start =
             Start { wall: clock.wall(), remembered: None, seed: environment.entropy.child("swim", 0) };
-        let swim = Swim::start(swim_config, start, clock.now())?;
-        let (events, _) = broadcast::channel(EVENTS_MAX);
-        let gossip = Gossip::start(endpoint, cluster, id, input_sender, Some(events.clone()));
-        let controls = driver::start(swim, clock, gossip.clone(), input_receiver, events);
-        Ok(SwimNode { id, address, controls, resumed_sessions, gossip, reloader, _port: port })
+        let swim = Swim::start(protocol_config, start, clock.now())?;
+        let (event_sender, _) = broadcast::channel(EVENTS_MAX);
+        let gossip = Gossip::start(endpoint, cluster, id, input_sender, Some(event_sender.clone()));
+        let driver = driver::start(swim, clock, gossip.clone(), input_receiver, event_sender);
+        Ok(SwimNode {
+            id,
+            address: advertised_address,
+            driver,
+            resumed_sessions,
+            gossip,
+            certificate_reloader,
+            _port_guard: port_guard,
+        })
     }
 
     /// Returns the ID of this member.
@@ -312,7 +323,7 @@ impl SwimNode {
     /// Returns the current stage of the member's lifecycle.
     #[must_use]
     pub fn lifecycle(&self) -> Lifecycle {
-        *self.controls.lifecycle.borrow()
+        *self.driver.lifecycle.borrow()
     }
 
     /// Subscribes to future membership events.
@@ -320,7 +331,7 @@ impl SwimNode {
     /// A subscriber that falls behind gets `RecvError::Lagged`, and should read [`members`](Self::members) again.
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<Event> {
-        self.controls.events.subscribe()
+        self.driver.events.subscribe()
     }
 
     /// Returns all known members with their states, starting with this one.
@@ -363,7 +374,7 @@ impl SwimNode {
         if metadata.len() > METADATA_MAX {
             return Err(ConfigError::Metadata(metadata.len()).into());
         }
-        self.controls.commands.send(Command::SetMetadata(metadata)).await.map_err(|_| SwimNodeError::Stopped)
+        self.driver.commands.send(Command::SetMetadata(metadata)).await.map_err(|_| SwimNodeError::Stopped)
     }
 
     /// Returns the number of datagrams that were dropped because a queue was full or a peer could not be dialed.
@@ -381,7 +392,7 @@ impl SwimNode {
     /// Returns a handle that replaces the member's certificate without a restart.
     #[must_use]
     pub fn certificate_reloader(&self) -> &CertificateReloader {
-        &self.reloader
+        &self.certificate_reloader
     }
 
     /// Announces that this member is leaving, and shuts it down.
@@ -392,8 +403,8 @@ impl SwimNode {
     ///
     /// Returns [`SwimNodeError::Stopped`] if the member had already stopped.
     pub async fn leave(mut self) -> Result<(), SwimNodeError> {
-        self.controls.commands.send(Command::Leave).await.map_err(|_| SwimNodeError::Stopped)?;
-        let departure = self.controls.lifecycle.wait_for(|lifecycle| *lifecycle == Lifecycle::Gone);
+        self.driver.commands.send(Command::Leave).await.map_err(|_| SwimNodeError::Stopped)?;
+        let departure = self.driver.lifecycle.wait_for(|lifecycle| *lifecycle == Lifecycle::Gone);
         if timeout(LEAVE_TIMEOUT, departure).await.is_err() {
             tracing::warn!("no member acknowledged this member's departure within {LEAVE_TIMEOUT:?}");
         }
@@ -404,18 +415,18 @@ impl SwimNode {
 
     async fn request<T>(
         &self,
-        command: impl FnOnce(oneshot::Sender<T>) -> Command,
+        make_command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, SwimNodeError> {
         let (reply, reply_receiver) = oneshot::channel();
-        self.controls.commands.send(command(reply)).await.map_err(|_| SwimNodeError::Stopped)?;
+        self.driver.commands.send(make_command(reply)).await.map_err(|_| SwimNodeError::Stopped)?;
         reply_receiver.await.map_err(|_| SwimNodeError::Stopped)
     }
 }
 
 impl Drop for SwimNode {
     fn drop(&mut self) {
-        self.controls.task.abort();
-        self.reloader.release_endpoints();
+        self.driver.task.abort();
+        self.certificate_reloader.release_endpoints();
         self.gossip.close();
     }
 }
@@ -495,25 +506,25 @@ fn effective_timing(config: &SwimConfig) -> Timing {
     timing
 }
 
-fn build_config(
+fn build_protocol_config(
     config: &SwimConfig,
     id: NodeId,
     cluster: ClusterName,
-    address: SocketAddr,
+    advertised_address: SocketAddr,
     boot_id: u32,
 ) -> Result<Config, SwimNodeError> {
     let timing = effective_timing(config);
-    let is_own_address = |peer: &PeerName| peer.as_str() == address.to_string();
-    let swim_config = Config {
+    let is_own_address = |peer: &PeerName| peer.as_str() == advertised_address.to_string();
+    let protocol_config = Config {
         zone: config.zone,
         metadata: config.metadata.clone(),
         seeds: config.known_peers.iter().filter(|peer| !is_own_address(peer)).cloned().collect(),
         timing,
         datagram_max: DATAGRAM_MAX,
-        ..Config::new(id, cluster, address, boot_id)
+        ..Config::new(id, cluster, advertised_address, boot_id)
     };
-    swim_config.validate()?;
-    Ok(swim_config)
+    protocol_config.validate()?;
+    Ok(protocol_config)
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ pub(super) async fn inspect(
     settings: Vec<Setting>,
 ) -> Result<Inspection, JoinOutcome> {
     // Asks the leader for the member that the node would replace, without admitting the node.
-    let preview = async |joiner: &JoiningNode| match client.preview_join(joiner.clone()).await {
+    let preview_join = async |joiner: &JoiningNode| match client.preview_join(joiner.clone()).await {
         Ok(replaced_member) => Ok(replaced_member),
         Err(TokenError::Refused(refusal)) => Err(JoinOutcome::Refused(refusal)),
         Err(TokenError::Client(_) | TokenError::Credentials(_) | TokenError::OtherAuthority(_)) => {
@@ -70,7 +70,7 @@ pub(super) async fn inspect(
         }
     };
     // No name is resolved and no datagram sent without a valid token.
-    let mut replaced_member = preview(&joiner).await?;
+    let mut replaced_member = preview_join(&joiner).await?;
     let Ok(Ok(members)) = timeout(STEP_TIMEOUT, client.members()).await else {
         return Err(JoinOutcome::no_leader());
     };
@@ -85,14 +85,14 @@ pub(super) async fn inspect(
         if let Some(member) = alias_lookup.await.map_err(dns_timeout_outcome)? {
             joiner.replaces = Some(member);
         }
-        replaced_member = preview(&joiner).await?;
+        replaced_member = preview_join(&joiner).await?;
     }
     let voters = members.members.iter().filter(|member| member.part != Part::Learner);
     let silent = voters
         .filter(|member| member.silent.is_some_and(|silent_for| silent_for >= SILENCE_MAX))
         .map(|member| member.node)
         .collect();
-    let probed_addresses = addresses.and_then(|addresses| probe(addresses, &nonce));
+    let probed_addresses = addresses.and_then(|addresses| send_probes(addresses, &nonce));
     Ok(Inspection { probed_addresses, replaced_member, silent, settings })
 }
 
@@ -101,15 +101,15 @@ pub(super) async fn inspect(
 ///
 /// Other names are never compared: with stale DNS records, those of different hosts can have the same address.
 async fn find_member_by_alias(
-    address: &PeerName,
-    resolved: &[SocketAddr],
+    joiner_address: &PeerName,
+    joiner_socket_addresses: &[SocketAddr],
     members: &Members,
     client: &Client,
 ) -> Option<NodeId> {
     let mut lookups = JoinSet::new();
     for member in &members.members {
         if let Some(member_address) = member.address.clone()
-            && may_be_alias(&member_address, address)
+            && may_be_alias(&member_address, joiner_address)
         {
             let client = client.clone();
             let node = member.node;
@@ -117,8 +117,8 @@ async fn find_member_by_alias(
         }
     }
     let mut matching_members = Vec::new();
-    for (node, member_addresses) in lookups.join_all().await {
-        if member_addresses.iter().any(|member_address| resolved.contains(member_address)) {
+    for (node, socket_addresses) in lookups.join_all().await {
+        if socket_addresses.iter().any(|member_address| joiner_socket_addresses.contains(member_address)) {
             matching_members.push(node);
         }
     }
@@ -141,18 +141,20 @@ fn bind_nonblocking(address: SocketAddr) -> std::io::Result<UdpSocket> {
 }
 
 /// Sends the nonce to the addresses of a joining node, and returns those to which it was sent.
-fn probe(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<SocketAddr>, String> {
+fn send_probes(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<SocketAddr>, String> {
     addresses.truncate(ADDRESSES_MAX);
     let socket = bind_nonblocking((Ipv6Addr::UNSPECIFIED, 0).into())
         .map_err(|error| format!("it has no socket: {error}"))?;
-    let is_ipv6 = socket.local_addr().is_ok_and(|local| local.is_ipv6());
+    let is_dual_stack = socket.local_addr().is_ok_and(|local| local.is_ipv6());
     for address in &addresses {
-        let to = match address {
-            SocketAddr::V4(address) if is_ipv6 => (address.ip().to_ipv6_mapped(), address.port()).into(),
+        let destination = match address {
+            SocketAddr::V4(address) if is_dual_stack => {
+                (address.ip().to_ipv6_mapped(), address.port()).into()
+            }
             SocketAddr::V4(_) | SocketAddr::V6(_) => *address,
         };
         // An address without a route is reported like a silent one.
-        let _ = socket.send_to(nonce, to);
+        let _ = socket.send_to(nonce, destination);
     }
     Ok(addresses)
 }
@@ -160,7 +162,7 @@ fn probe(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<SocketAddr
 /// The port of a joining node, which waits for the datagram.
 #[cfg(feature = "config-base")]
 pub(super) struct ProbeListener {
-    address: SocketAddr,
+    bind_address: SocketAddr,
     socket: std::io::Result<tokio::net::UdpSocket>,
 }
 
@@ -169,15 +171,15 @@ impl ProbeListener {
     /// Time for which the datagram may arrive after the answer.
     const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(300);
 
-    pub(super) fn open(address: SocketAddr) -> ProbeListener {
-        let socket = bind_nonblocking(address).and_then(tokio::net::UdpSocket::from_std);
-        ProbeListener { address, socket }
+    pub(super) fn open(bind_address: SocketAddr) -> ProbeListener {
+        let socket = bind_nonblocking(bind_address).and_then(tokio::net::UdpSocket::from_std);
+        ProbeListener { bind_address, socket }
     }
 
-    /// Checks that the member's datagram to `address` has arrived.
+    /// Checks that the member's datagram to `advertised_address` has arrived.
     pub(super) async fn verify(
         self,
-        address: &PeerName,
+        advertised_address: &PeerName,
         inspection: &Inspection,
         nonce: &Nonce,
     ) -> Result<(), super::JoinError> {
@@ -191,7 +193,7 @@ impl ProbeListener {
             {
                 JoinRefusal::StillAnswers(replaced_member.node).into()
             }
-            Some(_) | None => JoinError::Listen(self.address, error),
+            Some(_) | None => JoinError::Listen(self.bind_address, error),
         })?;
         let nonce_arrival = async {
             // The extra byte tells a longer datagram from the nonce.
@@ -213,7 +215,7 @@ impl ProbeListener {
             Err(reason) => reason.clone(),
         };
         Err(JoinError::TooLate(format!(
-            "the member cannot reach this host at {address} ({reason}): pass an address that it can reach to --address, \
+            "the member cannot reach this host at {advertised_address} ({reason}): pass an address that it can reach to --address, \
              and open that port"
         )))
     }

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::member::admit;
-use super::{JoinError, JoinOutcome, JoinRequest, SharedSettings, Welcome, inspection, session_challenge};
+use super::{JoinError, JoinOutcome, JoinRequest, SharedSettings, Welcome, connection_challenge, inspection};
 use crate::base::codec;
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::{JoinRefusal, JoiningNode, PublicKey};
@@ -80,9 +80,9 @@ impl JoinConfig {
         let dial_counter = AtomicU64::new(0);
         let attempt = || async {
             let connection = self.connect(environment, &endpoint, &dial_counter).await?;
-            let join_request = self.join_request(&connection, &key)?;
+            let join_request = self.signed_request(&connection, &key)?;
             let outcome: JoinOutcome = if expects_join_proof(&connection) {
-                let proof = self.proof(&join_request.joiner);
+                let proof = self.sign_with_token(&join_request.joiner);
                 exchange(&connection, &(&join_request, proof)).await?
             } else {
                 exchange(&connection, &join_request).await?
@@ -94,7 +94,7 @@ impl JoinConfig {
         result
     }
 
-    /// Asks a member for an [inspection](super::inspection) of this node, which listens on `bind` for the member's datagram.
+    /// Asks a member for an [inspection](super::inspection) of this node, which listens on `bind_address` for the member's datagram.
     ///
     /// Returns `None` if the member is of a release without inspections.
     #[cfg(feature = "config-base")]
@@ -102,7 +102,7 @@ impl JoinConfig {
         &self,
         environment: &Environment,
         key: &str,
-        bind: std::net::SocketAddr,
+        bind_address: std::net::SocketAddr,
     ) -> Result<Option<inspection::Inspection>, JoinError> {
         use super::inspection::{Inspection, InspectionRequest, ProbeListener};
 
@@ -113,12 +113,12 @@ impl JoinConfig {
         let mut nonce = [0; 16];
         environment.entropy.stream("inspection", 0).fill(&mut nonce);
         let attempt = || async {
-            let listener = self.verifies_address.then(|| ProbeListener::open(bind));
+            let listener = self.verifies_address.then(|| ProbeListener::open(bind_address));
             let connection = self.connect(environment, &endpoint, &dial_counter).await?;
             if !crate::quic::connection::endpoint::joining::is_inspection(&connection) {
                 return Ok(None);
             }
-            let request = InspectionRequest { join_request: self.join_request(&connection, &key)?, nonce };
+            let request = InspectionRequest { join_request: self.signed_request(&connection, &key)?, nonce };
             let inspection = match exchange::<Result<Inspection, JoinOutcome>>(&connection, &request).await? {
                 Ok(inspection) => inspection,
                 Err(outcome) => {
@@ -139,23 +139,27 @@ impl JoinConfig {
         result
     }
 
-    /// Joins like [`enroll`](Self::enroll), in a simulation without TLS: `member` serves the request in this process.
+    /// Joins like [`enroll`](Self::enroll), in a simulation without TLS: `member_client` serves the request in this process.
     ///
     /// # Errors
     ///
     /// Fails like [`enroll`](Self::enroll).
     #[doc(hidden)]
-    pub async fn enroll_simulated(&self, member: &Client, key: [u8; 32]) -> Result<Welcome, JoinError> {
-        let joiner = self.joining_node(key);
-        let proof = Some(self.proof(&self.joining_node(key)));
+    pub async fn enroll_simulated(
+        &self,
+        member_client: &Client,
+        public_key: [u8; 32],
+    ) -> Result<Welcome, JoinError> {
+        let joiner = self.joining_node(public_key);
+        let proof = Some(self.sign_with_token(&self.joining_node(public_key)));
         self.retry(|| async {
-            admit(joiner.clone(), proof.clone(), member, SharedSettings::default()).await.into()
+            admit(joiner.clone(), proof.clone(), member_client, SharedSettings::default()).await.into()
         })
         .await
     }
 
     /// Returns the token's signature of the join request. The leader verifies it, because it does not see this node's connection.
-    fn proof(&self, joiner: &JoiningNode) -> Vec<u8> {
+    fn sign_with_token(&self, joiner: &JoiningNode) -> Vec<u8> {
         self.token.key_pair().sign(&joiner.statement()).as_ref().to_vec()
     }
 
@@ -164,7 +168,7 @@ impl JoinConfig {
     where
         F: Future<Output = Result<T, JoinError>>,
     {
-        let mut last_error = "no member answers".to_owned();
+        let mut last_error_message = "no member answers".to_owned();
         let mut failing_since = Instant::now();
         let mut has_warned = false;
         let deadline = failing_since + self.timeout.min(TIMEOUT_MAX);
@@ -172,10 +176,10 @@ impl JoinConfig {
             let error = match timeout_at(deadline, attempt()).await {
                 Ok(Ok(response)) => break Ok(response),
                 Ok(Err(error)) => error,
-                Err(_) => break Err(JoinError::TooLate(last_error)),
+                Err(_) => break Err(JoinError::TooLate(last_error_message)),
             };
-            if last_error != error.to_string() {
-                last_error = error.to_string();
+            if last_error_message != error.to_string() {
+                last_error_message = error.to_string();
                 failing_since = Instant::now();
                 has_warned = false;
             }
@@ -194,16 +198,16 @@ impl JoinConfig {
             }
             if is_grace_over && !has_warned {
                 has_warned = true;
-                tracing::warn!("{last_error}; still trying");
+                tracing::warn!("{last_error_message}; still trying");
             }
             sleep(RETRY_DELAY).await;
         }
     }
 
-    fn joining_node(&self, key: PublicKey) -> JoiningNode {
+    fn joining_node(&self, public_key: PublicKey) -> JoiningNode {
         JoiningNode {
             token: self.token.public_key(),
-            key,
+            key: public_key,
             address: self.address.clone(),
             replaces: self.replaces,
         }
@@ -254,12 +258,12 @@ impl JoinConfig {
     }
 
     /// Builds the request, signed for this connection with the token's key and with the node's key.
-    fn join_request(&self, connection: &Connection, key: &KeyPair) -> Result<JoinRequest, JoinError> {
-        let public_key = key.public_key_raw().try_into().map_err(|_| JoinError::Key)?;
+    fn signed_request(&self, connection: &Connection, key_pair: &KeyPair) -> Result<JoinRequest, JoinError> {
+        let public_key = key_pair.public_key_raw().try_into().map_err(|_| JoinError::Key)?;
         let joiner = self.joining_node(public_key);
-        let challenge_bytes = session_challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
-        let token_signature = self.token.key_pair().sign(&challenge_bytes).as_ref().to_vec();
-        let key_signature = key.sign(&challenge_bytes).map_err(|_| JoinError::Key)?;
+        let challenge = connection_challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
+        let token_signature = self.token.key_pair().sign(&challenge).as_ref().to_vec();
+        let key_signature = key_pair.sign(&challenge).map_err(|_| JoinError::Key)?;
         Ok(JoinRequest { joiner, signatures: [token_signature, key_signature] })
     }
 }
@@ -330,12 +334,14 @@ mod tests {
         let connect = async |attempt| endpoint.connect(address.parse().unwrap(), attempt).await.ok().unwrap();
         let config = JoinConfig::new(token, Vec::new(), "127.0.0.1:17351".parse().unwrap());
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
-        let captured = config.join_request(&connect(1).await, &key).unwrap();
-        let outcome: Result<Welcome, JoinError> =
-            exchange::<JoinOutcome>(&connect(2).await, &(&captured, config.proof(&captured.joiner)))
-                .await
-                .unwrap()
-                .into();
+        let captured = config.signed_request(&connect(1).await, &key).unwrap();
+        let outcome: Result<Welcome, JoinError> = exchange::<JoinOutcome>(
+            &connect(2).await,
+            &(&captured, config.sign_with_token(&captured.joiner)),
+        )
+        .await
+        .unwrap()
+        .into();
         assert_matches!(outcome, Err(JoinError::Refused(JoinRefusal::Forged)));
     }
 }

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::inspection::{InspectionRequest, inspect};
-use super::{JoinOutcome, JoinRequest, SharedSettings, Welcome, session_challenge};
+use super::{JoinOutcome, JoinRequest, SharedSettings, Welcome, connection_challenge};
 use crate::base::codec;
 use crate::cluster_state::enrollment::{EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoiningNode};
 use crate::driver::audit::AuditLog;
@@ -33,7 +33,7 @@ const RESULT_LABELS: [&str; 9] =
     ["welcome", "waiting", "handshake", "unknown", "expired", "revoked", "used_up", "forged", "refused"];
 
 /// Returns a queue for joining nodes, and the task that serves them through the client of a member.
-pub(in crate::quic) fn open(
+pub(in crate::quic) fn join_service(
     client: Client,
     settings: SharedSettings,
 ) -> (JoinQueue, impl Future<Output = ()>) {
@@ -45,8 +45,13 @@ pub(in crate::quic) fn open(
         let mut exchanges = JoinSet::new();
         let audit_log = Arc::default();
         while let Some(PendingJoiner { connection, token_accepted }) = queue_receiver.recv().await {
-            let exchange =
-                serve(connection, token_accepted, client.clone(), Arc::clone(&audit_log), settings.clone());
+            let exchange = serve_joiner(
+                connection,
+                token_accepted,
+                client.clone(),
+                Arc::clone(&audit_log),
+                settings.clone(),
+            );
             exchanges.spawn(timeout(EXCHANGE_TIMEOUT, exchange));
             if exchanges.len() >= JOINERS_MAX {
                 exchanges.join_next().await;
@@ -56,7 +61,7 @@ pub(in crate::quic) fn open(
 }
 
 /// Answers the inspection or the join request of one connection. Returns `None` if the exchange breaks off.
-async fn serve(
+async fn serve_joiner(
     connection: Connection,
     token_accepted: oneshot::Sender<()>,
     client: Client,
@@ -67,7 +72,7 @@ async fn serve(
     let request_bytes = request_stream.read_to_end(JOIN_REQUEST_BYTES_MAX.into()).await.ok()?;
     let (response, outcome) = if is_inspection(&connection) {
         let InspectionRequest { join_request, nonce } = codec::decode_borrowed(&request_bytes).ok()?;
-        let inspection_result = match verify(&connection, join_request) {
+        let inspection_result = match verify_signatures(&connection, join_request) {
             Ok(joiner) => inspect(joiner, nonce, &client, settings.changed).await,
             Err(refusal) => Err(JoinOutcome::Refused(refusal)),
         };
@@ -79,7 +84,7 @@ async fn serve(
         } else {
             (codec::decode_borrowed(&request_bytes).ok()?, None)
         };
-        let outcome = match verify(&connection, join_request) {
+        let outcome = match verify_signatures(&connection, join_request) {
             Ok(joiner) => admit(joiner, proof, &client, settings).await,
             Err(refusal) => JoinOutcome::Refused(refusal),
         };
@@ -100,10 +105,10 @@ async fn serve(
 }
 
 /// Writes a refusal or an admission to the audit log.
-fn audit_outcome(audit_log: &AuditLog, from: SocketAddr, outcome: &JoinOutcome) {
+fn audit_outcome(audit_log: &AuditLog, remote_address: SocketAddr, outcome: &JoinOutcome) {
     match outcome {
         JoinOutcome::Refused(refusal) => {
-            audit_log.record_unauthenticated(from, "join", Err(&refusal.to_string()))
+            audit_log.record_unauthenticated(remote_address, "join", Err(&refusal.to_string()))
         }
         JoinOutcome::Welcome(welcome) => {
             let mut message = format!("admitted as node {}", welcome.node);
@@ -113,18 +118,18 @@ fn audit_outcome(audit_log: &AuditLog, from: SocketAddr, outcome: &JoinOutcome) 
             {
                 message += &format!(", with certificate {id}");
             }
-            audit_log.record_unauthenticated(from, "join", Ok(&message));
+            audit_log.record_unauthenticated(remote_address, "join", Ok(&message));
         }
         JoinOutcome::Wait(_) => {}
     }
 }
 
 /// Checks that a joining node has both private keys.
-fn verify(connection: &Connection, request: JoinRequest) -> Result<JoiningNode, JoinRefusal> {
+fn verify_signatures(connection: &Connection, request: JoinRequest) -> Result<JoiningNode, JoinRefusal> {
     let JoinRequest { joiner, signatures: [token_signature, key_signature] } = request;
-    let challenge_bytes = session_challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
-    let is_valid = |key, signature: &[u8]| {
-        UnparsedPublicKey::new(&ED25519, key).verify(&challenge_bytes, signature).is_ok()
+    let challenge = connection_challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
+    let is_valid = |public_key, signature: &[u8]| {
+        UnparsedPublicKey::new(&ED25519, public_key).verify(&challenge, signature).is_ok()
     };
     if is_valid(joiner.token, &token_signature) && is_valid(joiner.key, &key_signature) {
         Ok(joiner)

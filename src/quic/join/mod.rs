@@ -117,7 +117,7 @@ pub(crate) struct Setting {
 }
 
 /// Returns the bytes that a joining node signs on this connection.
-fn session_challenge(connection: &Connection, joiner: &JoiningNode) -> Option<[u8; 32]> {
+fn connection_challenge(connection: &Connection, joiner: &JoiningNode) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     connection.export_keying_material(&mut bytes, b"EXPORTER-rivven-join", &codec::encode(joiner)).ok()?;
     Some(bytes)

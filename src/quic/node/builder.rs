@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::embedded::Embedded;
-use super::launch::{LaunchError, OwnerLink, Parts, RunningNode, system_error};
+use super::launch::{LaunchError, OwnerResources, Parts, RunningNode, system_error};
 use super::memory::{MemoryBudget, index_bytes};
 use super::settings::NodeSettings;
 use crate::application::state_machine::StateMachine;
@@ -114,7 +114,7 @@ impl NodeBuilder {
     }
 
     fn start_embedded(self, embedded: Box<dyn Embedded>) -> Result<RunningNode, LaunchError> {
-        let start = || NodeSettings::from(self).start_with_owner(OwnerLink::default(), embedded);
+        let start = || NodeSettings::from(self).open_and_start(OwnerResources::default(), embedded);
         run_blocking(start).map_err(|error| system_error("cannot start a thread", error))?
     }
 
@@ -138,8 +138,12 @@ impl NodeBuilder {
         St: Storage + Send + 'static,
         C: Clock + Send + 'static,
     {
-        let parts = parts.erase(|storage| -> Box<dyn Storage> { Box::new(storage) });
-        NodeSettings::from(self).start_on(parts, OwnerLink::default(), Box::new((state_machine, observer)))
+        let parts = parts.convert(|storage| -> Box<dyn Storage> { Box::new(storage) });
+        NodeSettings::from(self).start_on(
+            parts,
+            OwnerResources::default(),
+            Box::new((state_machine, observer)),
+        )
     }
 }
 

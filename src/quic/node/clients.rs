@@ -59,7 +59,11 @@ impl Clients {
     }
 
     /// Opens a further client with these credentials, and attaches it to the node.
-    pub(super) fn open(&self, credentials: &Credentials, node: &Handle) -> Result<Client, RaftNodeError> {
+    pub(super) fn open(
+        &self,
+        credentials: &Credentials,
+        node_handle: &Handle,
+    ) -> Result<Client, RaftNodeError> {
         let mut other_clients = lock(&self.other_clients);
         if other_clients.is_shutting_down {
             return Err(RaftNodeError::Stopped);
@@ -69,7 +73,7 @@ impl Clients {
             (self.open_socket)(SocketAddr::new(self.bind_ip, ephemeral_port)).map_err(EndpointError::from)?;
         let client = Client::open(&environment, credentials, self.config.clone())?;
         let node_address = self.config.addresses[0].clone();
-        client.attach(node_address, node.clone());
+        client.attach(node_address, node_handle.clone());
         other_clients.clients.retain(|weak_client| weak_client.upgrade().is_some());
         other_clients.clients.push(client.downgrade());
         Ok(client)
@@ -86,9 +90,9 @@ impl Clients {
             .collect()
     }
 
-    pub(super) async fn open_operator(&self, node: &Handle) -> Result<Client, RaftNodeError> {
+    pub(super) async fn open_operator(&self, node_handle: &Handle) -> Result<Client, RaftNodeError> {
         let credentials = self.operator_credentials().await?;
-        let client = self.open(&credentials, node)?;
+        let client = self.open(&credentials, node_handle)?;
         #[cfg(feature = "config-base")]
         if let OperatorSource::Files(files, interval) = &self.operator_source {
             let reloader = client.certificate_reloader().clone();
@@ -124,12 +128,12 @@ impl Clients {
     }
 
     /// Returns a future that shuts down all clients and then the node, and waits until the clients' sockets are free.
-    pub(super) fn shut_down(&self, node: Handle) -> impl Future<Output = ()> + use<> {
+    pub(super) fn shut_down(&self, node_handle: Handle) -> impl Future<Output = ()> + use<> {
         let clients = self.begin_shutdown();
         async move {
             let drains = clients.clients().map(|client| async move { client.drain_and_close().await });
             let endpoints = drains.collect::<JoinSet<_>>().join_all().await;
-            node.shutdown().await;
+            node_handle.shutdown().await;
             for endpoint in endpoints.into_iter().flatten() {
                 endpoint.release().await;
             }
@@ -142,22 +146,22 @@ impl Clients {
     }
 
     /// Refuses further clients, and returns the existing ones.
-    fn begin_shutdown(&self) -> ClosedOnDrop {
+    fn begin_shutdown(&self) -> CloseGuard {
         lock(&self.other_clients).is_shutting_down = true;
-        ClosedOnDrop(self.all())
+        CloseGuard(self.all())
     }
 }
 
 /// Closes clients even if the runtime of their node ends before their shutdown does.
-struct ClosedOnDrop(Vec<Client>);
+struct CloseGuard(Vec<Client>);
 
-impl ClosedOnDrop {
+impl CloseGuard {
     fn clients(&self) -> impl Iterator<Item = Client> {
         self.0.iter().cloned()
     }
 }
 
-impl Drop for ClosedOnDrop {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.0.iter().for_each(Client::close);
     }

@@ -18,7 +18,7 @@ pub(crate) struct NodeControl {
     pub(super) clients: Arc<Clients>,
     pub(crate) handle: Handle,
     pub(super) termination: Arc<Termination>,
-    pub(super) owner: Weak<OwnerGuard>,
+    pub(super) owner_guard: Weak<OwnerGuard>,
 }
 
 impl NodeControl {
@@ -39,8 +39,8 @@ impl NodeControl {
     /// Closes the clients, and stops the node as if it were dropped.
     pub(crate) fn kill(&self) {
         self.clients.close();
-        if let Some(owner) = self.owner.upgrade() {
-            *lock(&owner) = None;
+        if let Some(owner_guard) = self.owner_guard.upgrade() {
+            *lock(&owner_guard) = None;
         }
     }
 

@@ -14,7 +14,7 @@ use crate::node::Vitals;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The latest sample. Dropping this ends the thread.
-pub(super) struct DiskUsage {
+pub(super) struct DiskUsageSampler {
     sample: Arc<Mutex<Option<Sample>>>,
     /// The thread ends when this channel is disconnected.
     _stop_sender: Sender<!>,
@@ -26,8 +26,8 @@ struct Sample {
     free_bytes: u64,
 }
 
-impl DiskUsage {
-    pub(super) fn start(directory: PathBuf) -> io::Result<DiskUsage> {
+impl DiskUsageSampler {
+    pub(super) fn start(directory: PathBuf) -> io::Result<DiskUsageSampler> {
         let sample = Arc::default();
         let thread_sample: Arc<Mutex<Option<Sample>>> = Arc::clone(&sample);
         let (stop_sender, stop_receiver) = channel();
@@ -43,7 +43,7 @@ impl DiskUsage {
                 }
             }
         })?;
-        Ok(DiskUsage { sample, _stop_sender: stop_sender })
+        Ok(DiskUsageSampler { sample, _stop_sender: stop_sender })
     }
 
     pub(super) fn fill_vitals(&self, vitals: &mut Vitals) {

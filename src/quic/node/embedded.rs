@@ -31,10 +31,10 @@ pub(crate) trait Embedded: Send {
 }
 
 /// Completes a started node with the library's observers. They come later, because some need its transport.
-type AttachObservers = Box<dyn FnOnce(Observers) -> Box<dyn ObservedNode + Send>>;
+type AttachObservers = Box<dyn FnOnce(LibraryObservers) -> Box<dyn ObservedNode + Send>>;
 
 /// The library's observers of a node.
-pub(crate) struct Observers {
+pub(crate) struct LibraryObservers {
     pub(super) recorder: Option<Recorder>,
     pub(super) expiry_gauge: ExpiryGauge,
     pub(super) watcher: Watcher,
@@ -70,7 +70,7 @@ where
             now,
         )?;
         let settings_comparison = SettingsComparison::new(&settings.config, settings.options.virtual_nodes);
-        Ok(Box::new(|Observers { recorder, expiry_gauge, watcher, owner_observers }| {
+        Ok(Box::new(|LibraryObservers { recorder, expiry_gauge, watcher, owner_observers }| {
             // A pair of observers is an observer, which calls its first part before its second.
             let observers =
                 ((recorder, (expiry_gauge, settings_comparison)), (watcher, (observer, owner_observers)));

@@ -62,31 +62,31 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
 /// The observer that compares the settings of a node with its cluster, once.
 pub(crate) struct SettingsComparison {
     /// Whether the settings make the node a voter.
-    is_voter: bool,
+    is_configured_as_voter: bool,
     /// The node's weight in the placement of partitions. `None` if it hosts none.
     weight: Option<u32>,
     /// The size of the hash ring, if the settings specify one.
     virtual_nodes: Option<u32>,
     /// Time at which the node first knew a leader.
     leader_known_since: Option<Instant>,
-    is_done: bool,
+    has_compared: bool,
 }
 
 impl SettingsComparison {
     pub(super) fn new(config: &Config, virtual_nodes: Option<u32>) -> SettingsComparison {
         let weight = config.partitioning.as_ref().map(|partitioning| partitioning.weight);
         SettingsComparison {
-            is_voter: config.votes || config.peers.is_empty(),
+            is_configured_as_voter: config.votes || config.peers.is_empty(),
             weight,
             virtual_nodes,
             leader_known_since: None,
-            is_done: false,
+            has_compared: false,
         }
     }
 
     /// Returns a warning for each setting for which the cluster keeps another value.
     fn differences<S: StateMachine>(&self, node: &Node<S>) -> Vec<String> {
-        let id = node.status().node;
+        let node_id = node.status().node;
         let mut warnings = Vec::new();
         let cluster_virtual_nodes = node.cluster_state().virtual_nodes();
         if let Some(virtual_nodes) = self.virtual_nodes
@@ -98,7 +98,7 @@ impl SettingsComparison {
             };
             warnings.push(format!("`partitioning.virtual_nodes: {virtual_nodes}` applies only to a new cluster; this one keeps {cluster_value}, so that no key moves"));
         }
-        let recorded_weight = node.metadata().node(id).map(|record| record.weight);
+        let recorded_weight = node.metadata().node(node_id).map(|record| record.weight);
         if let Some(configured_weight) = self.weight
             && let Some(recorded_weight) = recorded_weight
             && configured_weight != recorded_weight
@@ -114,7 +114,9 @@ impl SettingsComparison {
                 "other nodes have `partitioning`, but this one does not; set it on all nodes".to_owned(),
             );
         }
-        if !self.is_voter && node.membership().is_some_and(|members| members.voters().contains(&id)) {
+        if !self.is_configured_as_voter
+            && node.membership().is_some_and(|members| members.voters().contains(&node_id))
+        {
             warnings.push(
                 "this node is a voter, because the setting for a learner applies only when a node joins"
                     .to_owned(),
@@ -126,7 +128,7 @@ impl SettingsComparison {
 
 impl<S: StateMachine> Observer<S> for SettingsComparison {
     fn settled(&mut self, now: Instant, node: &Node<S>) {
-        if self.is_done {
+        if self.has_compared {
             return;
         }
         let knows_leader = node.standing().is_some_and(|soft_state| soft_state.leader.is_some());
@@ -134,8 +136,8 @@ impl<S: StateMachine> Observer<S> for SettingsComparison {
             return;
         }
         let leader_known_since = *self.leader_known_since.get_or_insert(now);
-        self.is_done = leader_known_since + COMPARISON_DELAY <= now;
-        if self.is_done {
+        self.has_compared = leader_known_since + COMPARISON_DELAY <= now;
+        if self.has_compared {
             for warning in self.differences(node) {
                 tracing::warn!("{warning}");
             }

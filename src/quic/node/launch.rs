@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
-use super::disk_usage::DiskUsage;
-use super::embedded::{BoxedClock, Embedded, Observers, OwnerObservers};
+use super::disk_usage::DiskUsageSampler;
+use super::embedded::{BoxedClock, Embedded, LibraryObservers, OwnerObservers};
 use super::expiry_gauge::ExpiryGauge;
 use super::settings::NodeSettings;
 use super::transport::TransportSettings;
@@ -48,9 +48,15 @@ pub struct Parts<St, C> {
 
 impl<St, C: Clock + Send + 'static> Parts<St, C> {
     /// Erases the type of the clock, and converts the store.
-    pub(super) fn erase<T>(self, convert: impl FnOnce(St) -> T) -> Parts<T, BoxedClock> {
+    pub(super) fn convert<T>(self, convert_storage: impl FnOnce(St) -> T) -> Parts<T, BoxedClock> {
         let Parts { seams, gossip, storage, durable, clock } = self;
-        Parts { seams, gossip, storage: convert(storage), durable, clock: BoxedClock(Box::new(clock)) }
+        Parts {
+            seams,
+            gossip,
+            storage: convert_storage(storage),
+            durable,
+            clock: BoxedClock(Box::new(clock)),
+        }
     }
 }
 
@@ -122,13 +128,13 @@ impl LaunchError {
 }
 
 /// The event loop of a node.
-pub(super) type DriverTask = BoxFuture<Result<(), DriverError>>;
-/// The task that runs a [`DriverTask`].
-pub(super) type DriverHandle = JoinHandle<Result<(), DriverError>>;
+pub(super) type DriverFuture = BoxFuture<Result<(), DriverError>>;
+/// The task that runs a [`DriverFuture`].
+pub(super) type DriverJoinHandle = JoinHandle<Result<(), DriverError>>;
 
 /// Ties the task of a node to a value that owns the node.
 #[derive(Default)]
-pub(super) struct OwnerLink {
+pub(super) struct OwnerResources {
     /// Completes when the owner is dropped. `None` if the node has no owner.
     pub(super) owner_dropped: Option<oneshot::Receiver<!>>,
     /// Temporary directory with the node's data. It is deleted when all nodes that use it have stopped.
@@ -138,10 +144,10 @@ pub(super) struct OwnerLink {
     /// The observers that the owner adds to the node. `None` if the node has no owner.
     pub(super) observers: Option<OwnerObservers>,
     /// Measures the file system, if the node has a data directory.
-    pub(super) disk_usage: Option<DiskUsage>,
+    pub(super) disk_usage_sampler: Option<DiskUsageSampler>,
 }
 
-impl OwnerLink {
+impl OwnerResources {
     /// Waits until the owner is dropped. Without an owner, this never returns.
     async fn wait_for_owner_drop(&mut self) {
         match &mut self.owner_dropped {
@@ -155,9 +161,9 @@ impl NodeSettings {
     /// Starts the node on its sockets and its data directory. It stops when its owner is dropped.
     ///
     /// `embedded` holds the application's state machine and observer.
-    pub(super) fn start_with_owner(
+    pub(super) fn open_and_start(
         self,
-        mut owner_link: OwnerLink,
+        mut owner_resources: OwnerResources,
         embedded: Box<dyn Embedded>,
     ) -> Result<RunningNode, LaunchError> {
         let NodeSettings { config, bind, data_dir, credentials, .. } = &self;
@@ -167,10 +173,10 @@ impl NodeSettings {
         let span_guard = span.enter();
         let folder = SystemFolder::claim(data_dir)?;
         let environment = self.listen(*bind)?;
-        let salt = environment.entropy.stream("segment salt", 0).draw();
-        let (storage, durable) = open_folder(&folder, &store_owner, salt)?;
+        let segment_salt = environment.entropy.stream("segment salt", 0).draw();
+        let (storage, durable) = open_folder(&folder, &store_owner, segment_salt)?;
         let storage = storage.with_index_bytes(self.index_bytes);
-        let gossip = match &config.gossip {
+        let gossip_environment = match &config.gossip {
             Some(gossip_config) => {
                 Some(self.listen(SocketAddr::new(bind.ip(), gossip_config.address.port()))?)
             }
@@ -181,13 +187,17 @@ impl NodeSettings {
         if let Some(on_disk_state) = embedded.state_machine().stored() {
             on_disk_state.set_default_directory(data_dir);
         }
-        let disk_usage = DiskUsage::start(data_dir.clone());
-        owner_link.disk_usage =
-            Some(disk_usage.map_err(|error| system_error("cannot start a thread", error))?);
+        let disk_usage_sampler = DiskUsageSampler::start(data_dir.clone());
+        owner_resources.disk_usage_sampler =
+            Some(disk_usage_sampler.map_err(|error| system_error("cannot start a thread", error))?);
         drop(span_guard);
         let clock = TokioClock::start();
-        let parts = Parts { seams: environment, gossip, storage, durable, clock };
-        self.start_on(parts.erase(|storage| -> Box<dyn Storage> { Box::new(storage) }), owner_link, embedded)
+        let parts = Parts { seams: environment, gossip: gossip_environment, storage, durable, clock };
+        self.start_on(
+            parts.convert(|storage| -> Box<dyn Storage> { Box::new(storage) }),
+            owner_resources,
+            embedded,
+        )
     }
 
     /// Starts the node, with a thread for its store.
@@ -195,10 +205,10 @@ impl NodeSettings {
     pub(super) fn start_on(
         self,
         parts: Parts<Box<dyn Storage>, BoxedClock>,
-        owner_link: OwnerLink,
+        owner_resources: OwnerResources,
         embedded: Box<dyn Embedded>,
     ) -> Result<RunningNode, LaunchError> {
-        self.launch(parts, ThreadWorkers::start, Box::new(tokio::spawn), owner_link, embedded)
+        self.launch(parts, ThreadWorkers::start, Box::new(tokio::spawn), owner_resources, embedded)
     }
 
     /// Starts the node. `start_workers` starts the workers that access the store, and `spawn` runs the driver.
@@ -206,8 +216,8 @@ impl NodeSettings {
         self,
         parts: Parts<St, BoxedClock>,
         start_workers: fn(St, &mut dyn ObservedNode) -> io::Result<W>,
-        spawn: Box<dyn FnOnce(DriverTask) -> DriverHandle + '_>,
-        mut owner_link: OwnerLink,
+        spawn: Box<dyn FnOnce(DriverFuture) -> DriverJoinHandle + '_>,
+        mut owner_resources: OwnerResources,
         embedded: Box<dyn Embedded>,
     ) -> Result<RunningNode, LaunchError> {
         self.check_identity()?;
@@ -217,7 +227,7 @@ impl NodeSettings {
         for warning in super::ignored::warnings(&self.config, self.config.gossip.is_some()) {
             tracing::warn!("{warning}");
         }
-        let Parts { seams: environment, gossip, storage, durable, clock } = parts;
+        let Parts { seams: environment, gossip: gossip_environment, storage, durable, clock } = parts;
         let (mut handle, inbox_receiver) = inbox();
         // Inputs from peers get a queue of their own, apart from the requests of callers.
         let input_receiver = handle.separate_inputs();
@@ -235,34 +245,38 @@ impl NodeSettings {
             }
             None => (None, None),
         };
-        let settings = TransportSettings {
+        let transport_settings = TransportSettings {
             limits: connection_limits,
             timeouts: Timeouts::for_node(config.timing.election_timeout.end),
             recorder: recorder_trigger.clone(),
-            joiners: owner_link.joiners.take(),
+            joiners: owner_resources.joiners.take(),
         };
         let mut transport =
-            QuicTransport::start_with(&environment, &credentials, config.peers, &handle, settings)?;
+            QuicTransport::start_with(&environment, &credentials, config.peers, &handle, transport_settings)?;
         if config.gossip.is_some() {
-            let gossip = gossip.ok_or(LaunchError::NoGossipSocket)?;
-            transport = transport.with_gossip(&gossip, &credentials)?;
+            let gossip_environment = gossip_environment.ok_or(LaunchError::NoGossipSocket)?;
+            transport = transport.with_gossip(&gossip_environment, &credentials)?;
         }
         let certificate_reloader = transport.certificate_reloader();
         let (watcher, watched) = watched();
         let expiry_gauge = ExpiryGauge::new(certificate_reloader.clone(), clock.now());
-        let mut node = attach_observers(Observers {
+        let mut node = attach_observers(LibraryObservers {
             recorder,
             expiry_gauge,
             watcher,
-            owner_observers: owner_link.observers.take(),
+            owner_observers: owner_resources.observers.take(),
         });
         let workers = start_workers(storage, &mut *node)
             .map_err(|error| system_error("cannot start the storage thread", error))?;
         let mut driver = EventLoop::new(node, clock, transport, workers, inbox_receiver);
         driver.inputs = input_receiver;
-        driver.describe_host(host_describer(&certificate_reloader, &handle, owner_link.disk_usage.take()));
+        driver.describe_host(vitals_callback(
+            &certificate_reloader,
+            &handle,
+            owner_resources.disk_usage_sampler.take(),
+        ));
         tracing::info!(address = %config.address, listening = environment.socket.local_addr().ok().map(tracing::field::display), "the node has started");
-        let run_driver = async move { driver.run_until(owner_link.wait_for_owner_drop()).await };
+        let run_driver = async move { driver.run_until(owner_resources.wait_for_owner_drop()).await };
         let task = spawn(Box::pin(run_driver.in_current_span()));
         Ok(RunningNode { handle, watched, task, renewal: certificate_reloader, recorder: recorder_trigger })
     }
@@ -286,18 +300,18 @@ impl NodeSettings {
 }
 
 /// Returns a callback that adds the expiry of certificates and the disk usage to the node's health report.
-fn host_describer(
+fn vitals_callback(
     certificate_reloader: &CertificateReloader,
     handle: &Handle,
-    disk_usage: Option<DiskUsage>,
+    disk_usage_sampler: Option<DiskUsageSampler>,
 ) -> DescribeHost {
     let certificate_reloader = certificate_reloader.clone();
     let caller_expiries = handle.expiries.clone();
     Box::new(move |vitals| {
         certificate_reloader.fill_vitals(vitals);
         vitals.caller_expires = caller_expiries.first();
-        if let Some(disk_usage) = &disk_usage {
-            disk_usage.fill_vitals(vitals);
+        if let Some(disk_usage_sampler) = &disk_usage_sampler {
+            disk_usage_sampler.fill_vitals(vitals);
         }
     })
 }
@@ -314,13 +328,14 @@ pub fn resolve(name: &PeerName) -> Result<SocketAddr, LaunchError> {
     use std::net::ToSocketAddrs as _;
     let operation = format!("cannot resolve this node's own address {name}");
     let addresses = name.as_str().to_socket_addrs().map_err(|error| system_error(&operation, error))?;
-    bind_address(name, addresses).ok_or_else(|| system_error(&operation, io::ErrorKind::NotFound.into()))
+    choose_bind_address(name, addresses)
+        .ok_or_else(|| system_error(&operation, io::ErrorKind::NotFound.into()))
 }
 
 /// Address to which Debian and Ubuntu map a host's own name, even if the host has other addresses.
 const DEBIAN_HOSTNAME_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
-fn bind_address(name: &PeerName, addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+fn choose_bind_address(name: &PeerName, addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     // `false` sorts first, so this is a loopback address only if there is no other.
     let preferred = addresses.min_by_key(|address| address.ip().is_loopback())?;
     let is_host_name = name.host().parse::<IpAddr>().is_err();
@@ -347,7 +362,7 @@ mod tests {
             ("localhost:9093", "127.0.0.1:9093", "127.0.0.1:9093"),
         ] {
             let found = found.split(' ').map(|address| address.parse().unwrap());
-            assert_eq!(bind_address(&name.parse().unwrap(), found), listens.parse().ok(), "{name}");
+            assert_eq!(choose_bind_address(&name.parse().unwrap(), found), listens.parse().ok(), "{name}");
         }
     }
 }

@@ -9,8 +9,8 @@ use crate::wire::FRAME_BYTES_MAX;
 const MIB: usize = 1024 * 1024;
 // Each purpose gets the budget divided by its divisor, as in the table of `MemoryBudget`.
 const RAFT_LOG_DIVISOR: usize = 16;
-const RETAINED_DIVISOR: usize = 32;
-const CACHE_DIVISOR: usize = 16;
+const RETAINED_ENTRIES_DIVISOR: usize = 32;
+const RECORD_CACHE_DIVISOR: usize = 16;
 const READS_DIVISOR: usize = 16;
 const CALLERS_DIVISOR: usize = 4;
 const RECORDER_DIVISOR: usize = 32;
@@ -74,14 +74,14 @@ impl MemoryBudget {
     /// Returns the budget that gives replicas these settings.
     #[cfg(feature = "config-base")]
     pub(crate) fn of_replicas(settings: &replicas::Settings) -> Option<MemoryBudget> {
-        MemoryBudget::new(settings.tail_bytes.checked_mul(CACHE_DIVISOR)?)
+        MemoryBudget::new(settings.tail_bytes.checked_mul(RECORD_CACHE_DIVISOR)?)
     }
 
     /// Returns `limits` with the sizes that this budget gives the Raft log and the queries.
     pub(crate) fn limits(self, limits: Limits) -> Limits {
         Limits {
             snapshot_bytes: to_u64(self.0 / RAFT_LOG_DIVISOR),
-            retained_bytes: to_u64(self.0 / RETAINED_DIVISOR),
+            retained_bytes: to_u64(self.0 / RETAINED_ENTRIES_DIVISOR),
             reads_bytes_max: self.0 / READS_DIVISOR,
             ..limits
         }
@@ -90,8 +90,8 @@ impl MemoryBudget {
     /// Returns `settings` with the sizes that this budget gives the caches of records.
     pub(crate) fn replicas(self, settings: replicas::Settings) -> replicas::Settings {
         replicas::Settings {
-            tail_bytes: self.0 / CACHE_DIVISOR,
-            unwritten_bytes_max: self.0 / CACHE_DIVISOR,
+            tail_bytes: self.0 / RECORD_CACHE_DIVISOR,
+            unwritten_bytes_max: self.0 / RECORD_CACHE_DIVISOR,
             ..settings
         }
     }
@@ -108,7 +108,7 @@ impl MemoryBudget {
 
 /// Returns the size of the cache of batch positions. It equals that of the cache of records, so it needs no setting of its own.
 pub(super) fn index_bytes(config: &Config) -> usize {
-    let bytes_min = MemoryBudget::MIN.bytes() / CACHE_DIVISOR;
+    let bytes_min = MemoryBudget::MIN.bytes() / RECORD_CACHE_DIVISOR;
     match &config.partitioning {
         Some(partitioning) => partitioning.replicas.tail_bytes.max(bytes_min),
         None => bytes_min,

@@ -17,7 +17,7 @@ use crate::quic::{Credentials, Identity, MemoryBudget, NodeBuilder, RaftNodeErro
 use crate::raft::Timing;
 
 /// Default base port. Node `n` listens on this port plus `n`.
-const BASE_PORT: u16 = 9093;
+const DEFAULT_BASE_PORT: u16 = 9093;
 /// The port that lets the system choose a free one.
 const EPHEMERAL_PORT: u16 = 0;
 const DEFAULT_CLUSTER_NAME: &str = "development";
@@ -117,14 +117,14 @@ pub struct RaftConfig {
 impl Default for RaftConfig {
     fn default() -> RaftConfig {
         let Timing { election_timeout, heartbeat_interval } = Timing::default();
-        let millis = |time: Duration| saturating_u64(time.as_millis());
+        let millis = |duration: Duration| saturating_u64(duration.as_millis());
         RaftConfig {
             node_id: 1,
             peers: Vec::new(),
             election_timeout_ms: millis(election_timeout.start)..millis(election_timeout.end),
             heartbeat_interval_ms: millis(heartbeat_interval),
             cluster: DEFAULT_CLUSTER_NAME.to_owned(),
-            base_port: BASE_PORT,
+            base_port: DEFAULT_BASE_PORT,
             addresses: BTreeMap::new(),
             data_dir: None,
             credentials: None,
@@ -143,7 +143,7 @@ impl RaftConfig {
         bind: Option<SocketAddr>,
         budget: Option<MemoryBudget>,
     ) -> Result<(NodeSettings, Option<tempfile::TempDir>), RaftNodeError> {
-        let (mut config, credentials) = build_config(&self)?;
+        let (mut node_config, credentials) = build_config(&self)?;
         let (data_dir, temp_dir) = data_directory(&self)?;
         for warning in self.warnings(&credentials) {
             tracing::warn!("{warning}");
@@ -151,22 +151,24 @@ impl RaftConfig {
         // If this is `Some`, the node derives the address that it advertises, with this port.
         let port_of_derived_address = if self.addresses.contains_key(&self.node_id) {
             // Peers cannot dial a wildcard.
-            wildcard_address(&config.address).map(|address| address.port())
+            wildcard_address(&node_config.address).map(|address| address.port())
         } else {
             // Without an entry, the node would advertise a loopback address on which it may not even listen.
             bind.map(|address| address.port())
         };
         let bind = match bind {
             Some(bind) => bind,
-            None => resolve(&config.address)?,
+            None => resolve(&node_config.address)?,
         };
         if let Some(port) = port_of_derived_address
             && port != EPHEMERAL_PORT
         {
-            derive_address(&mut config, SocketAddr::new(bind.ip(), port))?;
+            set_advertised_address(&mut node_config, SocketAddr::new(bind.ip(), port))?;
         }
-        let mut builder =
-            NodeBuilder { recorder: self.recorder, ..NodeBuilder::new(config, bind, data_dir, credentials) };
+        let mut builder = NodeBuilder {
+            recorder: self.recorder,
+            ..NodeBuilder::new(node_config, bind, data_dir, credentials)
+        };
         if let Some(budget) = budget {
             builder = builder.with_memory(budget);
         }
@@ -205,28 +207,28 @@ fn wildcard_address(name: &PeerName) -> Option<SocketAddr> {
 }
 
 /// Makes a node advertise the address on which it listens, or a derived one if that is a wildcard.
-fn derive_address(config: &mut Config, listening: SocketAddr) -> Result<(), RaftNodeError> {
-    let is_wildcard = listening.ip().is_unspecified();
+fn set_advertised_address(node_config: &mut Config, listen_address: SocketAddr) -> Result<(), RaftNodeError> {
+    let is_wildcard = listen_address.ip().is_unspecified();
     let member_addresses = &[];
     let advertised = if is_wildcard {
-        own_address::derive(listening, &config.peers, member_addresses)
+        own_address::derive(listen_address, &node_config.peers, member_addresses)
     } else {
-        Ok(listening)
+        Ok(listen_address)
     };
     match advertised {
         Ok(address) => {
             tracing::info!(
                 "node {} advertises {address}; set its entry in `addresses` to use another",
-                config.id
+                node_config.id
             );
-            config.address = address.to_string().parse()?;
+            node_config.address = address.to_string().parse()?;
         }
         // A node without peers reaches itself even at a wildcard.
-        Err(reason) if config.peers.is_empty() => {
+        Err(reason) if node_config.peers.is_empty() => {
             tracing::warn!(
                 "node {} advertises {}, which no other host can use: {reason}",
-                config.id,
-                config.address
+                node_config.id,
+                node_config.address
             );
         }
         Err(reason) => return Err(RaftNodeError::NoOwnAddress(reason.to_string())),
@@ -264,12 +266,12 @@ fn build_config(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeEr
 }
 
 /// Returns the entry of a node in `addresses`, or its default address on this host.
-fn address_of(config: &RaftConfig, node: u64) -> Result<PeerName, RaftNodeError> {
-    if let Some(address) = config.addresses.get(&node) {
+fn address_of(config: &RaftConfig, node_id: u64) -> Result<PeerName, RaftNodeError> {
+    if let Some(address) = config.addresses.get(&node_id) {
         return Ok(address.parse()?);
     }
-    let invalid_port = || RaftNodeError::Port { base_port: config.base_port, node };
-    let port = u64::from(config.base_port).checked_add(node).and_then(|port| u16::try_from(port).ok());
+    let invalid_port = || RaftNodeError::Port { base_port: config.base_port, node: node_id };
+    let port = u64::from(config.base_port).checked_add(node_id).and_then(|port| u16::try_from(port).ok());
     let port = port.ok_or_else(invalid_port)?;
     Ok(format!("127.0.0.1:{port}").parse()?)
 }

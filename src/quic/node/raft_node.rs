@@ -19,9 +19,9 @@ use crate::node::{Caller, Health, LinkState, NotReady, Reply, Request, Status};
 use crate::quic::{CertificateReloader, Client, Credentials, RaftNodeError, Reachability};
 
 /// Interval between two readiness checks.
-const READY_INTERVAL: Duration = Duration::from_millis(20);
+const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which a wait for readiness reports its progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const NOT_READY_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A running cluster node, with a client for the whole cluster.
 ///
@@ -95,13 +95,13 @@ pub struct RaftNode {
     /// Watch channels for the leader and the members.
     pub(super) watched: Watched,
     pub(super) reachability: watch::Receiver<Reachability>,
-    pub(super) reloader: CertificateReloader,
+    pub(super) certificate_reloader: CertificateReloader,
     /// Writes a flight recording. `None` if the flight recorder is disabled.
     pub(super) recorder: Option<recorder::Trigger>,
     /// The tasks that must end before the node counts as stopped.
     pub(super) termination: Arc<Termination>,
     /// Dropping this guard stops the node.
-    pub(super) owner: Arc<OwnerGuard>,
+    pub(super) owner_guard: Arc<OwnerGuard>,
 }
 
 impl RaftNode {
@@ -109,7 +109,12 @@ impl RaftNode {
     pub(crate) fn control(&self) -> NodeControl {
         let clients = Arc::clone(&self.clients);
         let termination = Arc::clone(&self.termination);
-        NodeControl { clients, handle: self.handle.clone(), termination, owner: Arc::downgrade(&self.owner) }
+        NodeControl {
+            clients,
+            handle: self.handle.clone(),
+            termination,
+            owner_guard: Arc::downgrade(&self.owner_guard),
+        }
     }
 
     /// Runs a task until the node has stopped.
@@ -137,7 +142,7 @@ impl RaftNode {
     ///
     /// Returns [`RaftNodeError::Stopped`] if the node stops first.
     pub async fn wait_ready(&self) -> Result<(), RaftNodeError> {
-        let mut next_report_at = Instant::now() + PROGRESS_INTERVAL;
+        let mut next_log_at = Instant::now() + NOT_READY_LOG_INTERVAL;
         loop {
             let readiness = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
             let Err(reason) = readiness else { return Ok(()) };
@@ -151,32 +156,32 @@ impl RaftNode {
             if needs_intervention {
                 return Ok(());
             }
-            if next_report_at <= Instant::now() {
-                next_report_at = Instant::now() + PROGRESS_INTERVAL;
-                self.report_progress(&reason).await;
+            if next_log_at <= Instant::now() {
+                next_log_at = Instant::now() + NOT_READY_LOG_INTERVAL;
+                self.log_not_ready(&reason).await;
             }
-            sleep(READY_INTERVAL).await;
+            sleep(READINESS_POLL_INTERVAL).await;
         }
     }
 
     /// Logs why the node is not ready, and the peers to which it has no connection.
-    async fn report_progress(&self, reason: &NotReady) {
+    async fn log_not_ready(&self, reason: &NotReady) {
         let Some(Reply::Status(status)) = self.handle.request(Caller::Operator, Request::Status).await else {
             return;
         };
-        let mut text = format!("node {} is not ready: {reason}", status.node);
+        let mut message = format!("node {} is not ready: {reason}", status.node);
         for peer in &status.peers {
             if let LinkState::Down { reason } = &peer.state {
-                text += &format!("; {}: {reason}", peer.name);
+                message += &format!("; {}: {reason}", peer.name);
             }
         }
         let lacks_subscriber = tracing::dispatcher::get_default(|dispatcher| {
             dispatcher.is::<tracing::subscriber::NoSubscriber>()
         });
         if lacks_subscriber {
-            let _ = writeln!(std::io::stderr(), "rivven-cluster: {text}");
+            let _ = writeln!(std::io::stderr(), "rivven-cluster: {message}");
         } else {
-            tracing::warn!("{text}");
+            tracing::warn!("{message}");
         }
     }
 
@@ -318,7 +323,7 @@ impl RaftNode {
     /// Returns a handle that replaces the certificate of the node and its client without a restart.
     #[must_use]
     pub fn certificate_reloader(&self) -> &CertificateReloader {
-        &self.reloader
+        &self.certificate_reloader
     }
 
     /// Shuts the node down gracefully, and waits until it has stopped.

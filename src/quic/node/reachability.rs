@@ -31,7 +31,7 @@ pub(super) struct ReachabilityTracker {
     have_links_changed: bool,
 }
 
-pub(super) fn watch() -> (ReachabilityTracker, watch::Receiver<Reachability>) {
+pub(super) fn channel() -> (ReachabilityTracker, watch::Receiver<Reachability>) {
     let (sender, receiver) = watch::channel(Reachability::default());
     (ReachabilityTracker { sender, membership: None, have_links_changed: false }, receiver)
 }

@@ -13,7 +13,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use super::boxed::{BoxedMachine, OnEvent};
 use super::clients::{Clients, OperatorSource};
 use super::embedded::Embedded;
-use super::launch::{DriverHandle, DriverTask, OwnerLink, system_error};
+use super::launch::{DriverFuture, DriverJoinHandle, OwnerResources, system_error};
 use super::lineage_notifier::LineageNotifier;
 use super::reachability;
 use super::settings::NodeSettings;
@@ -179,7 +179,7 @@ impl RaftNode {
             settings,
             operator_source,
             temp_dir,
-            Box::new(|settings, owner_link| settings.start_with_owner(owner_link, embedded)),
+            Box::new(|settings, owner_resources| settings.open_and_start(owner_resources, embedded)),
         )
     }
 
@@ -196,7 +196,7 @@ impl RaftNode {
         parts: Parts<D, C>,
         open_socket: impl Fn(SocketAddr) -> io::Result<Environment> + Send + Sync + 'static,
         operator: Credentials,
-        spawn: impl FnOnce(DriverTask) -> DriverHandle,
+        spawn: impl FnOnce(DriverFuture) -> DriverJoinHandle,
         state_machine: S,
         observer: O,
     ) -> Result<RaftNode, RaftNodeError>
@@ -212,14 +212,14 @@ impl RaftNode {
             ..builder.into()
         };
         let embedded = Box::new((state_machine, observer));
-        let start = |settings: NodeSettings, owner_link| {
+        let start = |settings: NodeSettings, owner_resources| {
             let node = settings.config.id;
             settings.launch(
-                parts.erase(|disk| DiskWorkers::new(disk, node)),
+                parts.convert(|disk| DiskWorkers::new(disk, node)),
                 // The simulated workers have no threads to start.
                 |workers, _node| Ok(workers),
                 Box::new(spawn),
-                owner_link,
+                owner_resources,
                 embedded,
             )
         };
@@ -231,7 +231,7 @@ impl RaftNode {
         mut settings: NodeSettings,
         operator_source: OperatorSource,
         temp_dir: Option<Arc<tempfile::TempDir>>,
-        start: Box<dyn FnOnce(NodeSettings, OwnerLink) -> Result<RunningNode, LaunchError> + '_>,
+        start: Box<dyn FnOnce(NodeSettings, OwnerResources) -> Result<RunningNode, LaunchError> + '_>,
     ) -> Result<RaftNode, RaftNodeError> {
         let own_address = settings.config.address.clone();
         let addresses = [&own_address].into_iter().chain(&settings.config.peers).cloned().collect();
@@ -245,25 +245,26 @@ impl RaftNode {
         // A node serves join requests only if it has settings for the joining nodes to inherit.
         let (joiners, join_task) = match settings.shared.take() {
             Some(shared_settings) => {
-                let (queue, task) = join::member::open(client.clone(), shared_settings);
+                let (queue, task) = join::member::join_service(client.clone(), shared_settings);
                 (Some(queue), Some(task))
             }
             None => (None, None),
         };
         let (owner_guard, owner_dropped) = oneshot::channel();
-        let (reachability_tracker, reachability) = reachability::watch();
+        let (reachability_tracker, reachability) = reachability::channel();
         let lineage_notifier = LineageNotifier(settings.lineage_sender.take());
         let observers = Some((Meter::default(), (reachability_tracker, lineage_notifier)));
-        let owner_link = OwnerLink {
+        let owner_resources = OwnerResources {
             owner_dropped: Some(owner_dropped),
             _temp_dir: temp_dir,
             joiners,
             observers,
-            disk_usage: None,
+            disk_usage_sampler: None,
         };
-        let RunningNode { handle, watched, task, renewal: reloader, recorder } = start(settings, owner_link)?;
+        let RunningNode { handle, watched, task, renewal: certificate_reloader, recorder } =
+            start(settings, owner_resources)?;
         client.attach(own_address, handle.clone());
-        reloader.include_client(client.certificate_reloader());
+        certificate_reloader.include_client(client.certificate_reloader());
         let clients = Arc::new(Clients::new(client, client_config, bind_ip, open_socket, operator_source));
         let mut tasks = JoinSet::new();
         if let Some(join_task) = join_task {
@@ -274,10 +275,10 @@ impl RaftNode {
             handle,
             watched,
             reachability,
-            reloader,
+            certificate_reloader,
             recorder,
             termination: Arc::new(Termination::new(task, tasks)),
-            owner: Arc::new(Mutex::new(Some(owner_guard))),
+            owner_guard: Arc::new(Mutex::new(Some(owner_guard))),
         })
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use super::launch::DriverHandle;
+use super::launch::DriverJoinHandle;
 use crate::base::primitives::lock;
 use crate::driver::DriverError;
 use crate::quic::signal::Signal;
@@ -28,7 +28,7 @@ pub(super) struct Termination {
 }
 
 struct RunningParts {
-    driver: DriverHandle,
+    driver: DriverJoinHandle,
     /// Tasks that end with the node.
     tasks: JoinSet<()>,
     /// Ends a service outside of the runtime, when it is polled or dropped.
@@ -37,7 +37,7 @@ struct RunningParts {
 
 impl Termination {
     /// Call this on the runtime of the node.
-    pub(super) fn new(driver: DriverHandle, tasks: JoinSet<()>) -> Termination {
+    pub(super) fn new(driver: DriverJoinHandle, tasks: JoinSet<()>) -> Termination {
         Termination {
             runtime: Handle::current(),
             parts: Mutex::new(Some(RunningParts { driver, tasks, service_shutdown: None })),
