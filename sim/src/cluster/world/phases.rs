@@ -150,13 +150,13 @@ impl Phases {
     fn try_settle(
         &mut self,
         shape: &Shape,
-        present_nodes: &BTreeSet<u64>,
+        remaining_nodes: &BTreeSet<u64>,
         checkers: &mut Checkers,
     ) -> Option<Obstacle> {
         let must_drain = !self.is_drained && shape.group_members > 0;
-        let backlog = checkers.group_backlog(present_nodes);
+        let backlog = checkers.group_backlog(remaining_nodes);
         self.is_drained = !must_drain || backlog.is_none();
-        let convergence = checkers.check_convergence(shape, present_nodes);
+        let convergence = checkers.check_convergence(shape, remaining_nodes);
         if must_drain && let Some(description) = backlog {
             return Some(Obstacle { rule: Rule::Groups, description });
         }
@@ -171,7 +171,7 @@ impl Phases {
             return None;
         }
         let health_complaint =
-            checkers.health_complaint(Duration::from_millis(shape.work_until), present_nodes);
+            checkers.health_complaint(Duration::from_millis(shape.work_until), remaining_nodes);
         if shape.is_monitored
             && let Some(description) = health_complaint
         {
@@ -190,7 +190,7 @@ impl Phases {
         &mut self,
         shape: &Shape,
         now: u64,
-        present_nodes: &BTreeSet<u64>,
+        remaining_nodes: &BTreeSet<u64>,
         are_clients_idle: bool,
         checkers: &mut Checkers,
     ) -> bool {
@@ -198,7 +198,7 @@ impl Phases {
             0 => String::new(),
             bytes => format!("; the latest backup has {bytes} bytes"),
         };
-        let settling_obstacle = self.try_settle(shape, present_nodes, checkers);
+        let settling_obstacle = self.try_settle(shape, remaining_nodes, checkers);
         // Only nodes with partitions send heartbeats.
         let has_partitions = shape.beat_interval > 0;
         let may_await_producer = settling_obstacle.is_none() && !are_clients_idle && has_partitions;
@@ -209,10 +209,10 @@ impl Phases {
                 rule: Rule::Liveness,
                 description: format!("a client or a node still works{backup_note}"),
             }
-        } else if let Some(description) = checkers.unanswered_request(present_nodes) {
+        } else if let Some(description) = checkers.unanswered_request(remaining_nodes) {
             Obstacle { rule: Rule::Conservation, description }
         } else {
-            checkers.on_converged(shape, present_nodes);
+            checkers.on_converged(shape, remaining_nodes);
             return true;
         };
         // The run makes progress as long as the description of the obstacle, a state transfer or a reassignment changes.

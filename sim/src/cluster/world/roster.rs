@@ -35,15 +35,15 @@ pub(super) fn process_key(host: u64, process_number: u64) -> u64 {
 pub(super) struct Roster {
     shape: Shape,
     /// The plan by which the hosts change their release of the application.
-    upgrades: Upgrades,
+    app_upgrades: Upgrades,
     /// Latest release of the application.
-    latest_release: u16,
+    latest_app_release: u16,
     /// The node of each host that has joined with a token.
     joined_nodes: SortedMap<u64, JoinedNode>,
     /// Hosts on which an operator has installed the latest versions.
     upgraded_hosts: BTreeSet<u64>,
     /// Hosts whose nodes do not start until an operator starts them.
-    stopped_hosts: BTreeSet<u64>,
+    disabled_hosts: BTreeSet<u64>,
     /// Nodes that never start again.
     retired_ids: BTreeSet<u64>,
     /// Hosts of lost nodes that run again, beside the cluster that has gone on without them.
@@ -59,17 +59,17 @@ struct JoinedNode {
 impl Roster {
     pub(super) fn new(scenario: &Scenario, app: &impl Application) -> Roster {
         let shape = scenario.shape.clone();
-        let latest_release = app.releases();
-        let upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest_release);
+        let latest_app_release = app.releases();
+        let app_upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest_app_release);
         let spare_host = shape.nodes + 1;
-        let stopped_hosts = [spare_host].into();
+        let disabled_hosts = [spare_host].into();
         Roster {
             shape,
-            upgrades,
-            latest_release,
+            app_upgrades,
+            latest_app_release,
             joined_nodes: SortedMap::new(),
             upgraded_hosts: BTreeSet::new(),
-            stopped_hosts,
+            disabled_hosts,
             retired_ids: BTreeSet::new(),
             returned_hosts: BTreeSet::new(),
         }
@@ -98,7 +98,7 @@ impl Roster {
     /// Checks whether the node of a host may start: it is neither stopped by an operator nor retired.
     pub(super) fn is_enabled(&self, host: u64) -> bool {
         let is_retired = self.retired_ids.contains(&self.id(host)) && !self.has_returned(host);
-        !self.stopped_hosts.contains(&host) && !is_retired
+        !self.disabled_hosts.contains(&host) && !is_retired
     }
 
     /// Lets a lost node start again, until it is retired a second time.
@@ -111,11 +111,11 @@ impl Roster {
     }
 
     pub(super) fn disable(&mut self, host: u64) {
-        self.stopped_hosts.insert(host);
+        self.disabled_hosts.insert(host);
     }
 
     pub(super) fn enable(&mut self, host: u64) {
-        self.stopped_hosts.remove(&host);
+        self.disabled_hosts.remove(&host);
     }
 
     /// Records that the node of a host is out for good: it was removed or lost, or it refuses to start on its disk.
@@ -129,7 +129,13 @@ impl Roster {
     }
 
     /// Installs a new node on a host.
-    pub(super) fn join(&mut self, host: u64, id: NodeId, peers: Vec<PeerName>, checkers: &mut Checkers) {
+    pub(super) fn install_joined_node(
+        &mut self,
+        host: u64,
+        id: NodeId,
+        peers: Vec<PeerName>,
+        checkers: &mut Checkers,
+    ) {
         if host != self.spare_host() {
             checkers.on_replacement(id, self.id(host));
         }
@@ -139,7 +145,7 @@ impl Roster {
 
     /// Returns the times at which the scenario restarts a host with another version, each with its host.
     pub(super) fn version_changes(&self) -> Vec<(u64, u64)> {
-        self.shape.version_changes().into_iter().chain(self.upgrades.steps()).collect()
+        self.shape.version_changes().into_iter().chain(self.app_upgrades.steps()).collect()
     }
 
     /// Returns the highest feature level of a process that starts at this time.
@@ -150,19 +156,19 @@ impl Roster {
     /// Returns the release of the application in a process that starts at this time.
     pub(super) fn app_release(&self, host: u64, at_millis: u64) -> u16 {
         if self.upgraded_hosts.contains(&host) {
-            self.latest_release
+            self.latest_app_release
         } else {
-            self.upgrades.release(host, at_millis)
+            self.app_upgrades.release(host, at_millis)
         }
     }
 
     /// Checks whether a host has run a later release of the application before.
     pub(super) fn was_downgraded(&self, host: u64, at_millis: u64) -> bool {
-        !self.upgraded_hosts.contains(&host) && self.upgrades.was_rolled_back(host, at_millis)
+        !self.upgraded_hosts.contains(&host) && self.app_upgrades.was_rolled_back(host, at_millis)
     }
 
     /// Returns the condition under which the node of a host may bootstrap a cluster.
-    pub(super) fn founding(&self, host: u64) -> Founding {
+    pub(super) fn bootstrap_policy(&self, host: u64) -> Founding {
         if !self.shape.has_founding_record {
             Founding::Unrestricted
         } else if host == INITIAL_MEMBER_HOST {
@@ -204,7 +210,7 @@ impl Roster {
 
     /// Returns the nodes that must catch up in the end. The others never serve again under their IDs: they were removed or
     /// refused to start, or their disks were emptied or rolled back.
-    pub(super) fn present_nodes(
+    pub(super) fn remaining_nodes(
         &self,
         scenario: &Scenario,
         effects: &Effects,

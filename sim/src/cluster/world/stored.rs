@@ -41,7 +41,7 @@ pub(super) trait Medium: Send {
     fn settle(&self);
 
     /// Ends the process at a random point of its recent commands.
-    fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss;
+    fn cut(&self, crash_mode: Cut, rng: &mut Stream) -> Loss;
 
     /// Returns the durable content.
     fn image(&self) -> Image;
@@ -79,7 +79,7 @@ pub(super) struct ProductionDisk {
 }
 
 impl ProductionDisk {
-    pub(super) fn new_on(medium: impl Medium + 'static) -> ProductionDisk {
+    pub(super) fn new(medium: impl Medium + 'static) -> ProductionDisk {
         ProductionDisk {
             medium: Box::new(medium),
             store: None,
@@ -181,24 +181,29 @@ impl ProductionDisk {
     }
 
     /// Calls [`Decay::plan`] for a batch. A process must run.
-    pub(super) fn plan_decay(&mut self, owner: &Owner, id: BatchId, hits_header: bool) -> Option<Decay> {
-        let batches = self.store().read(&single_batch_read(id)).ok()?;
+    pub(super) fn plan_decay(
+        &mut self,
+        owner: &Owner,
+        batch_id: BatchId,
+        hits_header: bool,
+    ) -> Option<Decay> {
+        let batches = self.store().read(&single_batch_read(batch_id)).ok()?;
         Decay::plan(
             self.medium.folder()?,
             &self.inventory,
             owner,
-            id.partition,
+            batch_id.partition,
             batches.first()?,
             hits_header,
         )
     }
 
     /// Does the planned damage, after it has saved the contents of the batches that will be lost.
-    pub(super) fn decay(&mut self, decay: Decay) {
-        for &id in &decay.lost_batches {
-            let batches = self.store().read(&single_batch_read(id)).unwrap_or_default();
+    pub(super) fn apply_decay(&mut self, decay: Decay) {
+        for &batch_id in &decay.lost_batches {
+            let batches = self.store().read(&single_batch_read(batch_id)).unwrap_or_default();
             let originals =
-                batches.into_iter().map(|batch| (BatchId { first_offset: batch.first, ..id }, batch));
+                batches.into_iter().map(|batch| (BatchId { first_offset: batch.first, ..batch_id }, batch));
             self.inventory.original_batches.extend(originals);
         }
         if let Some(folder) = self.medium.folder() {
@@ -206,13 +211,13 @@ impl ProductionDisk {
         }
     }
 
-    pub(super) fn cut(&mut self, cut: Cut, rng: &mut Stream) -> InterruptedWrite {
+    pub(super) fn cut(&mut self, crash_mode: Cut, rng: &mut Stream) -> InterruptedWrite {
         let was_writing = core::mem::take(&mut self.is_writing);
         // Cut the medium first: writes that the store makes while it is dropped must not be saved.
-        let loss = self.medium.cut(cut, rng);
+        let loss = self.medium.cut(crash_mode, rng);
         self.store = None;
         if loss.has_lost_data() {
-            InterruptedWrite::Lost { is_typical: loss.is_typical_of(cut) }
+            InterruptedWrite::Lost { is_typical: loss.is_typical_of(crash_mode) }
         } else if was_writing {
             InterruptedWrite::Kept
         } else {
@@ -239,9 +244,9 @@ fn single_batch_read(BatchId { partition, first_offset }: BatchId) -> Read {
 #[cfg(feature = "cluster")]
 fn open_redb(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError> {
     let device = device.attach();
-    let place = format!("the disk of node {}", owner.node);
-    device.make(&place, owner)?;
-    RedbStorage::open_backend(device, &place, owner)
+    let location = format!("the disk of node {}", owner.node);
+    device.make(&location, owner)?;
+    RedbStorage::open_backend(device, &location, owner)
 }
 
 fn open_segments(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
@@ -274,8 +279,8 @@ impl Medium for Device {
         Device::settle(self);
     }
 
-    fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
-        Device::cut(self, cut, rng)
+    fn cut(&self, crash_mode: Cut, rng: &mut Stream) -> Loss {
+        Device::cut(self, crash_mode, rng)
     }
 
     fn image(&self) -> Image {
@@ -314,10 +319,10 @@ impl Medium for SimFolder {
     ) -> Result<(Box<dyn Storage>, Durable), StorageError> {
         self.clear_out_of_space();
         let salt = owner.node.value();
-        let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
+        let open_store = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
         let will_misdirect = self.disk_faults().misdirects_by.is_some();
         let folder_before_start = will_misdirect.then(|| self.duplicate());
-        let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
+        let (mut store, resumed) = open_or_quarantine(&self.attach(), open_store)?;
         // A start from the checkpoint lists no batches, but the checkers need them. They come from a full read of the
         // store, or from the inventory if decay would make that read fail.
         if inventory.has_decayed() && !starts_after_quarantine(&resumed) {
@@ -335,7 +340,7 @@ impl Medium for SimFolder {
             Err(StorageError::Damaged { .. }) => {
                 store.verify_at_next_start();
                 drop(store);
-                let (store, resumed) = open_or_quarantine(&self.attach(), open)?;
+                let (store, resumed) = open_or_quarantine(&self.attach(), open_store)?;
                 Ok((Box::new(store), with_batches(resumed, self.attach(), owner)?))
             }
             durable => Ok((Box::new(store), durable?)),
@@ -358,8 +363,8 @@ impl Medium for SimFolder {
         SimFolder::settle(self);
     }
 
-    fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
-        SimFolder::cut(self, cut, rng)
+    fn cut(&self, crash_mode: Cut, rng: &mut Stream) -> Loss {
+        SimFolder::cut(self, crash_mode, rng)
     }
 
     fn image(&self) -> Image {
@@ -414,7 +419,7 @@ impl Image {
     }
 
     /// Returns the image of an empty disk of the same kind.
-    pub(super) fn emptied(&self) -> Image {
+    pub(super) fn to_empty(&self) -> Image {
         match self {
             Image::Model(_) => Image::Model(Box::default()),
             Image::Blocks(_) => Image::Blocks(Content::default()),

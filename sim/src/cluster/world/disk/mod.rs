@@ -110,8 +110,8 @@ impl NodeDisk {
             #[cfg(not(feature = "cluster"))]
             Store::Redb => unreachable!("an application runs on the segment log"),
             #[cfg(feature = "cluster")]
-            Store::Redb => LogDisk::Production(Box::new(ProductionDisk::new_on(Device::default()))),
-            Store::Segments => LogDisk::Production(Box::new(ProductionDisk::new_on(SimFolder::default()))),
+            Store::Redb => LogDisk::Production(Box::new(ProductionDisk::new(Device::default()))),
+            Store::Segments => LogDisk::Production(Box::new(ProductionDisk::new(SimFolder::default()))),
         };
         NodeDisk {
             log,
@@ -323,7 +323,7 @@ impl NodeDisk {
     /// Empties the disk, except for the database. Returns `true` if the store held anything.
     fn wipe_log(&mut self) -> bool {
         let old_image = self.image();
-        self.replace(old_image.emptied());
+        self.replace(old_image.to_empty());
         !old_image.is_empty()
     }
 
@@ -400,7 +400,7 @@ impl NodeDisk {
     /// whether it has done any damage.
     pub(super) fn damage_snapshot(&mut self, random_offset: usize) -> bool {
         let Some(ProductionDisk { medium, inventory, .. }) = self.production_disk() else { return false };
-        medium.folder().is_some_and(|folder| inventory.snapshots.damage(folder, random_offset))
+        medium.folder().is_some_and(|folder| inventory.snapshots.try_damage(folder, random_offset))
     }
 
     /// Records that the node has reported the repair of its snapshot at `index`.

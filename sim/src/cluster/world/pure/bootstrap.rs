@@ -57,7 +57,7 @@ impl<A: Application> World<A> {
     /// Replaces the disk of the initial member: at once if it had a founding record, and otherwise as soon as the cluster
     /// keeps a majority without it. `window` is the fault, which is at `fault_index` in the plan.
     pub(super) fn wipe_initial_member(&mut self, fault_index: usize, node: u64, window: &Window) {
-        if self.scenario.shape.has_founding_record || self.can_spare(node) {
+        if self.scenario.shape.has_founding_record || self.has_quorum_without(node) {
             self.replace_disk(node, window);
         } else {
             self.queue.push(self.now + WIPE_RETRY_INTERVAL, Event::FaultStep { fault_index });
@@ -72,7 +72,7 @@ impl<A: Application> World<A> {
             return;
         }
         self.checkers.check_no_second_bootstrap(node);
-        if !self.can_spare(node) && !self.checkers.has_committed_since_wipe() {
+        if !self.has_quorum_without(node) && !self.checkers.has_committed_since_wipe() {
             self.checkers.exempt(Exemption::QuorumWiped);
             self.is_over = true;
         }

@@ -35,7 +35,7 @@ impl<A: Application> World<A> {
             .host(node)
             .node()
             .is_some_and(|running_node| running_node.state_machine().stored().is_some());
-        if !all_have_state || !self.can_spare(node) || !has_database {
+        if !all_have_state || !self.has_quorum_without(node) || !has_database {
             return;
         }
         let image = match substitute {

@@ -141,7 +141,7 @@ impl<A: Application> World<A> {
             |batch: &BatchId| intact_on_other_hosts.iter().filter(|batches| batches.contains(batch)).count();
         let may_decay = plan.lost_batches.iter().all(|batch| intact_copy_count(batch) >= copies_min);
         if may_decay {
-            disk.decay(plan);
+            disk.apply_decay(plan);
         }
         may_decay
     }

@@ -88,7 +88,7 @@ impl<A: Application> World<A> {
     pub(super) fn receiving_host(&self, host: u64, receiver_id: u64, message: &Message) -> Option<u64> {
         let has_entries = matches!(message, Message::Raft(raft::Message { body: Body::Append { .. }, .. }));
         // On the snapshot lane, a leader receives no snapshots, only the requests and acknowledgments of its followers.
-        let has_snapshot = message.lane() == Lane::Snapshot && !self.is_leader(host);
+        let has_snapshot = message.lane() == Lane::Snapshot && !self.is_active_leader(host);
         if self.has_gray_failure(host, Ailment::Starved) && (has_entries || has_snapshot) {
             return None;
         }

@@ -33,7 +33,7 @@ impl<A: Application> World<A> {
                 self.checkers.on_operator_wipe(self.roster.id(node), is_planned);
             }
             HostCommand::Join(new_id, peers) => {
-                self.roster.join(node, new_id, peers, &mut self.checkers);
+                self.roster.install_joined_node(node, new_id, peers, &mut self.checkers);
                 reachable!(self.coverage, Joined);
             }
         }

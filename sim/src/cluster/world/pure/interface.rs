@@ -76,7 +76,7 @@ impl From<NodeInput> for DriverInput {
 
 /// A node, and what its driver remembers.
 pub(super) struct DrivenNode<S> {
-    pub(super) machine: NodeMachine<S>,
+    pub(super) node: NodeMachine<S>,
     /// Whether messages and requests are passed as the opaque values of a custom driver. Otherwise they are passed as
     /// [`Input`]s, as the QUIC transport does.
     has_custom_driver: bool,
@@ -89,7 +89,7 @@ pub(super) struct DrivenNode<S> {
 
 impl<S: StateMachine> DrivenNode<S> {
     pub(super) fn new(machine: NodeMachine<S>, has_custom_driver: bool) -> DrivenNode<S> {
-        DrivenNode { machine, has_custom_driver, announced_sender: None, stop_result: None }
+        DrivenNode { node: machine, has_custom_driver, announced_sender: None, stop_result: None }
     }
 
     pub(super) fn handle(&mut self, now: Instant, input: DriverInput) {
@@ -98,7 +98,7 @@ impl<S: StateMachine> DrivenNode<S> {
             DriverInput::Plain(input) => input.into(),
             DriverInput::WorkResult(result) => result,
         };
-        self.machine.handle(now, input);
+        self.node.handle(now, input);
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no opaque form")]
@@ -125,7 +125,7 @@ impl<S: StateMachine> DrivenNode<S> {
     pub(super) fn poll(&mut self, mut observe: impl FnMut(&Output)) -> Option<DriverAction> {
         loop {
             let mut observed_output = None;
-            let node_output = self.machine.poll_observed(|output| {
+            let node_output = self.node.poll_observed(|output| {
                 observe(output);
                 let is_task_or_job = matches!(
                     output,

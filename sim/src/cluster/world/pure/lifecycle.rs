@@ -11,7 +11,7 @@ use rivven_cluster::state_machine::{DatabaseError, OtherRules};
 
 use super::addresses::{WILDCARD, gossip_address_of};
 use super::event::Event;
-use super::process::{Process, Start};
+use super::process::{Process, StartArguments};
 use super::{World, index_of, link_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
@@ -110,8 +110,8 @@ impl<A: Application> World<A> {
         let has_custom_driver = self.scenario.shape.has_custom_driver;
         let has_minimal_driver = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
         let mut options = StartOptions::default();
-        options.founding = self.roster.founding(original_host);
-        let start = Start {
+        options.founding = self.roster.bootstrap_policy(original_host);
+        let arguments = StartArguments {
             options,
             config,
             seed,
@@ -121,7 +121,7 @@ impl<A: Application> World<A> {
             has_custom_driver,
             has_minimal_driver,
         };
-        match Process::start(process_number, start, state_machine) {
+        match Process::start(process_number, arguments, state_machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.on_execute(&self.app, self.roster.id(node), &process.take_executed());

@@ -311,7 +311,7 @@ impl<A: Application> World<A> {
             .iter_mut()
             .filter(|host| !host.has_wrong_program)
             .filter_map(|host| host.process.as_mut());
-        processes.filter_map(|process| process.take_tape(&new_ring)).collect()
+        processes.filter_map(|process| process.take_recording(&new_ring)).collect()
     }
 
     /// Runs the world to the end of the scenario, or to the first violation.

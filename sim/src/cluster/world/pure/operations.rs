@@ -30,7 +30,7 @@ impl<A: Application> World<A> {
         match fault {
             Fault::Recovery { node } if self.is_member(*node) => {
                 self.forced_recoveries.insert(fault_index);
-                self.lose_all_but(*node);
+                self.retire_all_except(*node);
             }
             Fault::Restore { node } if self.is_member(*node) => {
                 // The operator stops the node for the backup, in half of the cases gracefully.
@@ -46,7 +46,7 @@ impl<A: Application> World<A> {
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } | Fault::Decay => {
                 self.queue.push(self.now, Event::FaultStep { fault_index });
             }
-            Fault::SplitBrain { node } if self.can_spare(*node) => {
+            Fault::SplitBrain { node } if self.has_quorum_without(*node) => {
                 let window = self.scenario.faults[fault_index].clone();
                 self.checkers.on_split_brain(Duration::from_millis(window.begins + SPLIT_BRAIN_MILLIS_MAX));
                 self.replace_disk(*node, &window);
@@ -76,28 +76,28 @@ impl<A: Application> World<A> {
             Fault::Recovery { node } if self.forced_recoveries.contains(&fault_index) => {
                 self.kill_process(*node);
                 let wall_clock = wall_at(self.now);
-                let binary = Binary { app: &self.app, release: self.installed_release(*node) };
+                let binary = Binary { app: &self.app, release: self.installed_app_release(*node) };
                 if !self.hosts[super::index_of(*node)].disk.can_continue_alone(binary, &store_owner(*node)) {
                     self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
                     return;
                 }
                 let survivor_state = self.host(*node).disk.force_recovery(&store_owner(*node), wall_clock);
-                self.continue_alone(*node, window, survivor_state);
+                self.restart_survivor(*node, window, survivor_state);
             }
             Fault::Restore { node } => {
                 let Some(backup) = self.backups.remove(&fault_index) else { return };
-                self.lose_all_but(*node);
+                self.retire_all_except(*node);
                 self.kill_process(*node);
                 let wall_clock = wall_at(self.now);
-                let binary = Binary { app: &self.app, release: self.installed_release(*node) };
+                let binary = Binary { app: &self.app, release: self.installed_app_release(*node) };
                 let survivor_state = self.hosts[super::index_of(*node)].disk.restore_with_binary(
                     binary,
                     &store_owner(*node),
                     &backup,
                     wall_clock,
                 );
-                self.continue_alone(*node, window, survivor_state);
+                self.restart_survivor(*node, window, survivor_state);
             }
             Fault::Clone { .. } => {
                 self.kill_process(self.roster.spare_host());
@@ -133,7 +133,7 @@ impl<A: Application> World<A> {
         match &window.fault {
             Fault::Restore { node } => {
                 self.kill_process(*node);
-                let binary = Binary { app: &self.app, release: self.installed_release(*node) };
+                let binary = Binary { app: &self.app, release: self.installed_app_release(*node) };
                 // The restore begins with a backup. The end of the fault restores it.
                 match self.hosts[super::index_of(*node)].disk.back_up_with_binary(binary, &store_owner(*node))
                 {
@@ -152,7 +152,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn installed_release(&self, node: u64) -> u16 {
+    fn installed_app_release(&self, node: u64) -> u16 {
         self.roster.app_release(node, self.now / MILLISECOND)
     }
 
@@ -165,7 +165,7 @@ impl<A: Application> World<A> {
     }
 
     /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
-    fn lose_all_but(&mut self, survivor: u64) {
+    fn retire_all_except(&mut self, survivor: u64) {
         for node in 1..=self.scenario.shape.nodes {
             if node == survivor || self.scenario.shape.is_successor(node) {
                 continue;
@@ -184,25 +184,25 @@ impl<A: Application> World<A> {
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn continue_alone(
+    fn restart_survivor(
         &mut self,
         node: u64,
         window: &Window,
         survivor_state: Result<SurvivorState, BackupError>,
     ) {
-        let binary = Binary { app: &self.app, release: self.installed_release(node) };
+        let binary = Binary { app: &self.app, release: self.installed_app_release(node) };
         let disk = &mut self.hosts[super::index_of(node)].disk;
         let recovered = survivor_state.and_then(|survivor_state| {
-            let rows = disk.rows_not_from_log(binary, &survivor_state)?;
+            let database_contents = disk.rows_not_from_log(binary, &survivor_state)?;
             let durable = disk.read_durable(&store_owner(node))?;
-            Ok((rows, survivor_state, durable))
+            Ok((database_contents, survivor_state, durable))
         });
         match recovered {
-            Ok((rows, survivor_state, durable)) => {
+            Ok((database_contents, survivor_state, durable)) => {
                 self.effects.count(window.id, window.fault.kind());
                 // Some of the lost nodes may run again beside the new cluster.
                 self.restart_lost_nodes(node, &survivor_state.durable);
-                self.checkers.adopt_rows(&self.app, rows, &durable);
+                self.checkers.adopt_rows(&self.app, database_contents, &durable);
                 self.checkers.on_recovery(node, &survivor_state, &durable);
                 self.start_soon(node);
             }
@@ -212,7 +212,7 @@ impl<A: Application> World<A> {
 
     /// Checks that all other nodes run and that each of them counts all nodes as voters, so that a majority remains
     /// without this node.
-    pub(super) fn can_spare(&self, node: u64) -> bool {
+    pub(super) fn has_quorum_without(&self, node: u64) -> bool {
         let node_count = to_usize(self.scenario.shape.nodes);
         let has_all_voters =
             |members: &Membership| !members.is_joint() && members.voters().len() == node_count;
@@ -254,13 +254,13 @@ impl<A: Application> World<A> {
     fn clone_host(&mut self, node: u64) {
         self.kill_process(node);
         let spare_host = self.roster.spare_host();
-        let image = self.host(node).disk.image();
+        let disk_image = self.host(node).disk.image();
         let last_process_number = self.host(node).last_process_number;
-        let database = self.host(node).disk.database.image();
-        let host = self.host(spare_host);
-        host.disk.replace(image);
-        host.disk.database.replace(database);
-        host.last_process_number = last_process_number;
+        let database_image = self.host(node).disk.database.image();
+        let cloned = self.host(spare_host);
+        cloned.disk.replace(disk_image);
+        cloned.disk.database.replace(database_image);
+        cloned.last_process_number = last_process_number;
         self.roster.enable(spare_host);
         self.cloned_host = Some(node);
         self.checkers.ignore_node(spare_host);

@@ -30,16 +30,16 @@ impl<A: Application> World<A> {
             return self.check_end();
         }
         if shape.quorum_until < planned_quorum_until {
-            self.heal_minority(planned_quorum_until);
+            self.end_minority_faults(planned_quorum_until);
         }
         self.queue.push(self.now + CHECK_INTERVAL_MILLIS * MILLISECOND, Event::CheckPhase);
     }
 
-    /// Ends the faults that only a minority still has. They were planned to end at `planned_end`.
-    fn heal_minority(&mut self, planned_end: u64) {
+    /// Ends the faults that only a minority still has. They were planned to end at `planned_end_millis`.
+    fn end_minority_faults(&mut self, planned_end_millis: u64) {
         for fault_index in 0..self.scenario.faults.len() {
             let window = &mut self.scenario.faults[fault_index];
-            if window.ends == planned_end {
+            if window.ends == planned_end_millis {
                 window.ends = self.now / MILLISECOND;
                 let begins = false;
                 self.toggle_fault(fault_index, begins);
@@ -55,8 +55,8 @@ impl<A: Application> World<A> {
         if now_millis < shape.work_until {
             return self.queue.push(shape.work_until * MILLISECOND, Event::CheckEnd);
         }
-        let is_idle = self.clients.iter().all(|client| client.worker.is_idle());
-        if self.try_end(is_idle) {
+        let are_clients_idle = self.clients.iter().all(|client| client.worker.is_idle());
+        if self.try_end(are_clients_idle) {
             self.finish();
         } else {
             self.queue.push(self.now + CHECK_INTERVAL_MILLIS * MILLISECOND, Event::CheckEnd);
@@ -70,24 +70,24 @@ impl<A: Application> World<A> {
             let output_count = 0;
             self.check_node(node, output_count);
         }
-        let present_nodes = self.roster.present_nodes(&self.scenario, &self.effects, &self.checkers);
-        let are_all_running = present_nodes.is_subset(&self.running_node_ids().collect());
+        let remaining_nodes = self.roster.remaining_nodes(&self.scenario, &self.effects, &self.checkers);
+        let are_all_running = remaining_nodes.is_subset(&self.running_node_ids().collect());
         let mut fetching_nodes = self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
         self.checkers.fetched_bytes =
             fetching_nodes.clone().filter_map(|node| node.health().state_bytes_fetched).sum();
         let is_work_done = are_clients_idle && self.programs.is_none();
         let has_caught_up = is_work_done
             && are_all_running
-            && !fetching_nodes.any(|node| present_nodes.contains(&node.status().node.value()));
+            && !fetching_nodes.any(|node| remaining_nodes.contains(&node.status().node.value()));
         let have_lost_nodes_stopped = self.check_lost_nodes_stopped();
-        let is_idle = have_lost_nodes_stopped && has_caught_up;
+        let is_all_done = have_lost_nodes_stopped && has_caught_up;
         self.decay_after_workload();
-        self.checkers.set_unrepaired(self.describe_unrepaired_store(&present_nodes));
+        self.checkers.set_unrepaired(self.describe_unrepaired_store(&remaining_nodes));
         self.phases.try_end(
             &self.scenario.shape,
             self.now / MILLISECOND,
-            &present_nodes,
-            is_idle,
+            &remaining_nodes,
+            is_all_done,
             &mut self.checkers,
         )
     }
@@ -103,16 +103,16 @@ impl<A: Application> World<A> {
     }
 
     fn compare_states(&mut self) {
-        let present_nodes = self.roster.present_nodes(&self.scenario, &self.effects, &self.checkers);
+        let remaining_nodes = self.roster.remaining_nodes(&self.scenario, &self.effects, &self.checkers);
         let mut states = Vec::new();
         for (host_number, host) in (1..).zip(&self.hosts) {
             let id = self.roster.id(host_number);
-            if present_nodes.contains(&id)
+            if remaining_nodes.contains(&id)
                 && let Some(node) = host.node()
                 && let Some(indexes) = node.indexes()
             {
-                let machine = node.state_machine();
-                let state = (machine.snapshot(), Contents::of(machine), node.cluster_state());
+                let state_machine = node.state_machine();
+                let state = (state_machine.snapshot(), Contents::of(state_machine), node.cluster_state());
                 states.push((id, (indexes.applied, state)));
             }
         }

@@ -34,29 +34,29 @@ const FIRST_APP_RELEASE: u16 = 1;
 const FIRST_RULES_VERSION: u16 = 1;
 
 /// What a process runs.
-enum Program<M> {
+enum RunningNode<M> {
     /// A node of this build.
     Current(Box<DrivenNode<Recorded<M>>>),
     /// A node of an earlier release, in a child process.
-    Released(Box<ReleasedProgram>),
+    OldRelease(Box<OldReleaseNode>),
 }
 
 /// A node of an earlier release.
-struct ReleasedProgram {
+struct OldReleaseNode {
     node: ReleasedNode,
     /// Its state after the last call, and the outputs that the world has not taken yet.
-    turn: Turn,
+    response: Turn,
 }
 
 /// A running process.
 pub(super) struct Process<M> {
     /// Number of the process on its node, from 1.
     pub(super) number: u64,
-    program: Program<M>,
+    running_node: RunningNode<M>,
     /// Release of the application, which is independent of the release of the library.
     app_release: u16,
     /// Ring buffer of the flight recorder, with the latest inputs and outputs. `None` until a recording is requested.
-    ring: Option<Ring>,
+    flight_recorder: Option<Ring>,
     /// Clients that wait for an answer, by request.
     pub(super) requests: SortedMap<RequestId, Attempt>,
     /// What the answers to the pending requests for records will claim, for the checkers.
@@ -89,7 +89,7 @@ pub(super) struct Process<M> {
 }
 
 /// Arguments of the start of a node.
-pub(super) struct Start {
+pub(super) struct StartArguments {
     pub(super) options: StartOptions,
     pub(super) config: Config,
     pub(super) seed: Seed,
@@ -103,35 +103,39 @@ pub(super) struct Start {
 
 impl<M: StateMachine> Process<M> {
     /// Starts a process.
-    pub(super) fn start(number: u64, start: Start, machine: Recorded<M>) -> Result<Process<M>, StartError> {
+    pub(super) fn start(
+        number: u64,
+        arguments: StartArguments,
+        state_machine: Recorded<M>,
+    ) -> Result<Process<M>, StartError> {
         let node = NodeMachine::start_local(
-            &start.options,
-            start.config,
-            start.seed,
-            start.durable,
-            machine,
-            start.now,
+            &arguments.options,
+            arguments.config,
+            arguments.seed,
+            arguments.durable,
+            state_machine,
+            arguments.now,
         )?;
-        let program = Program::Current(Box::new(DrivenNode::new(node, start.has_custom_driver)));
+        let running_node = RunningNode::Current(Box::new(DrivenNode::new(node, arguments.has_custom_driver)));
         Ok(Process {
-            app_release: start.app_release,
-            has_minimal_driver: start.has_minimal_driver,
-            ..Process::new(number, program)
+            app_release: arguments.app_release,
+            has_minimal_driver: arguments.has_minimal_driver,
+            ..Process::new(number, running_node)
         })
     }
 
     /// Takes over a process that runs an earlier release.
-    pub(super) fn released(number: u64, node: ReleasedNode, turn: Turn) -> Process<M> {
-        Process::new(number, Program::Released(Box::new(ReleasedProgram { node, turn })))
+    pub(super) fn from_old_release(number: u64, node: ReleasedNode, response: Turn) -> Process<M> {
+        Process::new(number, RunningNode::OldRelease(Box::new(OldReleaseNode { node, response })))
     }
 
-    fn new(number: u64, program: Program<M>) -> Process<M> {
+    fn new(number: u64, running_node: RunningNode<M>) -> Process<M> {
         Process {
             step_effort: 0,
             app_release: FIRST_APP_RELEASE,
             number,
-            program,
-            ring: None,
+            running_node,
+            flight_recorder: None,
             requests: SortedMap::new(),
             claims: Claims::default(),
             announced_sender: None,
@@ -152,15 +156,17 @@ impl<M: StateMachine> Process<M> {
     /// Replaces the node by a copy that is decoded from its encoded image, unless it has halted or a job has its state
     /// machine. Returns the length of the image in bytes, or 0 if the node was not replaced.
     pub(super) fn round_trip_image<A: Application<Machine = M>>(&mut self, app: &A) -> usize {
-        let Program::Current(driven) = &mut self.program else { return 0 };
-        let node = &mut driven.machine;
+        let RunningNode::Current(driven) = &mut self.running_node else { return 0 };
+        let node = &mut driven.node;
         if self.job.is_some() {
             return 0;
         }
         let Some(image) = node.image() else { return 0 };
-        let Some(machine) = copy_of_state_machine(node, app.machine_of(self.app_release)) else { return 0 };
+        let Some(state_machine) = copy_of_state_machine(node, app.machine_of(self.app_release)) else {
+            return 0;
+        };
         let encoded_image = encode_image(&image);
-        node.replace_node(decode_image(&encoded_image).restore(machine));
+        node.replace_node(decode_image(&encoded_image).restore(state_machine));
         let restored_image = node.image().expect("a restored node has nothing to say");
         assert_eq!(encode_image(&restored_image), encoded_image, "a restored node has the same image");
         encoded_image.len()
@@ -168,88 +174,88 @@ impl<M: StateMachine> Process<M> {
 
     /// Returns the node, unless it runs an earlier release.
     pub(super) fn node(&self) -> Option<&Node<Recorded<M>>> {
-        match &self.program {
-            Program::Current(driven) => Some(&driven.machine),
-            Program::Released(_) => None,
+        match &self.running_node {
+            RunningNode::Current(driven) => Some(&driven.node),
+            RunningNode::OldRelease(_) => None,
         }
     }
 
     /// Ends the process. Returns its files if it runs an earlier release. If `is_write_lost`, they lack the last write.
     pub(super) fn into_files(self, is_write_lost: bool) -> Option<Files> {
-        match self.program {
-            Program::Current(_) => None,
-            Program::Released(released) => {
+        match self.running_node {
+            RunningNode::Current(_) => None,
+            RunningNode::OldRelease(old_node) => {
                 // A batch that the world has not taken yet was never written.
                 let is_write = |output: &Output| matches!(output, Output::Write(_));
-                Some(released.node.stop(is_write_lost || released.turn.outputs.iter().any(is_write)))
+                Some(old_node.node.stop(is_write_lost || old_node.response.outputs.iter().any(is_write)))
             }
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        match &self.program {
-            Program::Current(driven) => driven.machine.deadline(),
-            Program::Released(released) => released.turn.deadline,
+        match &self.running_node {
+            RunningNode::Current(driven) => driven.node.deadline(),
+            RunningNode::OldRelease(old_node) => old_node.response.deadline,
         }
     }
 
     pub(super) fn halted(&self) -> Option<&Halt> {
-        match &self.program {
-            Program::Current(driven) => match &driven.stop_result {
+        match &self.running_node {
+            RunningNode::Current(driven) => match &driven.stop_result {
                 Some(Err(halt)) => Some(halt),
                 Some(Ok(())) | None => None,
             },
-            Program::Released(released) => released.turn.halted.as_ref(),
+            RunningNode::OldRelease(old_node) => old_node.response.halted.as_ref(),
         }
     }
 
     pub(super) fn soft_state(&self) -> Option<SoftState> {
-        match &self.program {
-            Program::Current(driven) => driven.machine.standing(),
-            Program::Released(released) => {
-                released.turn.standing.map(|(role, term, leader)| SoftState { role, term, leader })
+        match &self.running_node {
+            RunningNode::Current(driven) => driven.node.standing(),
+            RunningNode::OldRelease(old_node) => {
+                old_node.response.standing.map(|(role, term, leader)| SoftState { role, term, leader })
             }
         }
     }
 
     pub(super) fn indexes(&self) -> Option<Indexes> {
-        match &self.program {
-            Program::Current(driven) => driven.machine.indexes(),
-            Program::Released(released) => released.turn.indexes,
+        match &self.running_node {
+            RunningNode::Current(driven) => driven.node.indexes(),
+            RunningNode::OldRelease(old_node) => old_node.response.indexes,
         }
     }
 
     pub(super) fn membership(&self) -> Option<&Membership> {
-        match &self.program {
-            Program::Current(driven) => driven.machine.membership(),
-            Program::Released(released) => released.turn.membership.as_ref(),
+        match &self.running_node {
+            RunningNode::Current(driven) => driven.node.membership(),
+            RunningNode::OldRelease(old_node) => old_node.response.membership.as_ref(),
         }
     }
 
     pub(super) fn has_committed_in_its_term(&self) -> bool {
-        match &self.program {
-            Program::Current(driven) => driven.machine.has_committed_in_its_term(),
-            Program::Released(released) => released.turn.has_committed_in_its_term,
+        match &self.running_node {
+            RunningNode::Current(driven) => driven.node.has_committed_in_its_term(),
+            RunningNode::OldRelease(old_node) => old_node.response.has_committed_in_its_term,
         }
     }
 
     /// Returns the replicas of a node that runs an earlier release.
-    pub(super) fn released_replicas(&self) -> Vec<(PartitionId, ReplicaState)> {
-        let Program::Released(released) = &self.program else { return Vec::new() };
+    pub(super) fn old_release_replicas(&self) -> Vec<(PartitionId, ReplicaState)> {
+        let RunningNode::OldRelease(old_node) = &self.running_node else { return Vec::new() };
         let to_replica_state = |replica: &protocol::Replica| {
             let protocol::Replica { id, leads, high_watermark, durable, start, min_in_sync } = *replica;
             let min_in_sync = to_usize(min_in_sync);
             (id, ReplicaState { leads, high_watermark, durable, start, min_in_sync })
         };
-        released.turn.replicas.iter().map(to_replica_state).collect()
+        old_node.response.replicas.iter().map(to_replica_state).collect()
     }
 
     /// Returns the commands that were executed since the last call.
     pub(super) fn take_executed(&mut self) -> Vec<Executed> {
-        match &mut self.program {
-            Program::Current(driven) => driven.machine.state_machine().take_executed(),
-            Program::Released(released) => {
-                let executed = core::mem::take(&mut released.turn.executed).into_iter();
+        match &mut self.running_node {
+            RunningNode::Current(driven) => driven.node.state_machine().take_executed(),
+            RunningNode::OldRelease(old_node) => {
+                let executed = core::mem::take(&mut old_node.response.executed).into_iter();
                 let executed = executed.map(|protocol::Executed { index, command, answer }| Executed {
                     index,
                     version: FIRST_RULES_VERSION,
@@ -263,10 +269,10 @@ impl<M: StateMachine> Process<M> {
 
     /// Returns the sessions that have ended since the last call.
     pub(super) fn take_ended_sessions(&mut self) -> Vec<SessionEnd> {
-        match &mut self.program {
-            Program::Current(driven) => driven.machine.state_machine().take_ended_sessions(),
-            Program::Released(released) => {
-                let ended_sessions = core::mem::take(&mut released.turn.ended).into_iter();
+        match &mut self.running_node {
+            RunningNode::Current(driven) => driven.node.state_machine().take_ended_sessions(),
+            RunningNode::OldRelease(old_node) => {
+                let ended_sessions = core::mem::take(&mut old_node.response.ended).into_iter();
                 ended_sessions.map(|(session, index)| SessionEnd { session, index }).collect()
             }
         }
@@ -289,76 +295,80 @@ impl<M: StateMachine> Process<M> {
     }
 
     pub(super) fn handle(&mut self, now: Instant, driver_input: DriverInput) {
-        if let Some(ring) = &mut self.ring
+        if let Some(recorder) = &mut self.flight_recorder
             && let Some(input) = driver_input.observed()
         {
-            ring.input(now, input);
+            recorder.input(now, input);
         }
-        match (&mut self.program, driver_input) {
-            (Program::Current(_), driver_input) => self.with_node(|driven| driven.handle(now, driver_input)),
-            (Program::Released(released), DriverInput::Plain(input)) => {
-                let turn = released.node.handle(now, input);
-                released.turn.merge(turn);
+        match (&mut self.running_node, driver_input) {
+            (RunningNode::Current(_), driver_input) => {
+                self.with_node(|driven| driven.handle(now, driver_input))
             }
-            (Program::Released(_), DriverInput::WorkResult(_)) => {
+            (RunningNode::OldRelease(old_node), DriverInput::Plain(input)) => {
+                let response = old_node.node.handle(now, input);
+                old_node.response.merge(response);
+            }
+            (RunningNode::OldRelease(_), DriverInput::WorkResult(_)) => {
                 unreachable!("an earlier release runs its own tasks")
             }
         }
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        if let Some(ring) = &mut self.ring {
-            ring.timeout(now);
+        if let Some(recorder) = &mut self.flight_recorder {
+            recorder.timeout(now);
         }
-        match &mut self.program {
-            Program::Current(_) => self.with_node(|driven| driven.machine.handle_timeout(now)),
-            Program::Released(released) => {
-                let turn = released.node.handle_timeout(now);
-                released.turn.merge(turn);
+        match &mut self.running_node {
+            RunningNode::Current(_) => self.with_node(|driven| driven.node.handle_timeout(now)),
+            RunningNode::OldRelease(old_node) => {
+                let response = old_node.node.handle_timeout(now);
+                old_node.response.merge(response);
             }
         }
     }
 
     pub(super) fn poll(&mut self) -> Option<DriverAction> {
-        if let Program::Released(released) = &mut self.program {
-            return released.turn.outputs.pop_front().map(DriverAction::Output);
+        if let RunningNode::OldRelease(old_node) = &mut self.running_node {
+            return old_node.response.outputs.pop_front().map(DriverAction::Output);
         }
         // The ring leaves `self` while the node is polled, so that both can be borrowed.
-        let Some(mut ring) = self.ring.take() else { return self.with_node(|driven| driven.poll(|_| {})) };
-        let action = self.with_node(|driven| driven.poll(|output| ring.output(output)));
-        self.ring = Some(ring);
+        let Some(mut recorder) = self.flight_recorder.take() else {
+            return self.with_node(|driven| driven.poll(|_| {}));
+        };
+        let action = self.with_node(|driven| driven.poll(|output| recorder.output(output)));
+        self.flight_recorder = Some(recorder);
         action
     }
 
     /// Takes the next result of a job that a node of an earlier release has run.
     pub(super) fn take_old_release_result(&mut self) -> Option<Input> {
-        let Program::Released(released) = &mut self.program else { return None };
-        released.turn.results.pop_front()
+        let RunningNode::OldRelease(old_node) = &mut self.running_node else { return None };
+        old_node.response.results.pop_front()
     }
 
     /// Records that the node has no further output.
     pub(super) fn record_settled(&mut self) {
-        if let Program::Current(driven) = &self.program
-            && let Some(ring) = &mut self.ring
+        if let RunningNode::Current(driven) = &self.running_node
+            && let Some(recorder) = &mut self.flight_recorder
         {
-            ring.settled(&driven.machine);
+            recorder.settled(&driven.node);
         }
     }
 
-    /// Returns whether the graceful shutdown has completed or timed out by `now`, in the world's time.
-    pub(super) fn has_stopped(&self, now: u64) -> bool {
-        match &self.program {
-            Program::Current(driven) => driven.stop_result.is_some(),
-            Program::Released(_) => {
-                self.shutdown_deadline.is_some_and(|shutdown_deadline| shutdown_deadline <= now)
+    /// Returns whether the graceful shutdown has completed or timed out by `world_now`, in the world's time.
+    pub(super) fn has_stopped(&self, world_now: u64) -> bool {
+        match &self.running_node {
+            RunningNode::Current(driven) => driven.stop_result.is_some(),
+            RunningNode::OldRelease(_) => {
+                self.shutdown_deadline.is_some_and(|shutdown_deadline| shutdown_deadline <= world_now)
             }
         }
     }
 
     /// Ends the node, and returns the last task of its store.
     pub(super) fn finish(self) -> Option<StoreTask> {
-        let Program::Current(driven) = self.program else { return None };
-        Some(driven.machine.finish())
+        let RunningNode::Current(driven) = self.running_node else { return None };
+        Some(driven.node.finish())
     }
 
     /// Queues a job that needs the state machine. Returns the number of entries that wait to be applied, or 0 if the
@@ -379,17 +389,17 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn run_job(&mut self, steps_max: u64) -> Option<NodeInput> {
         // The job takes its first step without asking, and asks the closure before each further one.
         let mut remaining_steps = 1..steps_max;
-        let Program::Current(driven) = &mut self.program else { return None };
-        Some(driven.machine.run_local(self.job.take()?, || remaining_steps.next().is_some()))
+        let RunningNode::Current(driven) = &mut self.running_node else { return None };
+        Some(driven.node.run_local(self.job.take()?, || remaining_steps.next().is_some()))
     }
 
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
     /// before.
-    pub(super) fn take_tape(&mut self, new_ring: impl FnOnce() -> Ring) -> Option<Tape> {
-        let Program::Current(driven) = &self.program else { return None };
-        let ring = self.ring.get_or_insert_with(new_ring);
-        let tape = ring.take(Reason::Asked);
-        ring.settled(&driven.machine);
+    pub(super) fn take_recording(&mut self, new_ring: impl FnOnce() -> Ring) -> Option<Tape> {
+        let RunningNode::Current(driven) = &self.running_node else { return None };
+        let recorder = self.flight_recorder.get_or_insert_with(new_ring);
+        let tape = recorder.take(Reason::Asked);
+        recorder.settled(&driven.node);
         tape
     }
 
@@ -398,12 +408,12 @@ impl<M: StateMachine> Process<M> {
     /// The state machine is told that it is on the node's task meanwhile, so that it can report calls that should be
     /// offloaded.
     fn with_node<T: Default>(&mut self, call: impl FnOnce(&mut DrivenNode<Recorded<M>>) -> T) -> T {
-        let Program::Current(driven) = &mut self.program else { return T::default() };
+        let RunningNode::Current(driven) = &mut self.running_node else { return T::default() };
         // Discard the work that other nodes have counted on this thread.
         let _ = effort::take();
-        driven.machine.state_machine().update(|status| status.is_on_task = true);
+        driven.node.state_machine().update(|status| status.is_on_task = true);
         let result = call(driven);
-        driven.machine.state_machine().update(|status| status.is_on_task = false);
+        driven.node.state_machine().update(|status| status.is_on_task = false);
         self.step_effort += effort::take();
         result
     }
@@ -428,21 +438,24 @@ impl<M: StateMachine> Process<M> {
     }
 }
 
-/// Copies the state of the state machine of `node` into `new_machine`. Returns `None` if the state is on disk, or the two
+/// Copies the state of the state machine of `node` into `empty_state_machine`. Returns `None` if the state is on disk, or the two
 /// have different rules.
-fn copy_of_state_machine<M: StateMachine>(node: &Node<Recorded<M>>, new_machine: M) -> Option<Recorded<M>> {
-    let original_machine = node.state_machine();
-    let is_in_memory = original_machine.stored().is_none();
-    if !is_in_memory || new_machine.rules() != original_machine.rules() {
+fn copy_of_state_machine<M: StateMachine>(
+    node: &Node<Recorded<M>>,
+    empty_state_machine: M,
+) -> Option<Recorded<M>> {
+    let original = node.state_machine();
+    let is_in_memory = original.stored().is_none();
+    if !is_in_memory || empty_state_machine.rules() != original.rules() {
         return None;
     }
     let is_recording = true;
-    let mut machine = Recorded::new(new_machine, is_recording);
+    let mut state_machine = Recorded::new(empty_state_machine, is_recording);
     let version = node.rules_in_force().map_or(FIRST_RULES_VERSION, |rules| rules.version);
-    machine
-        .restore_as(version, &original_machine.snapshot())
+    state_machine
+        .restore_as(version, &original.snapshot())
         .expect("a state machine reads what it has written");
-    Some(machine.with_records_of(original_machine))
+    Some(state_machine.with_records_of(original))
 }
 
 // Outside of the generic code, these two are not compiled again for each application.

@@ -31,7 +31,7 @@ pub(super) type Outcome = Result<Reply, Failure>;
 pub(super) struct RunningPrograms {
     pub(super) runtime: Runtime,
     /// Time on the clock of the runtime at the start of the run.
-    pub(super) origin: Instant,
+    pub(super) started_at: Instant,
     /// The task that runs all programs, and ends with the last one.
     pub(super) task: JoinHandle<()>,
     pub(super) outbox: Outbox,
@@ -42,22 +42,22 @@ pub(super) struct RunningPrograms {
     /// Tickets of the awaited commands that are in a session, by the number of the request.
     pub(super) tickets: SortedMap<u64, Ticket>,
     /// Time of the next turn, in milliseconds.
-    pub(super) next_turn_millis: u64,
+    pub(super) next_poll_millis: u64,
 }
 
 /// The requests of all clients of the programs.
 #[derive(Clone)]
-pub(super) struct Outbox(pub(super) Arc<Mutex<RequestQueues>>);
+pub(super) struct Outbox(pub(super) Arc<Mutex<OutboxState>>);
 
 #[derive(Default)]
-pub(super) struct RequestQueues {
+pub(super) struct OutboxState {
     /// ID of the node on each host, without the spare one.
     pub(super) node_ids: Vec<u64>,
     /// Number of clients that were created so far.
     pub(super) client_count: u64,
     /// Number of requests so far, which also numbers them across all clients.
     pub(super) request_count: u64,
-    pub(super) unsent: Vec<UnsentRequest>,
+    pub(super) unsent_requests: Vec<UnsentRequest>,
 }
 
 /// A request of a program that the world has not taken yet.
@@ -80,14 +80,14 @@ impl SimulatedTransport for Transport {
     fn ask(&self, to: &PeerName, request: Request, connect_deadline: Instant) -> BoxFuture<Outcome> {
         let (reply_to, receiver) = oneshot::channel();
         if !self.is_closed.load(Ordering::Relaxed) {
-            let mut queues = lock(&self.outbox.0);
-            queues.request_count += 1;
+            let mut outbox = lock(&self.outbox.0);
+            outbox.request_count += 1;
             // The async client retries with a new request, so each one is a first attempt.
             let attempt_number = 1;
             let attempt =
-                Attempt::new(self.client, queues.request_count, attempt_number, Address::of(to).node);
+                Attempt::new(self.client, outbox.request_count, attempt_number, Address::of(to).node);
             let attempt = Attempt { sender: self.sender, ..attempt };
-            queues.unsent.push(UnsentRequest { attempt, request, connect_deadline, reply_to });
+            outbox.unsent_requests.push(UnsentRequest { attempt, request, connect_deadline, reply_to });
         }
         Box::pin(async {
             receiver.await.unwrap_or_else(|_| Err(Failure::NotSent("the client is closed".to_owned())))
@@ -107,11 +107,11 @@ impl WorkloadEnvironment for Outbox {
         timeout: Duration,
         seed: Seed,
     ) -> Client {
-        let mut queues = lock(&self.0);
-        let client = FIRST_PROGRAM_CLIENT + queues.client_count;
-        queues.client_count += 1;
+        let mut outbox = lock(&self.0);
+        let client = FIRST_PROGRAM_CLIENT + outbox.client_count;
+        outbox.client_count += 1;
         // Each client begins with another node.
-        let node_count = to_u64(queues.node_ids.len());
+        let node_count = to_u64(outbox.node_ids.len());
         let all_addresses =
             (0..node_count).map(|step| Names::default().own((client + step) % node_count + 1).name());
         let addresses =
@@ -161,13 +161,13 @@ impl RunningPrograms {
     }
 
     /// Runs all tasks up to a time in milliseconds. Returns whether all programs have ended.
-    pub(super) fn take_turn(&mut self, now_millis: u64) -> bool {
-        let RunningPrograms { runtime, origin, task, reply_senders, arrived_outcomes: arrived, .. } = self;
-        let now = *origin + Duration::from_millis(now_millis);
+    pub(super) fn poll_until(&mut self, now_millis: u64) -> bool {
+        let RunningPrograms { runtime, started_at, task, reply_senders, arrived_outcomes, .. } = self;
+        let now = *started_at + Duration::from_millis(now_millis);
         runtime.block_on(async {
             // The clock jumps to a millisecond before `now`, so that no task sees a time that is long past.
             advance((now - Duration::from_millis(1)).saturating_duration_since(Instant::now())).await;
-            for (request_number, outcome) in arrived.drain(..) {
+            for (request_number, outcome) in arrived_outcomes.drain(..) {
                 if let Some(reply_to) = reply_senders.remove(&request_number) {
                     // The program may have cancelled the request.
                     let _ = reply_to.send(outcome);

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::World;
 use super::event::{Attempt, Event};
-use super::program_runtime::{Outbox, Outcome, RequestQueues, RunningPrograms, UnsentRequest};
+use super::program_runtime::{Outbox, OutboxState, Outcome, RunningPrograms, UnsentRequest};
 use crate::cluster::app::Application;
 use crate::cluster::app::names::PROGRAMS_CLIENT_NAME;
 use crate::cluster::checkers::Rule;
@@ -27,14 +27,14 @@ use crate::cluster::workload::programs::Programs;
 use crate::kit::runtime::MILLISECOND;
 
 /// Longest time between two turns, in milliseconds.
-const TURN_INTERVAL: u64 = 5;
+const POLL_INTERVAL_MILLIS: u64 = 5;
 
 impl<A: Application> World<A> {
     /// Starts the programs of the scenario, if it has any.
     pub(super) fn start_programs(&mut self) {
-        let outbox = Outbox(Arc::new(Mutex::new(RequestQueues {
+        let outbox = Outbox(Arc::new(Mutex::new(OutboxState {
             node_ids: (1..=self.scenario.shape.nodes).collect(),
-            ..RequestQueues::default()
+            ..OutboxState::default()
         })));
         let environment: Arc<dyn WorkloadEnvironment> = Arc::new(outbox.clone());
         let programs = Programs::of(&self.scenario, &self.app, &self.workload, &environment);
@@ -43,17 +43,17 @@ impl<A: Application> World<A> {
         }
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
-        let origin = runtime.block_on(async { Instant::now() });
+        let started_at = runtime.block_on(async { Instant::now() });
         let task = runtime.spawn(programs.run());
         self.programs = Some(RunningPrograms {
             runtime,
-            origin,
+            started_at,
             task,
             outbox,
             reply_senders: SortedMap::new(),
             arrived_outcomes: Vec::new(),
             tickets: SortedMap::new(),
-            next_turn_millis: 1,
+            next_poll_millis: 1,
         });
         self.queue.push(MILLISECOND, Event::RunPrograms);
     }
@@ -63,8 +63,8 @@ impl<A: Application> World<A> {
         let Some(programs) = &mut self.programs else { return };
         programs.arrived_outcomes.push((attempt.request_number, outcome));
         let next_millis = self.now / MILLISECOND + 1;
-        if next_millis < programs.next_turn_millis {
-            programs.next_turn_millis = next_millis;
+        if next_millis < programs.next_poll_millis {
+            programs.next_poll_millis = next_millis;
             self.queue.push(next_millis * MILLISECOND, Event::RunPrograms);
         }
     }
@@ -73,7 +73,7 @@ impl<A: Application> World<A> {
     pub(super) fn run_programs(&mut self) {
         let now_millis = self.now / MILLISECOND;
         // An event whose turn was moved to another time does nothing.
-        let Some(mut programs) = self.programs.take_if(|programs| programs.next_turn_millis == now_millis)
+        let Some(mut programs) = self.programs.take_if(|programs| programs.next_poll_millis == now_millis)
         else {
             return;
         };
@@ -82,7 +82,7 @@ impl<A: Application> World<A> {
             &self.checkers,
             self.phases.phase_at(&self.scenario.shape, now_millis),
         );
-        let have_ended = programs.take_turn(now_millis);
+        let have_all_ended = programs.poll_until(now_millis);
         for event in self.workload.take_events() {
             if let WorkloadEvent::BackedUp(file, report) = &event {
                 self.check_backup(file, report);
@@ -97,8 +97,8 @@ impl<A: Application> World<A> {
                 }
             }
         }
-        let unsent = core::mem::take(&mut lock(&programs.outbox.0).unsent);
-        for UnsentRequest { attempt, request, connect_deadline, reply_to } in unsent {
+        let unsent_requests = core::mem::take(&mut lock(&programs.outbox.0).unsent_requests);
+        for UnsentRequest { attempt, request, connect_deadline, reply_to } in unsent_requests {
             programs.reply_senders.insert(attempt.request_number, reply_to);
             // The tickets of tenants are not checked: they send raw requests, also for each other's sessions. An empty
             // command only renews a session.
@@ -111,12 +111,12 @@ impl<A: Application> World<A> {
                     format!("{ticket:?} discards the result of command {number}, which is still awaited");
                 self.checkers.record_violation(Rule::Clients, description);
             }
-            let connect_deadline = connect_deadline.saturating_duration_since(programs.origin).as_nanos();
+            let connect_deadline = connect_deadline.saturating_duration_since(programs.started_at).as_nanos();
             self.send_request(attempt, request, saturating_u64(connect_deadline));
         }
-        if !have_ended {
-            programs.next_turn_millis = now_millis + TURN_INTERVAL;
-            self.queue.push(programs.next_turn_millis * MILLISECOND, Event::RunPrograms);
+        if !have_all_ended {
+            programs.next_poll_millis = now_millis + POLL_INTERVAL_MILLIS;
+            self.queue.push(programs.next_poll_millis * MILLISECOND, Event::RunPrograms);
             self.programs = Some(programs);
         }
     }

@@ -22,7 +22,7 @@ use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 pub(super) const IDLE_TIMEOUT: u64 = 2000 * MILLISECOND;
 /// Times of the transmissions of a packet, in milliseconds after the first one. The packet arrives with the first that
 /// is not lost.
-const RETRANSMISSION_DELAYS: [u64; 4] = [0, 100, 300, 700];
+const TRANSMISSION_DELAYS_MILLIS: [u64; 4] = [0, 100, 300, 700];
 
 /// While the network has a fault, the stream of one in this many commands stalls.
 const STALL_ONE_IN: u64 = 16;
@@ -39,8 +39,8 @@ impl<A: Application> World<A> {
     pub(super) fn send_request(&mut self, attempt: Attempt, request: Request, connect_deadline: u64) {
         let now = self.now;
         let node = attempt.node;
-        self.trace.draw(|picture| {
-            picture.client_sends(now, attempt.timeline_lane(), node, attempt.timeline_id(), &request)
+        self.trace.draw(|timeline| {
+            timeline.client_sends(now, attempt.timeline_lane(), node, attempt.timeline_id(), &request)
         });
         if attempt.is_local {
             self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
@@ -52,11 +52,11 @@ impl<A: Application> World<A> {
 
     /// Schedules the arrival of a request or a reply, or the failure that its client sees if it is lost.
     pub(super) fn deliver_client_message(&mut self, path: Path, leaves_at: u64, message: LinkMessage) {
-        let length = || to_usize(message.length());
-        let mut arrival = None;
-        for delay_millis in RETRANSMISSION_DELAYS {
-            if let Some(at) = self.arrival_time(path, leaves_at, length) {
-                arrival = Some(at + delay_millis * MILLISECOND);
+        let message_bytes = || to_usize(message.length());
+        let mut arrival_at = None;
+        for delay_millis in TRANSMISSION_DELAYS_MILLIS {
+            if let Some(arrives_at) = self.arrival_time(path, leaves_at, message_bytes) {
+                arrival_at = Some(arrives_at + delay_millis * MILLISECOND);
                 break;
             }
         }
@@ -64,19 +64,19 @@ impl<A: Application> World<A> {
         let is_lasting_fault = self.now >= self.scenario.shape.faults_until * MILLISECOND;
         // A process that stays paused accepts no new connection.
         if path.to != CLIENT_HOST && self.stays_paused(path.to) {
-            arrival = None;
+            arrival_at = None;
         }
-        let stall_time = self.stall_time(&message);
-        match (message, arrival) {
+        let stall_time = self.draw_stall_time(&message);
+        match (message, arrival_at) {
             // A reply on a stalled stream is lost.
             (LinkMessage::Reply(attempt, _), Some(_)) if stall_time > 0 => {
                 self.break_connection(attempt, stall_time)
             }
-            (LinkMessage::Request { attempt, request, .. }, Some(at)) => {
-                self.queue.push(at + stall_time, Event::Request { node: attempt.node, attempt, request })
-            }
-            (LinkMessage::Reply(attempt, reply), Some(at)) => {
-                self.queue.push(at, Event::ClientOutcome { attempt, outcome: Ok(reply) })
+            (LinkMessage::Request { attempt, request, .. }, Some(arrives_at)) => self
+                .queue
+                .push(arrives_at + stall_time, Event::Request { node: attempt.node, attempt, request }),
+            (LinkMessage::Reply(attempt, reply), Some(arrives_at)) => {
+                self.queue.push(arrives_at, Event::ClientOutcome { attempt, outcome: Ok(reply) })
             }
             // Without a connection, the client knows that its request was not sent.
             (LinkMessage::Request { attempt, connect_deadline, .. }, None)
@@ -103,7 +103,7 @@ impl<A: Application> World<A> {
     /// Returns the nanoseconds for which the stream of a message stalls while other streams overtake it. That is 0 for most.
     ///
     /// Only the streams of commands and of requests for records stall.
-    fn stall_time(&mut self, message: &LinkMessage) -> u64 {
+    fn draw_stall_time(&mut self, message: &LinkMessage) -> u64 {
         let attempt = match message {
             LinkMessage::Request { attempt, request, .. }
                 if matches!(request, Request::Propose(_)) || request.is_of_records() =>
@@ -118,10 +118,10 @@ impl<A: Application> World<A> {
             LinkMessage::Request { .. } | LinkMessage::Reply(..) | LinkMessage::BetweenNodes(..) => return 0,
         };
         let stream_key = client_stream_key(attempt.client);
-        let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
+        let is_stalled = self.now < self.scenario.shape.faults_until * MILLISECOND
             && !self.network_faults.active().is_empty()
             && self.choices.stream(Draw::Stall, stream_key).chance(1, STALL_ONE_IN);
-        if stalls { self.random_delay(stream_key, STALL_MILLIS) } else { 0 }
+        if is_stalled { self.random_delay(stream_key, STALL_MILLIS) } else { 0 }
     }
 
     /// Lets a client learn after some time that the connection of its request is lost.
@@ -153,44 +153,46 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.hosts[super::index_of(node)].process else {
             return self.refuse_connection(attempt);
         };
-        let id = process.admit_request(attempt);
+        let request_id = process.admit_request(attempt);
         let caller = attempt.sender.principal.role();
         let node_id = self.roster.id(node);
         process
             .claims
-            .record_request(id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
+            .record_request(request_id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
         // The node attributes a request to the last sender that was announced to it, or else to the bare role of the caller.
         let is_sender_announced = process.announced_sender.unwrap_or_else(|| caller.into()) == attempt.sender;
         if !is_sender_announced {
             process.announced_sender = Some(attempt.sender);
         }
         self.client_connections.insert((attempt.client, node));
-        let may_trigger_fault = !self.armed_faults.is_empty() && request.is_export();
-        let is_reply_lost = may_trigger_fault && self.trigger_targeted_faults(node, Transition::Backup, None);
+        let may_trigger_backup_fault = !self.armed_faults.is_empty() && request.is_export();
+        let is_reply_lost =
+            may_trigger_backup_fault && self.trigger_targeted_faults(node, Transition::Backup, None);
         if is_reply_lost {
             if let Some(process) = &mut self.host(node).process {
-                process.requests.remove(&id);
+                process.requests.remove(&request_id);
             }
             self.break_connection_soon(attempt);
         }
         self.coverage.observe_request(&request);
         self.trace
-            .draw(|picture| picture.client_reaches(attempt.timeline_lane(), node, attempt.timeline_id()));
+            .draw(|timeline| timeline.client_reaches(attempt.timeline_lane(), node, attempt.timeline_id()));
         if !is_sender_announced {
             self.deliver(node, Input::sender(attempt.sender));
         }
-        self.deliver(node, Input::Request { id, from: caller, request });
+        self.deliver(node, Input::Request { id: request_id, from: caller, request });
     }
 
     /// Passes the reply of a node to the checkers and the client.
-    pub(super) fn send_reply(&mut self, node: u64, id: RequestId, reply: Reply) {
+    pub(super) fn send_reply(&mut self, node: u64, request_id: RequestId, reply: Reply) {
         let node_id = self.roster.id(node);
         let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
-        let Some(attempt) = process.requests.remove(&id) else { return };
-        for response in process.claims.take_responses(id, &reply) {
+        let Some(attempt) = process.requests.remove(&request_id) else { return };
+        for response in process.claims.take_responses(request_id, &reply) {
             self.checkers.on_node_response(node_id, response);
         }
-        self.trace.draw(|picture| picture.client_is_answered(attempt.timeline_lane(), attempt.timeline_id()));
+        self.trace
+            .draw(|timeline| timeline.client_is_answered(attempt.timeline_lane(), attempt.timeline_id()));
         if attempt.is_local {
             self.queue.push(self.now + MICROSECOND, Event::ClientOutcome { attempt, outcome: Ok(reply) });
         } else {

@@ -47,20 +47,20 @@ impl<A: Application> World<A> {
         let Some(transition) = transition_of(output) else { return false };
         let Output::Send { to, .. } = output else {
             // This step has no message that could be lost. If the fault aims at the message, the node loses power instead.
-            let is_step_lost = self.trigger_targeted_faults(host, transition, None);
-            if is_step_lost {
+            let targets_message = self.trigger_targeted_faults(host, transition, None);
+            if targets_message {
                 self.cut_power_soon(host);
             }
             return false;
         };
-        let peer = match to {
+        let peer_host = match to {
             Peer::Node(id) => self.roster.hosts().find(|host| self.roster.id(*host) == id.value()),
             Peer::Address(name) => {
                 let host = Address::of(name).node;
                 (host <= self.roster.spare_host()).then_some(host)
             }
         };
-        self.trigger_targeted_faults(host, transition, peer)
+        self.trigger_targeted_faults(host, transition, peer_host)
     }
 
     /// Counts a step that a host takes with a peer, and injects the faults that wait for it.
@@ -70,43 +70,43 @@ impl<A: Application> World<A> {
         &mut self,
         host: u64,
         transition: Transition,
-        peer: Option<u64>,
+        peer_host: Option<u64>,
     ) -> bool {
-        let mut is_lost = false;
-        for mut armed in core::mem::take(&mut self.armed_faults) {
-            let window = &self.scenario.faults[armed.fault_index];
+        let mut is_message_lost = false;
+        for mut armed_fault in core::mem::take(&mut self.armed_faults) {
+            let window = &self.scenario.faults[armed_fault.fault_index];
             let Fault::Strike { transition: awaited_transition, step: awaited_step, victim } = window.fault
             else {
                 continue;
             };
             if awaited_transition != transition {
-                self.armed_faults.push(armed);
+                self.armed_faults.push(armed_fault);
                 continue;
             }
-            if armed.steps_passed < awaited_step {
-                armed.steps_passed += 1;
-                self.armed_faults.push(armed);
+            if armed_fault.steps_passed < awaited_step {
+                armed_fault.steps_passed += 1;
+                self.armed_faults.push(armed_fault);
                 continue;
             }
             self.effects.count(window.id, FaultKind::Strike);
             self.coverage.hit(transition.into());
             match victim {
                 Victim::Node => self.cut_power_soon(host),
-                Victim::Peer => self.cut_power_soon(peer.unwrap_or(host)),
+                Victim::Peer => self.cut_power_soon(peer_host.unwrap_or(host)),
                 Victim::Leader => {
-                    let leader = self.roster.hosts().find(|host| self.is_leader(*host));
+                    let leader = self.roster.hosts().find(|host| self.is_active_leader(*host));
                     self.cut_power_soon(leader.unwrap_or(host));
                 }
-                Victim::Message => is_lost = true,
+                Victim::Message => is_message_lost = true,
             }
         }
-        is_lost
+        is_message_lost
     }
 
-    fn cut_power_soon(&mut self, node: u64) {
+    fn cut_power_soon(&mut self, host: u64) {
         let delay_millis = 0..3;
-        let at = self.now + self.random_delay(node, delay_millis);
-        let process_number = self.host(node).last_process_number;
-        self.queue.push(at, Event::BriefPowerLoss { node, process_number });
+        let at = self.now + self.random_delay(host, delay_millis);
+        let process_number = self.host(host).last_process_number;
+        self.queue.push(at, Event::BriefPowerLoss { node: host, process_number });
     }
 }

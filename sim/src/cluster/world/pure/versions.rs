@@ -20,8 +20,8 @@ use crate::reachable;
 impl<A: Application> World<A> {
     /// Returns the release that a node runs if it starts now. `None` is the present one.
     pub(super) fn old_release_of(&self, node: u64) -> Option<Release> {
-        let is_old = self.roster.feature_level(node, self.now / MILLISECOND) < FEATURE_LEVEL;
-        if is_old { self.old_release.clone() } else { None }
+        let is_before_upgrade = self.roster.feature_level(node, self.now / MILLISECOND) < FEATURE_LEVEL;
+        if is_before_upgrade { self.old_release.clone() } else { None }
     }
 
     /// Checks whether a node runs an earlier release.
@@ -51,8 +51,8 @@ impl<A: Application> World<A> {
         self.checkers.on_start(node, &durable);
         self.checkers.record_feature_level(node, release.feature_level);
         match release.start(config, seed, local_now, files, SEGMENT_BYTES) {
-            Ok((released, turn)) => {
-                self.host(node).process = Some(Process::released(process_number, released, turn));
+            Ok((child, response)) => {
+                self.host(node).process = Some(Process::from_old_release(process_number, child, response));
                 self.on_started(node, peers);
             }
             Err(Refusal::Removed) => self.roster.retire(node),

@@ -25,12 +25,12 @@ const BUSY_TIME_MIN: u64 = MILLISECOND;
 /// A node is descheduled after one in this many steps.
 const STALL_ONE_IN: u64 = 8;
 /// Maximum number of inputs in a batch, as in the driver.
-const BATCH_MAX: usize = 1024;
+const BATCH_EVENTS_MAX: usize = 1024;
 /// Number of commands that are proposed together. The next ones follow after [`BURST_INTERVAL`] nanoseconds.
-const BURST_COMMANDS: u64 = 500;
+const COMMANDS_PER_BURST: u64 = 500;
 const BURST_INTERVAL: u64 = 30 * MILLISECOND;
 /// First request ID of the backlog. No client waits for the answers.
-const FIRST_REQUEST_ID: u64 = 1 << 59;
+const FIRST_BACKLOG_REQUEST_ID: u64 = 1 << 59;
 
 impl<A: Application> World<A> {
     /// Keeps a node busy for as long as the work of its last step takes.
@@ -48,7 +48,7 @@ impl<A: Application> World<A> {
         let has_unapplied_entries =
             indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
         let may_stall = stall_micros_max > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND;
-        if has_unapplied_entries && may_stall && !self.is_leader(node) {
+        if has_unapplied_entries && may_stall && !self.is_active_leader(node) {
             busy_time += self.choices.draw_below(Draw::Stall, node, stall_micros_max * MICROSECOND * 2);
         }
         if busy_time == 0 {
@@ -80,7 +80,7 @@ impl<A: Application> World<A> {
         if batch.is_empty() {
             return;
         }
-        let later_events = batch.split_off(batch.len().min(BATCH_MAX));
+        let later_events = batch.split_off(batch.len().min(BATCH_EVENTS_MAX));
         host.is_receiving_batch = true;
         if batch.len() > 1 {
             reachable!(self.coverage, InputsBatched);
@@ -102,20 +102,23 @@ impl<A: Application> World<A> {
             return;
         }
         self.queue.push(self.now + BURST_INTERVAL, Event::ProposeBacklog);
-        let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.is_leader(*node)) else { return };
-        for number in self.proposed_backlog_count..self.proposed_backlog_count + BURST_COMMANDS {
+        let Some(leader) = (1..=self.scenario.shape.nodes).find(|leader| self.is_active_leader(*leader))
+        else {
+            return;
+        };
+        for number in self.proposed_backlog_count..self.proposed_backlog_count + COMMANDS_PER_BURST {
             // No topic has this ID.
             let command = Command::DeleteTopic { topic: TopicId::new(u64::MAX) };
             let request = Request::Propose(Proposal::Metadata(Box::new(command)));
-            let id = RequestId::new(FIRST_REQUEST_ID + number);
-            self.pass_input(node, Input::Request { id, from: Caller::Client, request });
+            let id = RequestId::new(FIRST_BACKLOG_REQUEST_ID + number);
+            self.pass_input(leader, Input::Request { id, from: Caller::Client, request });
         }
-        self.proposed_backlog_count += BURST_COMMANDS;
-        self.complete_step(node);
+        self.proposed_backlog_count += COMMANDS_PER_BURST;
+        self.complete_step(leader);
     }
 
     /// Checks whether a node is a leader that has committed in its term, and is neither paused nor busy.
-    pub(super) fn is_leader(&self, node: u64) -> bool {
+    pub(super) fn is_active_leader(&self, node: u64) -> bool {
         let host = &self.hosts[index_of(node)];
         !host.is_deferring_events()
             && host.process.as_ref().is_some_and(|process| process.has_committed_in_its_term())

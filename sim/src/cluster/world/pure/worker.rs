@@ -22,27 +22,19 @@ use crate::kit::trace::Record;
 use crate::reachable;
 
 /// Lifetime of the sessions that some workers open during the faults.
-const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
+const BRIEF_SESSION_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Time for which a session must still last, so that a worker uses it for a command after the faults.
-const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
+const SESSION_TIME_LEFT_MIN: Duration = Duration::from_secs(3);
 
 /// Set in the ID of a request that opens or renews a session.
 const OPENS_SESSION_BIT: u64 = 1;
 
 impl<M: Default> Worker<M> {
-    pub(super) fn new(number: u64, rng: Stream, lifetime: Duration) -> Worker<M> {
-        let ticket = Ticket { client: number, operation: 0 };
+    pub(super) fn new(client_number: u64, rng: Stream, session_lifetime: Duration) -> Worker<M> {
+        let ticket = Ticket { client: client_number, operation: 0 };
         let memory = M::default();
-        Worker {
-            ticket,
-            memory,
-            rng,
-            pending_call: None,
-            session: None,
-            next_call_at: 0,
-            session_lifetime: lifetime,
-        }
+        Worker { ticket, memory, rng, pending_call: None, session: None, next_call_at: 0, session_lifetime }
     }
 }
 
@@ -66,13 +58,13 @@ impl<M> Worker<M> {
 
     /// Checks whether the worker is one of those with short think times. Such a worker notices a deposed leader that
     /// still answers.
-    fn is_reader(&self) -> bool {
+    fn has_short_think_time(&self) -> bool {
         self.ticket.client.is_multiple_of(3)
     }
 
     /// Returns the request that sends a command, or opens or renews a session for it.
-    fn command_input(&mut self, may_reuse_session: bool, is_fault_phase: bool) -> ClientInput {
-        let renews_session = is_fault_phase && self.rng.chance(1, 8);
+    fn prepare_command_request(&mut self, may_reuse_session: bool, is_fault_phase: bool) -> ClientInput {
+        let should_renew = is_fault_phase && self.rng.chance(1, 8);
         let uses_sessions = self.uses_sessions();
         let Some(PendingCall { call, is_opening_session, deadline, .. }) = &mut self.pending_call else {
             unreachable!("a command is under way")
@@ -80,18 +72,18 @@ impl<M> Worker<M> {
         let command = self.ticket.wrap(call.bytes());
         let times_out_at = *deadline;
         let session = if may_reuse_session { self.session } else { None };
-        *is_opening_session = uses_sessions && (session.is_none() || renews_session);
+        *is_opening_session = uses_sessions && (session.is_none() || should_renew);
         let id = self.request_id();
         match session {
             // An empty command only renews the session.
-            Some(session) if renews_session => {
+            Some(session) if should_renew => {
                 ClientInput::Execute { id, session, command: Bytes::new(), until: times_out_at }
             }
             Some(session) => ClientInput::Execute { id, session, command, until: times_out_at },
             None if uses_sessions => {
                 // Half of the workers with sessions use brief ones during the faults.
                 let is_brief = is_fault_phase && self.ticket.client.is_multiple_of(4);
-                let lifetime = if is_brief { BRIEF_LIFETIME } else { self.session_lifetime };
+                let lifetime = if is_brief { BRIEF_SESSION_LIFETIME } else { self.session_lifetime };
                 ClientInput::Ask {
                     id,
                     request: Request::Propose(Proposal::Open { lifetime }),
@@ -118,15 +110,15 @@ impl<A: Application> World<A> {
         is_work_over: bool,
     ) -> u64 {
         let now = self.now;
-        let instant = self.client_time();
+        let client_now = self.client_time();
         let client = &mut self.clients[client_index];
         let worker = &mut client.worker;
         if let Some(pending_call) = &worker.pending_call {
             if now < pending_call.cancels_at {
                 return pending_call.cancels_at;
             }
-            client.machine.handle(instant, ClientInput::Cancel { id: worker.request_id() });
-            client.attempt_checker.abandon(instant);
+            client.machine.handle(client_now, ClientInput::Cancel { id: worker.request_id() });
+            client.attempt_checker.abandon(client_now);
             let may_be_executed =
                 matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening_session;
             let outcome = if may_be_executed {
@@ -149,17 +141,18 @@ impl<A: Application> World<A> {
         worker.ticket.operation += 1;
         // After the faults, each call must succeed. Before, some calls have a short timeout.
         let has_short_timeout = is_fault_phase && worker.rng.chance(1, 8);
-        let usual_timeout = if is_fault_phase {
+        let usual_timeout_millis = if is_fault_phase {
             self.scenario.shape.patience
         } else {
             self.scenario.shape.timeout_after_faults()
         };
-        let timeout_millis = if has_short_timeout { worker.rng.between(5, 200) } else { usual_timeout };
+        let timeout_millis =
+            if has_short_timeout { worker.rng.between(5, 200) } else { usual_timeout_millis };
         let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.rng);
         self.history.call(worker.ticket, call.clone(), now);
-        let is_cancelled = is_fault_phase && worker.rng.chance(1, 50);
-        let cancels_at = if is_cancelled { now + worker.rng.between(1, 300) * MILLISECOND } else { NEVER };
-        let times_out_at = instant + Duration::from_millis(timeout_millis);
+        let will_cancel = is_fault_phase && worker.rng.chance(1, 50);
+        let cancels_at = if will_cancel { now + worker.rng.between(1, 300) * MILLISECOND } else { NEVER };
+        let times_out_at = client_now + Duration::from_millis(timeout_millis);
         worker.pending_call = Some(PendingCall {
             call: call.clone(),
             is_opening_session: false,
@@ -176,24 +169,30 @@ impl<A: Application> World<A> {
                 // After the faults, the worker does not use a session that may end while it waits.
                 let session_state = worker.session.and_then(|session| client.machine.session(session));
                 let session_expiry = session_state.and_then(|session_state| session_state.time().until());
-                let outlasts_call = session_expiry.is_some_and(|expiry| instant + CALL_TIMEOUT_MAX < expiry);
+                let outlasts_call =
+                    session_expiry.is_some_and(|expiry| client_now + SESSION_TIME_LEFT_MIN < expiry);
                 let may_reuse_session = outlasts_call || is_fault_phase;
-                worker.command_input(may_reuse_session, is_fault_phase)
+                worker.prepare_command_request(may_reuse_session, is_fault_phase)
             }
         };
-        client.machine.handle(instant, input);
+        client.machine.handle(client_now, input);
         cancels_at
     }
 
     /// Handles the end of a request of a worker.
-    pub(super) fn on_call_done(&mut self, client_index: usize, id: u64, result: Result<Reply, ClientError>) {
+    pub(super) fn on_call_done(
+        &mut self,
+        client_index: usize,
+        request_id: u64,
+        result: Result<Reply, ClientError>,
+    ) {
         let at = self.client_time();
         let client = &mut self.clients[client_index];
         let worker = &mut client.worker;
-        if worker.is_idle() || id != worker.request_id() {
+        if worker.is_idle() || request_id != worker.request_id() {
             return;
         }
-        let is_opening_session = id & OPENS_SESSION_BIT != 0;
+        let is_opening_session = request_id & OPENS_SESSION_BIT != 0;
         let outcome = match result {
             Ok(reply) if is_opening_session => {
                 if let Reply::Opened { session } = reply {
@@ -202,7 +201,7 @@ impl<A: Application> World<A> {
                 // The command follows at once in this session, without a further renewal.
                 let may_reuse_session = true;
                 let is_fault_phase = false;
-                let input = worker.command_input(may_reuse_session, is_fault_phase);
+                let input = worker.prepare_command_request(may_reuse_session, is_fault_phase);
                 return client.machine.handle(at, input);
             }
             Ok(Reply::Done { at, answer }) => Outcome::Done { index: at.index, answer },
@@ -238,11 +237,14 @@ impl<A: Application> World<A> {
         self.trace.record(now, &record);
         // The think time before the next call. A reader has a quarter of it.
         let (millis_min, millis_max) = self.scenario.shape.think;
-        let (millis_min, millis_max) =
-            if worker.is_reader() { (millis_min / 4, millis_max / 4 + 1) } else { (millis_min, millis_max) };
-        let pace = self.scenario.shape.pace_at(now / MILLISECOND);
+        let (millis_min, millis_max) = if worker.has_short_think_time() {
+            (millis_min / 4, millis_max / 4 + 1)
+        } else {
+            (millis_min, millis_max)
+        };
+        let slowdown_factor = self.scenario.shape.pace_at(now / MILLISECOND);
         worker.next_call_at =
-            now + pace * worker.rng.between(millis_min * MILLISECOND, millis_max * MILLISECOND);
+            now + slowdown_factor * worker.rng.between(millis_min * MILLISECOND, millis_max * MILLISECOND);
         if let Outcome::Done { .. } = outcome {
             let shape = &self.scenario.shape;
             let minority_phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;

@@ -32,7 +32,7 @@ struct ClientHost {
     renewals: Renewals,
     /// Addresses at which clients look for nodes.
     addresses: Vec<PeerName>,
-    enrolled: EnrolledCredentials,
+    enrolled_credentials: EnrolledCredentials,
 }
 
 impl WorkloadEnvironment for ClientHost {
@@ -43,7 +43,7 @@ impl WorkloadEnvironment for ClientHost {
         timeout: Duration,
         seed: Seed,
     ) -> Client {
-        let environment = self
+        let quic_environment = self
             .network
             .environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default())
             .expect("a port is free");
@@ -54,7 +54,7 @@ impl WorkloadEnvironment for ClientHost {
             },
             timeout,
         };
-        let client = Client::open(&environment, &self.renewals.credentials(holder), config)
+        let client = Client::open(&quic_environment, &self.renewals.credentials(holder), config)
             .expect("the credentials are valid");
         if self.renewals.is_enabled() {
             tokio::spawn(self.renewals.keep_renewing(holder, client.certificate_reloader().clone(), seed));
@@ -63,12 +63,13 @@ impl WorkloadEnvironment for ClientHost {
     }
 
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
-        let environment = self.network.environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default());
-        let enrolled = Arc::clone(&self.enrolled);
+        let quic_environment = self.network.environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default());
+        let enrolled_credentials = Arc::clone(&self.enrolled_credentials);
         Box::pin(async move {
-            let (pair, private_key) = key_pair(seed)?;
-            let welcome = config.enroll(&environment?, &pair.serialize_pem()).await?;
-            lock(&enrolled).insert(welcome.node, welcome.credentials(cluster_name(), private_key.into()));
+            let (keys, private_key) = key_pair(seed)?;
+            let welcome = config.enroll(&quic_environment?, &keys.serialize_pem()).await?;
+            lock(&enrolled_credentials)
+                .insert(welcome.node, welcome.credentials(cluster_name(), private_key.into()));
             Ok(welcome)
         })
     }
@@ -76,29 +77,29 @@ impl WorkloadEnvironment for ClientHost {
 
 /// Returns the actor of the application in the process of a node. It uses only the client of that node.
 pub(super) fn embedded_actor(shared: &Shared, node: u64, seed: Seed) -> Actor {
-    let mut actor = shared.workload.actor(&client_host(shared, Vec::new()), seed);
+    let mut actor = shared.workload.actor(&new_client_host(shared, Vec::new()), seed);
     actor.node = Some(node);
     actor
 }
 
-fn client_host(shared: &Shared, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnvironment> {
+fn new_client_host(shared: &Shared, addresses: Vec<PeerName>) -> Arc<dyn WorkloadEnvironment> {
     let network = shared.site.network.clone();
     let renewals = shared.renewals;
-    let enrolled = shared.enrolled.clone();
-    Arc::new(ClientHost { network, renewals, addresses, enrolled })
+    let enrolled_credentials = shared.enrolled_credentials.clone();
+    Arc::new(ClientHost { network, renewals, addresses, enrolled_credentials })
 }
 
 /// Runs all clients until their work is done.
 pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<(), Box<dyn Error>> {
     let Shared { site: Site { seed, shape, trace, .. }, app, workload, history, .. } = shared.clone();
-    let relocates = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
+    let has_relocation = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
     let moved_names = Names { have_moved: true, ..Names::default() };
     let addresses_of = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
     let mut addresses: Vec<_> = addresses_of(Names::default()).collect();
-    if relocates {
+    if has_relocation {
         addresses.extend(addresses_of(moved_names));
     }
-    let workload_environment = client_host(&shared, addresses);
+    let workload_environment = new_client_host(&shared, addresses);
     let mut tasks = JoinSet::new();
     tasks.spawn(Programs::of(&scenario, &app, &workload, &workload_environment).run());
     for number in 1..=shape.clients {

@@ -56,8 +56,8 @@ pub(super) async fn run_node(
     installation: Installation,
 ) -> Result<(), Box<dyn Error>> {
     let hardware = &installation.hardware;
-    let arrival_delay_millis = lock(&shared.roster).first_start_millis(host).saturating_sub(sim_millis());
-    tokio::time::sleep(Duration::from_millis(arrival_delay_millis)).await;
+    let start_delay_millis = lock(&shared.roster).first_start_millis(host).saturating_sub(sim_millis());
+    tokio::time::sleep(Duration::from_millis(start_delay_millis)).await;
     let mut rng = shared.site.seed.stream("supervisor", host);
     while lock(&shared.roster).is_enabled(host) {
         let disk_faults = lock(&hardware.disk).disk_faults();
@@ -110,12 +110,12 @@ fn config_of(shared: &Shared, host: u64) -> Config {
 
 /// Runs one process, and returns why it has ended: as `Err` if it did not start, and otherwise as `Ok`.
 async fn run_process(shared: Shared, host: u64, installation: Installation) -> Result<Exit, Exit> {
-    let Installation { hardware, certificate, stop_signal, embedder_history } = installation;
-    let id = lock(&shared.roster).id(host);
+    let Installation { hardware, certificate_number, stop_signal, embedder_history } = installation;
+    let node_id = lock(&shared.roster).id(host);
     *lock(&hardware.started) += 1;
     let process_number = *lock(&hardware.started);
     let durable =
-        shared.site.open_disk(host, id, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
+        shared.site.open_disk(host, node_id, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
     if process_number > 1 {
         lock(&shared.site.counts).restarts += 1;
     }
@@ -124,18 +124,19 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let parts = shared.site.parts(host, &hardware, &config, durable, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
     parts.storage.choose_runtime(&hardware.pause_gate);
-    let holder = Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&certificate) };
-    let enrolled_credentials = lock(&shared.enrolled).get(&config.id).cloned();
+    let holder =
+        Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&certificate_number) };
+    let enrolled_credentials = lock(&shared.enrolled_credentials).get(&config.id).cloned();
     let credentials = enrolled_credentials.unwrap_or_else(|| shared.renewals.credentials(holder));
     let bind_address = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
     let mut builder = NodeBuilder::new(config, bind_address, PathBuf::new(), credentials);
     if shared.site.shape.has_noisy_neighbor {
         builder.limits = super::neighbor::LIMITS;
     }
-    let release = lock(&shared.roster).app_release(host, sim_millis());
-    let machine = open_machine(&shared, &hardware, host, release)?;
-    let probe = Probe::new(host, id, shared.site.clone(), shared.app.clone());
-    let observers = (probe, Recorder::new(id, shared.clone()));
+    let app_release = lock(&shared.roster).app_release(host, sim_millis());
+    let state_machine = open_state_machine(&shared, &hardware, host, app_release)?;
+    let probe = Probe::new(host, node_id, shared.site.clone(), shared.app.clone());
+    let observers = (probe, Recorder::new(node_id, shared.clone()));
     let sockets = shared.site.client_sockets(host, &hardware, seed);
     let operator_credentials = shared.renewals.credentials(Caller::Operator);
     let pause_gate = hardware.pause_gate.clone();
@@ -146,12 +147,12 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
         sockets,
         operator_credentials,
         spawn,
-        machine,
+        state_machine,
         observers,
     );
     lock(&hardware.disk).database.settle();
-    let node = node.map_err(|error| report_exit(&shared, host, &hardware, error))?;
-    let priority = shared.site.shape.priority(id);
+    let node = node.map_err(|error| check_and_classify_error(&shared, host, &hardware, error))?;
+    let priority = shared.site.shape.priority(node_id);
     if priority > 0 {
         // This fails only if the node has stopped, which `serve` reports.
         node.set_priority(priority).await.ok();
@@ -159,33 +160,34 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let watched = node.watched();
     let stop = Arc::new(Notify::new());
     *lock(&stop_signal) = Arc::downgrade(&stop);
-    let renewal = shared.renewals.keep_renewing(holder, node.certificate_reloader().clone(), seed);
+    let certificate_renewal =
+        shared.renewals.keep_renewing(holder, node.certificate_reloader().clone(), seed);
     // An embedder is an application in the process of the node. It needs the key-value store, which `coordinates`
     // stands for.
     let has_embedder = shared.site.shape.has_embedder && shared.app.coordinates();
     let embedder = has_embedder.then(|| {
         Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, embedder_history)
     });
-    let drops_node =
+    let should_drop_node =
         shared.site.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
-    let result = serve(node, embedder, &stop, renewal, drops_node).await;
+    let result = serve(node, embedder, &stop, certificate_renewal, should_drop_node).await;
     check_stopped(&shared.site.checkers, host, watched).await;
     Ok(match result {
         Some(Ok(())) => Exit::ShutDown,
-        Some(Err(error)) => report_exit(&shared, host, &hardware, error),
+        Some(Err(error)) => check_and_classify_error(&shared, host, &hardware, error),
         None => Exit::Failed("its owner has dropped it".to_owned()),
     })
 }
 
 /// Runs the application of a process until its node ends.
 ///
-/// At `stop_signal`, it shuts the node down gracefully. If `drops_node`, it drops the node instead, and returns `None`.
+/// At `stop_signal`, it shuts the node down gracefully. If `should_drop_node`, it drops the node instead, and returns `None`.
 async fn serve(
     node: RaftNode,
     mut embedder: Option<Embedder>,
     stop_signal: &Notify,
-    renewal: impl Future<Output = ()>,
-    drops_node: bool,
+    certificate_renewal: impl Future<Output = ()>,
+    should_drop_node: bool,
 ) -> Option<Result<(), RaftNodeError>> {
     let embedder_work = async {
         match &mut embedder {
@@ -197,10 +199,10 @@ async fn serve(
         biased;
         result = node.stopped() => return Some(result),
         () = stop_signal.notified() => {}
-        () = renewal => unreachable!("it waits for ever"),
+        () = certificate_renewal => unreachable!("it waits for ever"),
         () = embedder_work => unreachable!("it waits for ever"),
     }
-    if drops_node {
+    if should_drop_node {
         return None;
     }
     Some(match embedder {
@@ -210,35 +212,36 @@ async fn serve(
 }
 
 /// Opens the state machine of a release on the disk of a host.
-fn open_machine(
+fn open_state_machine(
     shared: &Shared,
     hardware: &Hardware,
     host: u64,
-    release: u16,
+    app_release: u16,
 ) -> Result<Recorded<<DefaultApp as Application>::Machine>, Exit> {
     let database = &mut lock(&hardware.disk).database;
-    let opened = database.open(&shared.app, release);
-    let node = lock(&shared.roster).id(host);
+    let opened = database.open(&shared.app, app_release);
+    let node_id = lock(&shared.roster).id(host);
     let mut checkers = lock(&shared.site.checkers);
     if opened.is_err() && database.image().is_empty() {
-        checkers.on_database_replaced(node);
+        checkers.on_database_replaced(node_id);
     }
-    let machine = match opened {
-        Ok(machine) => machine,
+    let state_machine = match opened {
+        Ok(state_machine) => state_machine,
         Err(error) if database.may_fail => return Err(Exit::Failed(error)),
         Err(error) => return Err(Exit::Refused(error)),
     };
-    match Contents::of(&machine) {
+    match Contents::of(&state_machine) {
         // The survivor of a forced recovery has yet to apply its log again, so its database cannot be checked.
         Some(_) if checkers.has_recovered_by_force() => checkers.exempt(Exemption::UncheckedCopy),
-        Some(contents) => checkers.check_database(&shared.app, node, &contents),
+        Some(contents) => checkers.check_database(&shared.app, node_id, &contents),
         None => {}
     }
     let is_recording = true;
-    let machine = Recorded::new(machine, is_recording).recording_changes(shared.has_state_on_disk);
-    let machine = machine.with_default_methods(shared.site.shape.has_default_methods);
-    machine.update(|condition| condition.is_offloaded = shared.site.shape.offloads);
-    Ok(machine)
+    let state_machine =
+        Recorded::new(state_machine, is_recording).recording_changes(shared.has_state_on_disk);
+    let state_machine = state_machine.with_default_methods(shared.site.shape.has_default_methods);
+    state_machine.update(|status| status.is_offloaded = shared.site.shape.offloads);
+    Ok(state_machine)
 }
 
 /// Checks that a node without an owner stops, and no longer shows a fencing token.
@@ -257,7 +260,7 @@ async fn check_stopped(checkers: &Mutex<Checkers>, host: u64, Watched { mut lead
 
 /// Passes the error that has ended a process, or kept it from starting, to the checkers. Returns the kind of exit.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
-fn report_exit(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
+fn check_and_classify_error(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
     let database_may_fail = shared.has_state_on_disk && lock(&hardware.disk).database.may_fail;
     let roster = lock(&shared.roster);
     let mut checkers = lock(&shared.site.checkers);

@@ -14,7 +14,7 @@ use crate::reachable;
 impl Run {
     /// Handles the events that the programs have reported in the last tick, and publishes the current state to them.
     pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
-        lock(&self.shared.site.checkers).set_time_without_ages(self.now * MILLISECOND);
+        lock(&self.shared.site.checkers).set_time_without_ages(self.now_millis * MILLISECOND);
         for event in self.shared.workload.take_events() {
             let effects = lock(&self.shared.site.node_faults).effects.clone();
             let command = event.record(
@@ -32,21 +32,23 @@ impl Run {
             self.stopping_host = None;
             self.shared.workload.record_stop(host);
         }
-        let phase = self.phases.phase_at(&self.scenario.shape, self.now);
-        self.shared.workload.publish(self.now * MILLISECOND, &lock(&self.shared.site.checkers), phase);
+        let phase = self.phases.phase_at(&self.scenario.shape, self.now_millis);
+        self.shared.workload.publish(self.now_millis * MILLISECOND, &lock(&self.shared.site.checkers), phase);
     }
 
     /// Restarts the hosts that are to run another version from now on. One that is down gets it at its next start.
     pub(super) fn change_versions(&mut self, sim: &mut Sim<'_>) {
-        let now = self.now;
+        let now_millis = self.now_millis;
         let faults = &self.scenario.faults;
         let is_paused = |node| {
             faults.iter().any(|window| {
-                window.fault == Fault::Pause { node } && (window.begins..=window.ends).contains(&now)
+                window.fault == Fault::Pause { node } && (window.begins..=window.ends).contains(&now_millis)
             })
         };
-        let due_changes: Vec<_> =
-            self.version_changes.extract_if(.., |(at, host)| *at <= now && !is_paused(*host)).collect();
+        let due_changes: Vec<_> = self
+            .version_changes
+            .extract_if(.., |(at, host)| *at <= now_millis && !is_paused(*host))
+            .collect();
         for (_, host) in due_changes {
             if self.is_running(host) && self.stopping_host != Some(host) {
                 self.crash(sim, host, Cut::Killed);
@@ -62,13 +64,13 @@ impl Run {
 
     fn run_host_command(&mut self, sim: &mut Sim<'_>, host: u64, command: HostCommand) {
         let roster = self.shared.roster.clone();
-        let id = lock(&roster).id(host);
+        let node_id = lock(&roster).id(host);
         match command {
             HostCommand::Stop => {
-                lock(&self.shared.site.checkers).on_operator_stop(id);
+                lock(&self.shared.site.checkers).on_operator_stop(node_id);
                 lock(&roster).disable(host);
-                if let Some(stop) = lock(&self.installation(host).stop_signal).upgrade() {
-                    stop.notify_one();
+                if let Some(stop_signal) = lock(&self.installation(host).stop_signal).upgrade() {
+                    stop_signal.notify_one();
                 }
                 self.stopping_host = Some(host);
             }
@@ -85,11 +87,16 @@ impl Run {
                 lock(&roster).disable(host);
                 self.crash(sim, host, Cut::Killed);
                 lock(&self.hardware(host).disk).wipe();
-                lock(&self.shared.site.checkers).on_operator_wipe(id, is_planned);
+                lock(&self.shared.site.checkers).on_operator_wipe(node_id, is_planned);
                 sim.bounce(host_name(host));
             }
-            HostCommand::Join(id, peers) => {
-                lock(&roster).join(host, id, peers, &mut lock(&self.shared.site.checkers));
+            HostCommand::Join(node_id, peers) => {
+                lock(&roster).install_joined_node(
+                    host,
+                    node_id,
+                    peers,
+                    &mut lock(&self.shared.site.checkers),
+                );
                 reachable!(lock(&self.shared.site.coverage), Joined);
             }
         }

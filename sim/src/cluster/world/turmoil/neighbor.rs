@@ -47,31 +47,32 @@ impl Neighbor {
             let query = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
             // During the faults, a node may lose some connections, and then has capacity for others.
             let is_healed = actor.phase() == Phase::Healed;
-            let connections_per_host = LIMITS.client_connections_max / 2;
+            let host_connections_max = LIMITS.client_connections_max / 2;
             match actor.below(4) {
                 // More connections than one host may have.
                 0 => {
-                    let reply_count =
-                        self.burst(&valid_credentials, connections_per_host + 5, &[Request::Status]).await;
-                    if is_healed && reply_count > connections_per_host {
+                    let reply_count = self
+                        .send_burst(&valid_credentials, host_connections_max + 5, &[Request::Status])
+                        .await;
+                    if is_healed && reply_count > host_connections_max {
                         let description = format!(
-                            "one host has {reply_count} connections to a node, of at most {connections_per_host}"
+                            "one host has {reply_count} connections to a node, of at most {host_connections_max}"
                         );
                         actor.report(WorkloadEvent::Violated(Rule::Resources, description));
                     }
                 }
                 // Too many requests, from one client.
-                1 => _ = self.burst(&valid_credentials, 1, &vec![query(1); LIMITS.requests_max]).await,
+                1 => _ = self.send_burst(&valid_credentials, 1, &vec![query(1); LIMITS.requests_max]).await,
                 // Too many bytes, from four clients.
                 2 => {
                     _ = self
-                        .burst(&valid_credentials, 4, &[query(LIMITS.callers_bytes_max / 6), query(1)])
+                        .send_burst(&valid_credentials, 4, &[query(LIMITS.callers_bytes_max / 6), query(1)])
                         .await
                 }
                 // Thirty clients with the wrong certificates.
                 _ => {
                     let reply_count = self
-                        .burst(&self.invalid_credentials(&valid_credentials), 30, &[Request::Status])
+                        .send_burst(&self.invalid_credentials(&valid_credentials), 30, &[Request::Status])
                         .await;
                     if reply_count > 0 {
                         let description = "a node has answered a client of another CA or cluster".to_owned();
@@ -99,21 +100,29 @@ impl Neighbor {
     }
 
     /// Lets `client_count` new clients each send all these requests to one node at once. Returns the number of replies.
-    async fn burst(&self, credentials: &Credentials, client_count: usize, requests: &[Request]) -> usize {
-        let node = Names::default().own(1 + self.actor.below(self.actor.shape().nodes)).name();
-        let config =
-            ClientConfig { addresses: vec![node.clone()], timeout: self.actor.random_millis(20, 1000) };
+    async fn send_burst(
+        &self,
+        credentials: &Credentials,
+        client_count: usize,
+        requests: &[Request],
+    ) -> usize {
+        let node_address = Names::default().own(1 + self.actor.below(self.actor.shape().nodes)).name();
+        let config = ClientConfig {
+            addresses: vec![node_address.clone()],
+            timeout: self.actor.random_millis(20, 1000),
+        };
         let mut calls = JoinSet::new();
         for _ in 0..client_count {
             let seed = Seed::new(self.actor.draw(Stream::draw));
-            let environment = self.network.environment_at(ADDRESS, ANY_PORT, seed, PauseGate::default());
-            let client = Client::open(&environment.expect("a port is free"), credentials, config.clone());
+            let quic_environment = self.network.environment_at(ADDRESS, ANY_PORT, seed, PauseGate::default());
+            let client =
+                Client::open(&quic_environment.expect("a port is free"), credentials, config.clone());
             let client = client.expect("the credentials are well-formed");
             for request in requests.iter().cloned() {
                 let client = client.clone();
-                let node = node.clone();
+                let node_address = node_address.clone();
                 // The result keeps the connection open until all calls have ended.
-                calls.spawn(async move { client.request(&node, request).await.map(|_| client) });
+                calls.spawn(async move { client.request(&node_address, request).await.map(|_| client) });
             }
         }
         calls.join_all().await.iter().filter(|result| result.is_ok()).count()

@@ -19,7 +19,7 @@ impl Run {
     /// Empties the data directory of each initial member that keeps the cluster from forming.
     pub(super) fn unblock_bootstrap(&mut self, sim: &mut Sim<'_>) {
         let initial_members =
-            lock(&self.shared.site.checkers).stuck_initial_members(&self.scenario.shape, self.now);
+            lock(&self.shared.site.checkers).stuck_initial_members(&self.scenario.shape, self.now_millis);
         for node in initial_members {
             self.crash(sim, node, Cut::Killed);
             lock(&self.hardware(node).disk).wipe();
@@ -33,7 +33,7 @@ impl Run {
         match fault {
             Fault::Recovery { node } if lock(&self.shared.site.checkers).is_member(*node) => {
                 self.operation.has_recovery_begun = true;
-                self.lose_all_but(sim, *node);
+                self.retire_all_except(sim, *node);
             }
             Fault::Restore { node } if lock(&self.shared.site.checkers).is_member(*node) => {
                 self.crash(sim, *node, Cut::Killed);
@@ -47,7 +47,7 @@ impl Run {
                 self.restart_soon(*node);
             }
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } => {
-                self.operation.initial_member_fault = Some(fault_index);
+                self.operation.initial_member_fault_index = Some(fault_index);
             }
             Fault::TwoNames => lock(&self.shared.site.network.names).use_aliases = true,
             Fault::Relocation => {
@@ -61,7 +61,7 @@ impl Run {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
     pub(super) fn end_operation(&mut self, sim: &mut Sim<'_>, window: &Window) {
-        let wall_clock = wall_at(self.now * MILLISECOND);
+        let wall_clock = wall_at(self.now_millis * MILLISECOND);
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_recovery_begun => {
                 self.crash(sim, *node, Cut::Killed);
@@ -72,11 +72,11 @@ impl Run {
                 }
                 let survivor_state =
                     lock(&self.hardware(*node).disk).force_recovery(&store_owner(*node), wall_clock);
-                self.continue_alone(*node, window, survivor_state);
+                self.restart_survivor(*node, window, survivor_state);
             }
             Fault::Restore { node } => {
                 let Some(backup) = self.operation.backup.take() else { return };
-                self.lose_all_but(sim, *node);
+                self.retire_all_except(sim, *node);
                 self.crash(sim, *node, Cut::Killed);
                 let survivor_state = lock(&self.hardware(*node).disk).restore_with_binary(
                     self.binary(*node),
@@ -84,10 +84,10 @@ impl Run {
                     &backup,
                     wall_clock,
                 );
-                self.continue_alone(*node, window, survivor_state);
+                self.restart_survivor(*node, window, survivor_state);
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
-                self.operation.initial_member_fault = None;
+                self.operation.initial_member_fault_index = None;
                 lock(&self.shared.site.checkers).check_no_second_bootstrap(*node);
             }
             Fault::TwoNames => lock(&self.shared.site.network.names).use_aliases = false,
@@ -103,24 +103,24 @@ impl Run {
     }
 
     /// Replaces the disk of the initial member once all nodes are voters, so that a majority remains without it.
-    pub(super) fn continue_operation(&mut self, sim: &mut Sim<'_>) {
-        let Some(fault_index) = self.operation.initial_member_fault else { return };
+    pub(super) fn replace_initial_member_disk_if_due(&mut self, sim: &mut Sim<'_>) {
+        let Some(fault_index) = self.operation.initial_member_fault_index else { return };
         let window = self.scenario.faults[fault_index].clone();
         let node_count = to_usize(self.scenario.shape.nodes);
-        let can_spare = {
+        let are_all_voters = {
             let checkers = lock(&self.shared.site.checkers);
             !checkers.members().is_joint() && checkers.members().voters().len() == node_count
         };
-        if !can_spare {
+        if !are_all_voters {
             return;
         }
         let Some(node) = window.fault.target() else { return };
-        self.operation.initial_member_fault = None;
+        self.operation.initial_member_fault_index = None;
         self.crash(sim, node, Cut::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
             lock(&self.shared.site.checkers).mark_damaged(node);
-            let quarantine = lock(&self.hardware(node).disk).quarantine();
-            if let Err(error) = quarantine {
+            let quarantine_result = lock(&self.hardware(node).disk).quarantine();
+            if let Err(error) = quarantine_result {
                 lock(&self.shared.site.checkers).on_operation_failure(node, &error.into());
             }
         } else {
@@ -129,27 +129,30 @@ impl Run {
         }
         lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
         // This is the worst case: with a new key, the initial member cannot reset the connections that its peers still use.
-        *lock(&self.installation(node).certificate) += 1;
+        *lock(&self.installation(node).certificate_number) += 1;
         // It restarts in the next tick, while those connections are still open.
-        self.pending_restarts.insert(node, self.now + 1);
+        self.pending_restarts.insert(node, self.now_millis + 1);
     }
 
     /// Returns the application, and the release that is installed on a host.
     fn binary(&self, host: u64) -> Binary<'_, DefaultApp> {
-        Binary { app: &self.shared.app, release: lock(&self.shared.roster).app_release(host, self.now) }
+        Binary {
+            app: &self.shared.app,
+            release: lock(&self.shared.roster).app_release(host, self.now_millis),
+        }
     }
 
     /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
-    fn lose_all_but(&mut self, sim: &mut Sim<'_>, node: u64) {
+    fn retire_all_except(&mut self, sim: &mut Sim<'_>, survivor: u64) {
         let shape = self.scenario.shape.clone();
-        for other in (1..=shape.nodes).filter(|other| *other != node && !shape.is_successor(*other)) {
+        for other in (1..=shape.nodes).filter(|other| *other != survivor && !shape.is_successor(*other)) {
             self.crash(sim, other, Cut::Killed);
             lock(&self.shared.roster).retire(other);
         }
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn continue_alone(
+    fn restart_survivor(
         &mut self,
         node: u64,
         window: &Window,
@@ -158,14 +161,14 @@ impl Run {
         let recovered = survivor_state.and_then(|survivor_state| {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
-            let rows = disk.rows_not_from_log(binary, &survivor_state)?;
+            let database_contents = disk.rows_not_from_log(binary, &survivor_state)?;
             let durable = disk.read_durable(&store_owner(node))?;
-            Ok((rows, survivor_state, durable))
+            Ok((database_contents, survivor_state, durable))
         });
         match recovered {
-            Ok((rows, survivor_state, durable)) => {
+            Ok((database_contents, survivor_state, durable)) => {
                 lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
-                lock(&self.shared.site.checkers).adopt_rows(&self.shared.app, rows, &durable);
+                lock(&self.shared.site.checkers).adopt_rows(&self.shared.app, database_contents, &durable);
                 lock(&self.shared.site.checkers).on_recovery(node, &survivor_state, &durable);
                 self.restart_soon(node);
             }

@@ -10,22 +10,22 @@ use crate::cluster::world::phases::CHECK_INTERVAL_MILLIS;
 
 impl Run {
     /// Ends the present quiet phase if its work is done.
-    pub(super) fn end_phase(&mut self) {
+    pub(super) fn end_phase_if_done(&mut self) {
         let shape = &mut self.scenario.shape;
-        let is_quiet = (shape.faults_until..shape.work_until).contains(&self.now);
-        if !shape.ends_early || !is_quiet || !self.now.is_multiple_of(CHECK_INTERVAL_MILLIS) {
+        let is_quiet = (shape.faults_until..shape.work_until).contains(&self.now_millis);
+        if !shape.ends_early || !is_quiet || !self.now_millis.is_multiple_of(CHECK_INTERVAL_MILLIS) {
             return;
         }
         let planned_quorum_until = shape.quorum_until;
         self.phases.advance(
             shape,
-            self.now,
+            self.now_millis,
             &lock(&self.shared.history),
             &self.shared.workload,
             &mut lock(&self.shared.site.checkers),
         );
         if shape.quorum_until < planned_quorum_until {
-            self.heal_minority(planned_quorum_until);
+            self.end_minority_faults(planned_quorum_until);
         }
     }
 
@@ -35,24 +35,26 @@ impl Run {
         if has_failed {
             return true;
         }
-        if self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(CHECK_INTERVAL_MILLIS) {
+        if self.now_millis < self.scenario.shape.work_until
+            || !self.now_millis.is_multiple_of(CHECK_INTERVAL_MILLIS)
+        {
             return false;
         }
-        let present_nodes = self.present_nodes();
-        let is_idle = !sim.is_host_running("clients");
+        let remaining_nodes = self.remaining_nodes();
+        let are_clients_idle = !sim.is_host_running("clients");
         self.phases.try_end(
             &self.scenario.shape,
-            self.now,
-            &present_nodes,
-            is_idle,
+            self.now_millis,
+            &remaining_nodes,
+            are_clients_idle,
             &mut lock(&self.shared.site.checkers),
         )
     }
 
     /// Returns the nodes that must catch up in the end.
-    pub(super) fn present_nodes(&self) -> BTreeSet<u64> {
+    pub(super) fn remaining_nodes(&self) -> BTreeSet<u64> {
         let node_faults = lock(&self.shared.site.node_faults);
-        lock(&self.shared.roster).present_nodes(
+        lock(&self.shared.roster).remaining_nodes(
             &self.scenario,
             &lock(&node_faults.effects),
             &lock(&self.shared.site.checkers),

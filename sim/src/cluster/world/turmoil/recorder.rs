@@ -15,24 +15,24 @@ use crate::cluster::world::flights::RecorderSettings;
 
 /// An observer of one process.
 pub(super) struct Recorder {
-    node: u64,
+    node_id: u64,
     shared: Shared,
-    ring: Option<Ring>,
+    flight_recorder: Option<Ring>,
 }
 
 impl Recorder {
-    pub(super) fn new(node: u64, shared: Shared) -> Recorder {
-        let ring = shared
+    pub(super) fn new(node_id: u64, shared: Shared) -> Recorder {
+        let flight_recorder = shared
             .site
             .shape
             .records_flights
             .then(|| RecorderSettings::from_seed(shared.site.seed).new_ring());
-        Recorder { node, shared, ring }
+        Recorder { node_id, shared, flight_recorder }
     }
 
     fn end_recording(&mut self) {
-        if let Some(mut ring) = self.ring.take()
-            && let Some(tape) = ring.take(Reason::Asked)
+        if let Some(mut flight_recorder) = self.flight_recorder.take()
+            && let Some(tape) = flight_recorder.take(Reason::Asked)
         {
             lock(&self.shared.tapes).push(tape);
         }
@@ -41,26 +41,26 @@ impl Recorder {
 
 impl<S: StateMachine> Observer<S> for Recorder {
     fn input(&mut self, now: Instant, input: &Input) {
-        if let Some(ring) = &mut self.ring {
-            ring.input(now, input);
+        if let Some(flight_recorder) = &mut self.flight_recorder {
+            flight_recorder.input(now, input);
         }
     }
 
     fn timeout(&mut self, now: Instant) {
-        if let Some(ring) = &mut self.ring {
-            ring.timeout(now);
+        if let Some(flight_recorder) = &mut self.flight_recorder {
+            flight_recorder.timeout(now);
         }
     }
 
     fn output(&mut self, _now: Instant, output: &Output) {
-        if let Some(ring) = &mut self.ring {
-            ring.output(output);
+        if let Some(flight_recorder) = &mut self.flight_recorder {
+            flight_recorder.output(output);
         }
     }
 
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
-        if let Some(ring) = &mut self.ring {
-            ring.settled(node);
+        if let Some(flight_recorder) = &mut self.flight_recorder {
+            flight_recorder.settled(node);
         }
         if self.shared.workload.phase() < Phase::WorkOver {
             return;
@@ -71,9 +71,10 @@ impl<S: StateMachine> Observer<S> for Recorder {
             && let Some(indexes) = node.indexes()
         {
             let mut states = lock(&self.shared.final_states);
-            let is_recorded = states.get(&self.node).is_some_and(|(applied, _)| *applied == indexes.applied);
+            let is_recorded =
+                states.get(&self.node_id).is_some_and(|(applied, _)| *applied == indexes.applied);
             if !is_recorded {
-                states.insert(self.node, (indexes.applied, node.state_machine().snapshot()));
+                states.insert(self.node_id, (indexes.applied, node.state_machine().snapshot()));
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::cluster::world::hosts::clock::{WALL_START_SECONDS, sim_millis};
 use crate::cluster::world::identities::{Holder, authority, cluster_name, credentials};
 
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
-const RENEWAL_DELAY_MAX: u64 = 300;
+const RENEWAL_DELAY_MILLIS_MAX: u64 = 300;
 
 /// Numbers of the first [`authority`] of the cluster, and of the one that replaces it.
 const OLD_AUTHORITY: usize = 0;
@@ -42,7 +42,7 @@ struct Lapse {
 }
 
 impl Renewals {
-    pub(super) fn of(shape: &Shape) -> Renewals {
+    pub(super) fn from_shape(shape: &Shape) -> Renewals {
         // In a run with faults, the rotation happens during the faults, so that connections break before and after each
         // step. In a graceful run it begins at `faults_until`, from when each call must succeed, and its steps are at
         // least 2 s apart.
@@ -121,12 +121,12 @@ impl Renewals {
 
     /// Replaces the credentials a little after each time at which they change. Never returns.
     pub(super) async fn keep_renewing(self, holder: Holder, reloader: CertificateReloader, seed: Seed) {
-        let delay = seed.stream("new certificates", 0).below(RENEWAL_DELAY_MAX);
+        let delay_millis = seed.stream("new certificates", 0).below(RENEWAL_DELAY_MILLIS_MAX);
         loop {
             let Some(next_change_at) = self.next_change_after(sim_millis()) else {
                 return core::future::pending().await;
             };
-            tokio::time::sleep(Duration::from_millis(next_change_at + delay - sim_millis())).await;
+            tokio::time::sleep(Duration::from_millis(next_change_at + delay_millis - sim_millis())).await;
             // During a lapse, the new certificate would have expired already.
             if self.expiry(holder, sim_millis()).is_none_or(|expiry| expiry > sim_millis()) {
                 reloader.renew(&self.credentials(holder)).expect("they are sound");

@@ -35,10 +35,10 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Trace;
 
 /// Longest time that a power loss waits for the next write, in milliseconds.
-const WRITE_WAIT_MAX: u64 = 200;
+const WRITE_WAIT_MILLIS_MAX: u64 = 200;
 
 /// Delay of [`Run::restart_soon`], in milliseconds.
-const RESTART_DELAY: u64 = 100;
+const RESTART_DELAY_MILLIS: u64 = 100;
 /// Factor by which a run may exceed its planned duration before turmoil stops it.
 const OVERRUN_FACTOR_MAX: u64 = 10;
 /// Largest number of blocks by which a misdirected write misses its place.
@@ -49,7 +49,7 @@ pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
     let _knobs = scenario.shape.knobs().enter();
     let mut run = Run::new(scenario, options);
     run.run_to_end();
-    run.report(report);
+    run.write_report(report);
 }
 
 /// A scheduled step of the plan of faults.
@@ -77,20 +77,20 @@ struct PendingCrash {
 
 /// Progress of the operator's action.
 #[derive(Default)]
-pub(super) struct Operation {
+pub(super) struct OperationProgress {
     /// Whether the forced recovery has started. It does only if the survivor is a member.
     pub(super) has_recovery_begun: bool,
     /// The backup that the operator has taken, until it is restored.
     pub(super) backup: Option<OfflineBackup>,
     /// Index of the fault that will replace the disk of the initial member as soon as all nodes are voters.
-    pub(super) initial_member_fault: Option<usize>,
+    pub(super) initial_member_fault_index: Option<usize>,
 }
 
 /// The state of a run. Times are in milliseconds.
 pub(super) struct Run {
     pub(super) scenario: Scenario,
     pub(super) shared: Shared,
-    hosts: Vec<Installation>,
+    installations: Vec<Installation>,
     /// Steps of the plan that are still due, in reverse order.
     fault_steps: Vec<FaultStep>,
     /// Nodes that are about to lose power.
@@ -99,13 +99,13 @@ pub(super) struct Run {
     pub(super) pending_restarts: SortedMap<u64, u64>,
     /// Old copies of disks, by the index of the fault that will put them back.
     old_disk_images: SortedMap<usize, Image>,
-    pub(super) operation: Operation,
+    pub(super) operation: OperationProgress,
     pub(super) phases: Phases,
     /// Restarts with another version that are still to come, each with its time and its host.
     pub(super) version_changes: Vec<(u64, u64)>,
     /// Host whose node is shutting down on an operator's command.
     pub(super) stopping_host: Option<u64>,
-    pub(super) now: u64,
+    pub(super) now_millis: u64,
     /// Whether the linearizability search reached its step limit without a result.
     is_linearizability_undecided: bool,
 }
@@ -117,17 +117,17 @@ impl Run {
         let shape = scenario.shape.clone();
         let trace = Trace::new(options.trace, options.picture).disabled_if(options.is_untraced);
         let checkers = Checkers::of(scenario, &app, options.ignored);
-        let renewals = Renewals::of(&shape);
+        let renewals = Renewals::from_shape(&shape);
         // A disk of atomic batches would not test the production store.
         let store = if shape.store == Store::Batches { Store::Segments } else { shape.store };
         // The last one is the spare host.
-        let hosts = (1..=shape.nodes + 1).map(|_| Installation {
+        let installations = (1..=shape.nodes + 1).map(|_| Installation {
             hardware: Hardware::new(store),
-            certificate: Arc::default(),
+            certificate_number: Arc::default(),
             stop_signal: Arc::default(),
             embedder_history: Arc::default(),
         });
-        let hosts = hosts.collect();
+        let installations = installations.collect();
         let roster = Roster::new(scenario, &app);
         let version_changes = roster.version_changes();
         let has_state_on_disk = has_state_on_disk(&app);
@@ -138,7 +138,7 @@ impl Run {
             site: Site::new(seed, shape, checkers, trace, |host| turmoil::lookup(host_name(host))),
             roster: Arc::new(Mutex::new(roster)),
             workload,
-            enrolled: Arc::default(),
+            enrolled_credentials: Arc::default(),
             has_state_on_disk,
             app,
             renewals,
@@ -149,16 +149,16 @@ impl Run {
         Run {
             scenario: scenario.clone(),
             shared,
-            hosts,
+            installations,
             fault_steps: fault_steps(&scenario.faults),
             pending_crashes: SortedMap::new(),
             pending_restarts: SortedMap::new(),
             old_disk_images: SortedMap::new(),
-            operation: Operation::default(),
+            operation: OperationProgress::default(),
             phases: Phases::default(),
             stopping_host: None,
             version_changes,
-            now: 0,
+            now_millis: 0,
             is_linearizability_undecided: false,
         }
     }
@@ -173,8 +173,8 @@ impl Run {
             .build();
         self.add_hosts(&mut sim);
         while !self.is_over(&mut sim) {
-            self.now = saturating_u64(sim.elapsed().as_millis());
-            self.end_phase();
+            self.now_millis = saturating_u64(sim.elapsed().as_millis());
+            self.end_phase_if_done();
             self.apply_due_faults(&mut sim);
             self.serve_programs(&mut sim);
             if let Err(error) = sim.step() {
@@ -188,20 +188,20 @@ impl Run {
     fn add_hosts(&self, sim: &mut Sim<'_>) {
         // Even an idle host costs time in each tick.
         let needs_spare = self.scenario.faults.iter().any(|window| window.fault == Fault::ScaleUp);
-        let nodes = self.scenario.shape.nodes;
-        let host_count = if needs_spare { nodes + 1 } else { nodes };
-        for (number, host) in (1..=host_count).zip(&self.hosts) {
+        let node_count = self.scenario.shape.nodes;
+        let host_count = if needs_spare { node_count + 1 } else { node_count };
+        for (host, installation) in (1..=host_count).zip(&self.installations) {
             let shared = self.shared.clone();
-            let host = host.clone();
-            sim.host(host_name(number), move || run_node(shared.clone(), number, host.clone()));
-            self.shared.site.network.register_host(sim.lookup(host_name(number)), Host(number));
+            let installation = installation.clone();
+            sim.host(host_name(host), move || run_node(shared.clone(), host, installation.clone()));
+            self.shared.site.network.register_host(sim.lookup(host_name(host)), Host(host));
         }
         sim.client("clients", run_clients(self.shared.clone(), self.scenario.clone()));
         self.shared.site.network.register_host(sim.lookup("clients"), Host::CLIENTS);
     }
 
     fn finish(&mut self) {
-        let present_nodes = self.present_nodes();
+        let remaining_nodes = self.remaining_nodes();
         let history = lock(&self.shared.history);
         let mut checkers = lock(&self.shared.site.checkers);
         if checkers.has_failed() {
@@ -215,26 +215,27 @@ impl Run {
                 &mut lock(coverage),
             );
         }
-        let search_result = checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(coverage));
-        self.is_linearizability_undecided = search_result.is_err();
-        lock(&self.shared.final_states).retain(|node, _| present_nodes.contains(node));
+        let linearizability_result =
+            checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(coverage));
+        self.is_linearizability_undecided = linearizability_result.is_err();
+        lock(&self.shared.final_states).retain(|node, _| remaining_nodes.contains(node));
         checkers.compare_states(&lock(&self.shared.final_states));
     }
 
-    /// Ends the faults that only a minority still has. They were planned to end at `planned_end`.
-    pub(super) fn heal_minority(&mut self, planned_end: u64) {
-        for window in self.scenario.faults.iter_mut().filter(|window| window.ends == planned_end) {
-            window.ends = self.now;
+    /// Ends the faults that only a minority still has. They were planned to end at `planned_end_millis`.
+    pub(super) fn end_minority_faults(&mut self, planned_end_millis: u64) {
+        for window in self.scenario.faults.iter_mut().filter(|window| window.ends == planned_end_millis) {
+            window.ends = self.now_millis;
         }
-        for step in self.fault_steps.iter_mut().filter(|step| step.at == planned_end) {
-            step.at = self.now;
+        for step in self.fault_steps.iter_mut().filter(|step| step.at == planned_end_millis) {
+            step.at = self.now_millis;
         }
         self.fault_steps.sort_by_key(|step| Reverse(step.at));
     }
 
     fn apply_due_faults(&mut self, sim: &mut Sim<'_>) {
         while let Some(FaultStep { fault_index, kind: step_kind, .. }) =
-            self.fault_steps.pop_if(|step| step.at <= self.now)
+            self.fault_steps.pop_if(|step| step.at <= self.now_millis)
         {
             let window = self.scenario.faults[fault_index].clone();
             if step_kind == StepKind::CopyDisk {
@@ -245,14 +246,14 @@ impl Run {
                 continue;
             }
             let begins = step_kind == StepKind::Begin;
-            self.shared.site.switch(self.now, &window, begins);
+            self.shared.site.switch(self.now_millis, &window, begins);
             if begins { self.begin_fault(sim, fault_index, &window) } else { self.end_fault(sim, &window) }
         }
-        self.carry_out_due_crashes(sim);
-        self.continue_operation(sim);
+        self.crash_due_hosts(sim);
+        self.replace_initial_member_disk_if_due(sim);
         self.unblock_bootstrap(sim);
         self.change_versions(sim);
-        for (node, _) in self.pending_restarts.extract_if(.., |_, at| *at <= self.now) {
+        for (node, _) in self.pending_restarts.extract_if(.., |_, at| *at <= self.now_millis) {
             sim.bounce(host_name(node));
         }
     }
@@ -265,7 +266,8 @@ impl Run {
         let kind = window.fault.kind();
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.pending_crashes.insert(*node, PendingCrash { fault_index, waiting_since: self.now });
+                self.pending_crashes
+                    .insert(*node, PendingCrash { fault_index, waiting_since: self.now_millis });
             }
             Fault::Restart { node } => {
                 self.crash(sim, *node, Cut::Killed);
@@ -303,10 +305,12 @@ impl Run {
                 self.count_effect(*node, kind);
             }
             Fault::ClockJump { node, ahead: jump_millis } => {
-                self.hardware(*node).clock.jump(self.now * MILLISECOND, jump_millis * MILLISECOND);
+                self.hardware(*node).clock.jump(self.now_millis * MILLISECOND, jump_millis * MILLISECOND);
                 self.count_effect(*node, kind);
             }
-            Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * MILLISECOND, *ppm),
+            Fault::ClockDrift { node, ppm } => {
+                self.hardware(*node).clock.drift(self.now_millis * MILLISECOND, *ppm)
+            }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let begins = true;
                 self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
@@ -345,7 +349,9 @@ impl Run {
             | Fault::OldDisk { node, .. }
             | Fault::BitRot { node } => sim.bounce(host_name(*node)),
             Fault::Pause { node } => self.hardware(*node).pause_gate.open(),
-            Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * MILLISECOND, 0),
+            Fault::ClockDrift { node, .. } => {
+                self.hardware(*node).clock.drift(self.now_millis * MILLISECOND, 0)
+            }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let begins = false;
                 self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
@@ -367,10 +373,11 @@ impl Run {
     }
 
     /// Cuts the power of each node with a pending crash that is writing, where a power loss does the most harm, or that has
-    /// not written for [`WRITE_WAIT_MAX`].
-    fn carry_out_due_crashes(&mut self, sim: &mut Sim<'_>) {
+    /// not written for [`WRITE_WAIT_MILLIS_MAX`].
+    fn crash_due_hosts(&mut self, sim: &mut Sim<'_>) {
         let is_due = |node: u64, waiting_since: u64| {
-            lock(&self.hardware(node).disk).is_writing() || self.now >= waiting_since + WRITE_WAIT_MAX
+            lock(&self.hardware(node).disk).is_writing()
+                || self.now_millis >= waiting_since + WRITE_WAIT_MILLIS_MAX
         };
         let pending_crashes = self.pending_crashes.iter();
         let due_crashes: Vec<(u64, usize)> = pending_crashes
@@ -386,14 +393,14 @@ impl Run {
     }
 
     /// Ends the process of a host. Returns what happened to the write in progress.
-    pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, cut: Cut) -> InterruptedWrite {
+    pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, crash_mode: Cut) -> InterruptedWrite {
         self.pending_restarts.remove(&node);
         self.pending_crashes.remove(&node);
         let hardware = self.hardware(node).clone();
         let stream_key = process_key(node, *lock(&hardware.started));
         let mut rng = self.shared.site.seed.stream("power loss", stream_key);
         // Cut the disk first: writes that a process makes while it ends must not be saved.
-        let interrupted_write = lock(&hardware.disk).cut(cut, &mut rng);
+        let interrupted_write = lock(&hardware.disk).cut(crash_mode, &mut rng);
         // The coverage forgets what it has seen of this process.
         lock(&self.shared.site.coverage).started(node);
         hardware.pause_gate.open();
@@ -401,9 +408,9 @@ impl Run {
         interrupted_write
     }
 
-    /// Schedules the restart of a node's host after [`RESTART_DELAY`].
+    /// Schedules the restart of a node's host after [`RESTART_DELAY_MILLIS`].
     pub(super) fn restart_soon(&mut self, node: u64) {
-        self.pending_restarts.insert(node, self.now + RESTART_DELAY);
+        self.pending_restarts.insert(node, self.now_millis + RESTART_DELAY_MILLIS);
     }
 
     pub(super) fn hardware(&self, node: u64) -> &Hardware {
@@ -411,10 +418,10 @@ impl Run {
     }
 
     pub(super) fn installation(&self, node: u64) -> &Installation {
-        &self.hosts[to_usize(node - 1)]
+        &self.installations[to_usize(node - 1)]
     }
 
-    fn report(&self, report: &mut Report) {
+    fn write_report(&self, report: &mut Report) {
         let checkers = lock(&self.shared.site.checkers);
         let trace = lock(&self.shared.site.trace);
         let RunCounts { elections, restarts } = *lock(&self.shared.site.counts);
@@ -423,7 +430,7 @@ impl Run {
             marks: lock(&self.shared.site.coverage).clone(),
             tally: checkers.tally().clone(),
             history: lock(&self.shared.history).clone(),
-            simulated: Duration::from_millis(self.now),
+            simulated: Duration::from_millis(self.now_millis),
             events: 0,
             elections,
             restarts,

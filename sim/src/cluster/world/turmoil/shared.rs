@@ -28,7 +28,7 @@ pub(super) struct Shared {
     pub(super) roster: Arc<Mutex<Roster>>,
     pub(super) workload: WorldHandle,
     pub(super) renewals: Renewals,
-    pub(super) enrolled: EnrolledCredentials,
+    pub(super) enrolled_credentials: EnrolledCredentials,
     pub(super) history: Arc<Mutex<History>>,
     /// Flight recordings of the processes, up to their end or that of the workload.
     pub(super) tapes: Arc<Mutex<Vec<Tape>>>,
@@ -41,7 +41,7 @@ pub(super) struct Shared {
 pub(super) struct Installation {
     pub(super) hardware: Hardware,
     /// Number of the node's certificate. An initial member gets a new one with a new disk.
-    pub(super) certificate: Arc<Mutex<u64>>,
+    pub(super) certificate_number: Arc<Mutex<u64>>,
     /// Asks the process to shut down, as long as it runs.
     pub(super) stop_signal: Arc<Mutex<Weak<Notify>>>,
     /// What the application on this host remembers.
