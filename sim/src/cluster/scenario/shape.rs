@@ -2,7 +2,10 @@
 //!
 //! The shape is generated from the seed and saved with the fault plan. Its values are often deliberately extreme
 //! (swarm testing), such as a single node, a limit of two commands in progress, or a write that takes longer than an
-//! election. This makes conditions that are rare in production common in a sweep.
+//! election. This makes conditions that are rare in production common in a sweep over many seeds.
+//!
+//! A run takes place in the *pure world*, which drives sans-IO nodes, or in the *turmoil world*, which runs them over
+//! QUIC. *Clients* send the commands of the application. A *program* is any other simulated client or operator.
 
 use core::net::SocketAddr;
 use core::num::NonZeroU16;
@@ -11,10 +14,10 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::node::{Gossip, Limits, Partitioning};
-use rivven_cluster::partition::controller::Settings;
+
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use rivven_cluster::partition::planner::steps;
-use rivven_cluster::partition::replicas;
+use rivven_cluster::partition::{controller, replicas};
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{Flow, Timing};
 use rivven_cluster::rng::{Seed, Stream};
@@ -41,6 +44,8 @@ pub enum Store {
 }
 
 /// The shape of a run. Times are in milliseconds unless their name says otherwise. The default has no nodes.
+///
+/// The field names, and the use of 0 for "none", are the format of released scenario files.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Shape {
     /// Number of nodes. Node IDs start at 1.
@@ -86,10 +91,10 @@ pub struct Shape {
     /// Time at which one node is temporarily rolled back to the earlier version; 0 if there is no rollback.
     #[serde(default)]
     pub downgrade_at: u64,
-    /// Number of joining nodes, counted from the last, that join the survivor of a recovery or restore.
+    /// Number of nodes that join the `survivor` instead of the original cluster. They are the `newcomers` with the highest IDs.
     #[serde(default)]
     pub successors: u64,
-    /// The node that remains after a recovery or restore; 0 if there is none.
+    /// ID of the only node that remains after a forced recovery or a restore from a backup; 0 if there is none.
     #[serde(default)]
     pub survivor: u64,
     /// Time at which the survivor restarts, so that the cluster continues.
@@ -116,7 +121,7 @@ pub struct Shape {
     /// Whether clients set timers in the built-in application.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sets_alarms: bool,
-    /// Whether the fault `divergence` changes the state instead of results.
+    /// Whether the fault `divergence` changes the state of a node's state machine, instead of the results of its commands.
     #[serde(default, skip_serializing_if = "is_default")]
     pub diverges_silently: bool,
     /// Whether the ledger of the built-in application keeps its state on disk, and how.
@@ -137,7 +142,7 @@ pub struct Shape {
     /// Maximum padding of a record, in bytes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub record_bytes_max: u64,
-    /// Whether one producer has a timeout of a few milliseconds, which its delayed batches outlast. Not in a trial.
+    /// Whether one producer has a timeout of a few milliseconds, which its delayed batches outlast. A `trial` ignores it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_hasty_producer: bool,
     /// Whether an idle store does its maintenance (compaction).
@@ -158,7 +163,7 @@ pub struct Shape {
     /// Whether an operator keeps changing the permissions of some clients.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restricts: bool,
-    /// Whether the restricted programs lose and regain their access.
+    /// Whether the programs to which those permissions apply lose and regain their access.
     #[serde(default)]
     pub suspends_access: bool,
     /// Whether an operator adds the last joining node, at about the time when it asks to join.
@@ -170,7 +175,7 @@ pub struct Shape {
     /// Whether nodes gossip at `0.0.0.0` and must find their own addresses, in the pure world.
     #[serde(default, skip_serializing_if = "is_default")]
     pub gossips_at_wildcard: bool,
-    /// The liveness mode, which applies to every call of every program. With `None`, the cluster only has to serve the
+    /// The liveness requirement for every call of every program. With `None`, the cluster only has to serve the
     /// application's clients after the faults.
     #[serde(default, skip_serializing_if = "is_default")]
     pub trial: Option<Trial>,
@@ -205,7 +210,8 @@ pub struct Shape {
     /// Whether a program shuts its client down under load. In the turmoil world, it uses the client of its own node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_embedder: bool,
-    /// Whether the only initial member has a founding record, without which no node bootstraps. Only in the pure world.
+    /// Whether a node bootstraps a cluster only with a founding record on its disk, as `init` writes it. The single initial
+    /// member has one. Only in the pure world.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_founding_record: bool,
     /// Bytes of compacted entries that stay in memory; 0 for the default.
@@ -214,7 +220,7 @@ pub struct Shape {
     /// A period in which a part of the workload pauses.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rest: Option<Rest>,
-    /// Internal limits of the library that are lowered.
+    /// The internal limits of the library that this run lowers, and their values.
     #[serde(default, skip_serializing_if = "is_default")]
     pub knobs: BTreeMap<Knob, NonZeroU16>,
     /// Limits of the replicas, if they are lowered.
@@ -264,9 +270,9 @@ pub struct Shape {
     pub slow_write: u64,
     /// The store that the nodes use.
     pub store: Store,
-    /// Time by which all faults have ended, except those of a minority of nodes.
+    /// Time by which all faults have ended, except the *lasting faults* of a minority of nodes.
     pub faults_until: u64,
-    /// Time by which the faults of that minority have ended, too.
+    /// Time by which the lasting faults have ended, too. Until then, only a quorum is healthy.
     pub quorum_until: u64,
     /// Time after which clients start no more commands.
     pub work_until: u64,
@@ -289,6 +295,11 @@ const DISTANT_NODE: u64 = 3;
 
 /// Port for gossip, in both worlds.
 pub const GOSSIP_PORT: u16 = 7946;
+
+/// A limit on the size of an append that is too high to slow a run down.
+const AMPLE_APPEND_BYTES: u64 = 512 * 1024;
+/// A limit on the appends in flight that is too high to slow a run down.
+const AMPLE_APPENDS_IN_FLIGHT: u64 = 128;
 
 /// Time by which the faults of a short run have ended, in milliseconds.
 const SHORT_RUN_FAULTS_END_MS: u64 = 20_000;
@@ -313,7 +324,7 @@ pub const LEASE_DRIFT_PPM_MAX: i64 = 40_000;
 /// Maximum number of nodes in a generated shape, except in large runs.
 pub const NODES_MAX: u64 = 8;
 
-/// The numbers of initial members and of joining nodes in a small run.
+/// The choices of `(initial members, joining nodes)` for a small run.
 #[rustfmt::skip]
 const SMALL_CLUSTER_SIZES: [(u64, u64); 20] = [
     (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 0),
@@ -321,17 +332,17 @@ const SMALL_CLUSTER_SIZES: [(u64, u64); 20] = [
 ];
 
 impl Shape {
-    /// Generates a random shape. With `nodes`, the number of nodes is fixed.
-    pub fn draw(rng: &mut Stream, scale: Scale, nodes: Option<u64>) -> Shape {
+    /// Generates a random shape. A value that is repeated in a list of choices is more likely.
+    pub fn draw(rng: &mut Stream, scale: Scale, fixed_node_count: Option<u64>) -> Shape {
         let election_min = rng.between(100, 300);
-        // Each size is a number of initial members and one of joining nodes. Repeated values are more likely.
+        // Each size is `(initial members, joining nodes)`.
         let sizes: &[(u64, u64)] = match scale {
             Scale::Small => &SMALL_CLUSTER_SIZES,
             Scale::Ordinary => &[(3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 1), (5, 0)],
             Scale::Full => &[(3, 2), (4, 1), (5, 0), (5, 0), (5, 1), (5, 2), (6, 0), (7, 0), (7, 1)],
         };
         let (initial_member_count, joiner_count) = *pick(rng, sizes);
-        let nodes = nodes.unwrap_or(initial_member_count + joiner_count);
+        let nodes = fixed_node_count.unwrap_or(initial_member_count + joiner_count);
         let think_min_ms = *pick(rng, &[0, 2, 10, 50]);
         let write_min_micros = *pick(rng, &[50, 500, 1000]);
         let faults_until = rng.between(38_000, 44_000);
@@ -345,8 +356,8 @@ impl Shape {
             election_max: election_min + rng.between(50, 300),
             heartbeat: rng.between(20, 51),
             proposals_max: *pick(rng, &[2, 8, 1000]),
-            append_bytes_max: *pick(rng, &[1, 200, 512 * 1024]),
-            appends_in_flight_max: *pick(rng, &[1, 4, 128]),
+            append_bytes_max: *pick(rng, &[1, 200, AMPLE_APPEND_BYTES]),
+            appends_in_flight_max: *pick(rng, &[1, 4, AMPLE_APPENDS_IN_FLIGHT]),
             snapshot_entries: *pick(rng, &[3, 30, 300, 100_000]),
             retained_entries: *pick(rng, &[0, 2, 100]),
             snapshot_part_bytes: *pick(rng, &[100, 1000, 256 * 1024]),
@@ -371,8 +382,7 @@ impl Shape {
             shape.reduce_load(rng);
         }
         if shape.append_bytes_max == 1 && shape.appends_in_flight_max == 1 {
-            // There is one entry per round trip. Clients without pauses would outrun a follower forever, and so would any
-            // load if most writes took long.
+            // A follower gets one entry per round trip. It keeps up only if the clients pause, and few writes are slow.
             shape.think = (400, 800);
             shape.slow_write_in = shape.slow_write_in.max(10);
         }
@@ -403,8 +413,8 @@ impl Shape {
             snapshot_entries: *pick(rng, &[100_000, 3, 10]),
             retained_entries: *pick(rng, &[0, 2]),
             snapshot_part_bytes: *pick(rng, &[1000, 100]),
-            append_bytes_max: *pick(rng, &[512 * 1024, 1]),
-            appends_in_flight_max: *pick(rng, &[128, 1]),
+            append_bytes_max: *pick(rng, &[AMPLE_APPEND_BYTES, 1]),
+            appends_in_flight_max: *pick(rng, &[AMPLE_APPENDS_IN_FLIGHT, 1]),
             stall_micros: *pick(rng, &[0, 30_000]),
             offloads: *pick(rng, &[false, true]),
             clients: rng.between(2, 4),
@@ -419,21 +429,22 @@ impl Shape {
         }
     }
 
-    /// Returns the values of the fields that a generator does not draw. The generator must set the phases.
+    /// Returns the values for all fields that are not drawn. The caller must set the ends of the phases.
     fn baseline() -> Shape {
-        let seconds = 0;
-        Shape::light(seconds)
+        let duration_seconds = 0;
+        Shape::light(duration_seconds)
     }
 
-    /// Makes each phase long enough to be checked.
+    /// Sets the ends of the phases after the faults: the cluster recovers, must then serve for a while, and catches up.
     fn plan_phases(&mut self, rng: &mut Stream) {
-        let checked_ms = rng.between(2000, 5000);
+        let serving_ms = rng.between(2000, 5000);
+        let catch_up_ms = 15_000;
         self.quorum_until = self.faults_until;
-        self.work_until = self.quorum_until + self.service_bound() + checked_ms;
-        self.ends = self.work_until + 15_000;
+        self.work_until = self.quorum_until + self.service_bound() + serving_ms;
+        self.ends = self.work_until + catch_up_ms;
     }
 
-    /// Adapts the shape to a run of this kind and variant (see [`Kind::of`]).
+    /// Adapts the shape to a kind of run. `variant` is a number below [`VARIANT_COUNT`] that the seed determines.
     pub fn adapt_to(&mut self, kind: Kind, variant: u64, scale: Scale) {
         if kind == Kind::Redb {
             self.store = Store::Redb;
@@ -465,6 +476,7 @@ impl Shape {
     /// Makes the shape large in one respect: dozens of members, thousands of partitions, or hundreds of thousands of
     /// entries. `variant` decides which, as [`Kind::of`] returns it.
     pub fn enlarge(&mut self, variant: u64, rng: &mut Stream) {
+        // Each of the three cases gets a third of the variants.
         match variant * 3 / VARIANT_COUNT {
             // Many members.
             0 => {
@@ -475,10 +487,10 @@ impl Shape {
                 self.configure_large_cluster(*pick(rng, &[3, 5]));
                 self.beat_interval = 300;
                 self.partitions = rng.between(1500, 3000);
-                // A plan moves one or two hundred partitions per second, so each partition gets 10 ms.
+                // A rebalance moves 100 to 200 partitions per second, so each partition gets 10 ms.
                 self.ends += self.partitions * 10;
             }
-            // Many entries, which are never compacted.
+            // Many entries. No run reaches this snapshot threshold, so they are never compacted.
             _ => {
                 self.configure_large_cluster(*pick(rng, &[3, 5]));
                 self.snapshot_entries = u64::from(u32::MAX);
@@ -495,8 +507,8 @@ impl Shape {
         self.replace_after = 0;
         self.store = Store::Batches;
         self.proposals_max = 1000;
-        self.append_bytes_max = 512 * 1024;
-        self.appends_in_flight_max = 128;
+        self.append_bytes_max = AMPLE_APPEND_BYTES;
+        self.appends_in_flight_max = AMPLE_APPENDS_IN_FLIGHT;
         self.coordinators = 0;
         self.group_members = 0;
         if initial_member_count > NODES_MAX {
@@ -509,8 +521,8 @@ impl Shape {
     pub fn enable_everything(&mut self, rng: &mut Stream) {
         self.nodes = self.nodes.clamp(4, 6);
         self.newcomers = self.newcomers.min(1);
-        self.append_bytes_max = 512 * 1024;
-        self.appends_in_flight_max = 128;
+        self.append_bytes_max = AMPLE_APPEND_BYTES;
+        self.appends_in_flight_max = AMPLE_APPENDS_IN_FLIGHT;
         self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
         self.snapshot_entries = *pick(rng, &[30, 300]);
         self.gossip_period = self.gossip_period.max(200);
@@ -522,6 +534,11 @@ impl Shape {
     /// Returns `true` if the nodes have partitions.
     pub(crate) fn has_partitions(&self) -> bool {
         self.beat_interval > 0
+    }
+
+    /// Returns `true` if the built-in application has the ledger next to its key-value store, at least after an upgrade.
+    pub(crate) fn has_ledger(&self) -> bool {
+        self.program != Program::Map
     }
 
     /// Returns `true` if the nodes gossip.
@@ -552,10 +569,10 @@ impl Shape {
 
     /// Returns `true` if any clients use transactions, leases or watches.
     pub fn uses_transactions(&self) -> bool {
-        self.coordinators + self.group_members > 0
+        self.coordinators > 0 || self.group_members > 0
     }
 
-    /// Checks that the faults take only some seconds.
+    /// Returns `true` if this is the shape of a short run, whose faults take only a few seconds.
     fn is_short(&self) -> bool {
         self.ends_early && self.faults_until < SHORT_RUN_FAULTS_END_MS
     }
@@ -563,7 +580,7 @@ impl Shape {
     /// Returns `true` if this is the shape of a large run.
     pub fn is_large(&self) -> bool {
         // One node above the maximum is not large yet, because a scale-up adds one.
-        self.nodes > NODES_MAX + 1 || self.partitions > 0 || self.backlog > 0
+        self.nodes > NODES_MAX + 1 || self.has_many_partitions() || self.backlog > 0
     }
 
     /// Returns `true` if the shape has thousands of partitions.
@@ -571,9 +588,9 @@ impl Shape {
         self.partitions > 0
     }
 
-    /// Returns a calm shape: five nodes, heartbeats every 50 ms, and two writes per second.
-    pub fn light(seconds: u64) -> Shape {
-        let duration_ms = seconds * 1000;
+    /// Returns a shape with a light load: five nodes, heartbeats every 50 ms, and two writes per second.
+    pub fn light(duration_seconds: u64) -> Shape {
+        let duration_ms = duration_seconds * 1000;
         Shape {
             nodes: 5,
             program: Program::Map,
@@ -583,8 +600,8 @@ impl Shape {
             election_max: 300,
             heartbeat: 50,
             proposals_max: 1000,
-            append_bytes_max: 512 * 1024,
-            appends_in_flight_max: 128,
+            append_bytes_max: AMPLE_APPEND_BYTES,
+            appends_in_flight_max: AMPLE_APPENDS_IN_FLIGHT,
             snapshot_entries: defaults::snapshot_entries(),
             retained_entries: defaults::retained_entries(),
             snapshot_part_bytes: defaults::snapshot_part_bytes(),
@@ -594,6 +611,7 @@ impl Shape {
             value_bytes_max: 64,
             message_micros: (1000, 4000),
             write_micros: (1000, 4000),
+            // No write is slow.
             slow_write_in: u64::MAX,
             slow_write: 10,
             store: Store::Batches,
@@ -638,7 +656,7 @@ impl Shape {
             snapshot_part_bytes: self.snapshot_part_bytes,
             replace_after: Duration::from_millis(self.replace_after),
             lease_reads: self.lease_reads,
-            // Longer than the half second after which nodes reconnect to a peer at the latest.
+            // It must exceed the 500 ms within which peers reconnect to a new process.
             founding_delay: Duration::from_millis(600),
             // The limit is small, so that some answers have to wait for the next turn.
             answer_bytes_per_turn: 200,
@@ -659,13 +677,16 @@ impl Shape {
     /// Returns the time of a node's first start, in milliseconds.
     pub fn first_start_at(&self, node: u64) -> u64 {
         if self.is_successor(node) {
-            // The first successor has the rank 1.
-            let rank = node + self.successors - self.nodes;
+            let last_non_successor = self.nodes - self.successors;
+            let rank = node - last_non_successor;
             return self.goes_on_at + SUCCESSOR_DELAY_MS * rank;
         }
-        let spread_ms = if self.is_short() { 4000 } else { 9000 };
+        if node <= self.initial_members() {
+            return 0;
+        }
         // Joining nodes start after 2 s. The arbitrary factor scatters their starts over the next `spread_ms`.
-        if node <= self.initial_members() { 0 } else { 2000 + node * 3701 % spread_ms }
+        let spread_ms = if self.is_short() { 4000 } else { 9000 };
+        2000 + (node * 3701) % spread_ms
     }
 
     /// Returns the peers in the configuration of a node.
@@ -675,12 +696,13 @@ impl Shape {
             return vec![self.survivor];
         }
         if node > initial_member_count {
+            // A joining node knows one of the initial members.
             return vec![node % initial_member_count + 1];
         }
         (1..=initial_member_count).filter(|peer| *peer != node).collect()
     }
 
-    /// Returns `true` if `node` joins as a voter rather than as a standby learner.
+    /// Returns `true` if `node` is configured as a voter rather than as a standby learner.
     pub fn votes(&self, node: u64) -> bool {
         // If voters can be replaced, each joining node with an odd ID is a standby.
         let has_standbys = self.replace_after > 0;
@@ -709,7 +731,7 @@ impl Shape {
         })
     }
 
-    /// Returns the restarts for an upgrade or a rollback, each as a time in milliseconds and a node.
+    /// Returns the restarts for an upgrade or a rollback, each as `(time in milliseconds, node)`.
     pub fn version_changes(&self) -> Vec<(u64, u64)> {
         let mut restarts = Vec::new();
         if self.has_scheduled_upgrade() {
@@ -725,23 +747,40 @@ impl Shape {
     /// Returns the time at which a node is upgraded, in milliseconds.
     fn upgraded_at(&self, node: u64) -> u64 {
         // `adapt_to` halves the start of the upgrade in short runs.
-        let is_short_run = self.upgrade_at < UPGRADE_AT_MS;
-        let interval_ms = if is_short_run { UPGRADE_INTERVAL_MS / 2 } else { UPGRADE_INTERVAL_MS };
+        let is_schedule_halved = self.upgrade_at < UPGRADE_AT_MS;
+        let interval_ms = if is_schedule_halved { UPGRADE_INTERVAL_MS / 2 } else { UPGRADE_INTERVAL_MS };
         self.upgrade_at + interval_ms * node
     }
 
     /// Returns the feature level of a node that starts at time `at_ms`, in milliseconds.
     pub fn features(&self, node: u64, at_ms: u64) -> u16 {
         let is_in_rollback = (self.downgrade_at..self.downgrade_at + ROLLBACK_DURATION_MS).contains(&at_ms);
-        let is_old = self.has_upgrade() && at_ms < self.upgraded_at(node);
+        let awaits_upgrade = self.has_upgrade() && at_ms < self.upgraded_at(node);
         let is_rolled_back = self.has_rollback() && node == ROLLED_BACK_NODE && is_in_rollback;
-        if is_old || is_rolled_back { self.old_level.max(FEATURE_LEVEL_FIRST) } else { FEATURE_LEVEL }
+        // An `old_level` of 0 stands for the first level.
+        let old_level = self.old_level.max(FEATURE_LEVEL_FIRST);
+        if awaits_upgrade || is_rolled_back { old_level } else { FEATURE_LEVEL }
     }
 
     /// Returns the partition settings of a node with this feature level, if nodes have partitions.
     pub fn partitioning(&self, node: u64, feature_level: u16) -> Option<Partitioning> {
+        if !self.has_partitions() {
+            return None;
+        }
+        let rack = (self.racks > 0).then(|| format!("rack{}", node % self.racks));
+        let mut partitioning = Partitioning { rack, features: feature_level, ..Partitioning::default() };
+        if !self.has_defaults {
+            partitioning.settings = self.controller_settings();
+            partitioning.replicas = self.replica_settings();
+        }
+        partitioning.replicas = self.limit_records(partitioning.replicas);
+        Some(partitioning)
+    }
+
+    /// Returns the settings of the partition controller, whose timeouts are multiples of the heartbeat interval.
+    fn controller_settings(&self) -> controller::Settings {
         let beat_interval = Duration::from_millis(self.beat_interval);
-        let controller_settings = Settings {
+        controller::Settings {
             beat_interval,
             fence_delay: beat_interval * 3,
             silence_max: beat_interval * 8,
@@ -755,28 +794,25 @@ impl Shape {
             } else {
                 steps::Limits { per_node: 1, total: 3 }
             },
-        };
-        let mut replica_settings =
+        }
+    }
+
+    fn replica_settings(&self) -> replicas::Settings {
+        let mut settings =
             replicas::Settings { retries_within: self.retries_within(), ..replicas::Settings::default() };
         if self.trial.is_some() {
             // As with the defaults, a producer waits three times as long as a leader does for a follower.
-            replica_settings.replica.lag_max = Duration::from_millis(self.timeout() / 3);
+            settings.replica.lag_max = Duration::from_millis(self.timeout() / 3);
         }
-        let rack = (self.racks > 0).then(|| format!("rack{}", node % self.racks));
-        let mut partitioning = Partitioning { rack, features: feature_level, ..Partitioning::default() };
-        if !self.has_defaults {
-            partitioning.settings = controller_settings;
-            partitioning.replicas = replica_settings;
-        }
-        partitioning.replicas = self.limit_records(partitioning.replicas);
-        self.has_partitions().then_some(partitioning)
+        settings
     }
 
     /// Returns the network between the hosts, without faults.
     pub(crate) fn network(&self, seed: Seed) -> NetworkFaults {
         let (min_micros, max_micros) = self.message_micros;
+        let distance_micros = self.distance * 1000;
         NetworkFaults::new(seed, self.nodes, min_micros..max_micros)
-            .with_distant(Host(DISTANT_NODE), self.distance * 1000)
+            .with_distant(Host(DISTANT_NODE), distance_micros)
     }
 
     /// Returns the priority of a node for the leadership.

@@ -1,14 +1,22 @@
 //! The phases of a run, and the timeouts of its clients. Times are in milliseconds.
 //!
-//! After a fault, the cluster first gets time to recover: `service_bound`, which is between 5 and 17 seconds, depending
-//! on the timeouts of the run. Every request that starts later must succeed within the client's timeout. In a run with
-//! a [`Trial`](super::conditions::Trial), that holds for each call of each program, and the timeout is 10 s, like that
-//! of a `RaftNode`'s client. Lasting faults are checked for 6 s, or in a fifth of the runs for 32 s, which exceeds a node's
-//! longest timers. Except in long runs, the other quiet phases end once no call has failed for two seconds. A
-//! disturbance that outlasts the faults starts the time to recover again.
+//! | Phase | Ends at | State of the cluster |
+//! |---|---|---|
+//! | fault phase | `faults_until` | Any node can have faults. |
+//! | quorum phase | `quorum_until` | A quorum is healed. A minority has *lasting faults*, or an operator follows a procedure. |
+//! | healed phase | `work_until` | All nodes are healed, and the clients still work. |
+//! | final phase | `ends` | The clients start no new work, and all nodes must catch up. |
 //!
-//! In a trial, a follower leaves the ISR after a third of the client's timeout, as it does with the default timeout of a
-//! producer. A healthy node then has no slow background jobs, and is not replaced by its image.
+//! After the faults, the cluster gets 5 to 17 s to recover ([`Shape::service_bound`]). A disturbance that outlasts the
+//! faults restarts that period. Every later request of the application's clients must succeed within their timeout.
+//! Lasting faults are checked for 6 s, or in a fifth of the runs for 32 s, which exceeds a node's longest timers. Except
+//! in long runs, the other phases after the faults end once no call has failed for 2 s.
+//!
+//! A [`Trial`] is a run that also demands this of each call of each *program*: a simulated client or operator that uses
+//! the async API. The timeout is then 10 s, as in production.
+//!
+//! In a trial, a follower leaves the ISR after a third of that timeout, as it does with the default timeout of a
+//! producer. A healthy node then has no slow background jobs, and is not restored from its serialized state as a test.
 
 use core::time::Duration;
 
@@ -32,25 +40,28 @@ impl Shape {
         }
     }
 
-    /// Lets the recovery begin at this time, if that is later. Lasting faults end as planned, and the other phases move.
+    /// Extends the fault phase until `start_ms`, unless it ends later anyway. The later phases move only if the fault
+    /// phase then outlasts the quorum phase.
     pub(crate) fn recover_from(&mut self, start_ms: u64) {
         self.faults_until = self.faults_until.max(start_ms);
-        self.extend_quorum(self.faults_until.saturating_sub(self.quorum_until));
+        if self.faults_until > self.quorum_until {
+            self.extend_quorum(self.faults_until - self.quorum_until);
+        }
     }
 
-    /// Lengthens the phase with faults.
+    /// Lengthens the fault phase, and moves the later phases.
     pub(crate) fn extend_faults(&mut self, extension_ms: u64) {
         self.end_faults_at(self.faults_until + extension_ms);
     }
 
-    /// Lengthens the phase in which faults last, or an operator is at work.
+    /// Lengthens the quorum phase, and moves the later phases.
     pub(crate) fn extend_quorum(&mut self, extension_ms: u64) {
         for phase_end_ms in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
             *phase_end_ms += extension_ms;
         }
     }
 
-    /// Lengthens the phase in which all nodes are healed.
+    /// Lengthens the healed phase, and moves the final phase.
     pub(super) fn extend_healed_phase(&mut self, extension_ms: u64) {
         self.work_until += extension_ms;
         self.ends += extension_ms;
@@ -58,15 +69,23 @@ impl Shape {
 
     /// Returns the time within which the cluster must serve requests again after the faults end, in milliseconds.
     pub fn service_bound(&self) -> u64 {
-        // A process that pauses or restarts takes up to a second, and a split vote a few timeouts. A client may wait
-        // its full timeout for a response that never comes, and then once more to find the leader.
-        let lookup_delay_ms = if self.slow_names { 2 * SLOW_LOOKUP_MS } else { 0 };
-        2000 + 6 * self.election_max + 2 * self.patience + lookup_delay_ms
+        // A process that pauses or restarts takes up to a second. The rest is a margin.
+        let restart_ms = 2000;
+        // Split votes cost a few election timeouts.
+        let election_ms = 6 * self.election_max;
+        // A client may wait its full timeout for a response that never comes, and then once more to find the leader.
+        let client_retry_ms = 2 * self.patience;
+        let dns_lookup_ms = if self.slow_names { 2 * SLOW_LOOKUP_MS } else { 0 };
+        restart_ms + election_ms + client_retry_ms + dns_lookup_ms
     }
 
-    /// Returns whether the nodes without a planned fault must be healthy at this time.
+    /// Returns whether a trial demands at this time that all nodes without a planned fault are healthy.
     pub(crate) fn is_liveness_mode_at(&self, now_ms: u64) -> bool {
-        self.trial.is_some_and(|trial| trial == Trial::Graceful || now_ms >= self.faults_until)
+        match self.trial {
+            Some(Trial::Graceful) => true,
+            Some(Trial::Lasting) => now_ms >= self.faults_until,
+            None => false,
+        }
     }
 
     /// Returns the timeout of a program's calls.
@@ -76,31 +95,38 @@ impl Shape {
 
     /// Returns the timeout of the application's clients after the faults.
     ///
-    /// A call needs more than their usual timeout if it has to get past a faulty node, or to queue for a leader
-    /// with a tiny limit.
+    /// Their usual timeout, `patience`, is too short if a call has to get past a faulty node, or to queue at a leader that
+    /// accepts few commands at once.
     pub(crate) fn timeout_after_faults(&self) -> u64 {
+        // The clients of the coordination workload and the members of a group have several commands in flight.
         let concurrent_commands = self.clients + 3 * self.coordinators + 2 * self.group_members;
         let may_queue = self.proposals_max < concurrent_commands;
         if self.trial.is_some() || may_queue { PRODUCTION_TIMEOUT_MS } else { self.patience }
     }
 
-    /// Returns the lifetime of the sessions of the application's clients. Without a trial, some expire while they wait for a leader.
+    /// Returns the session lifetime of the application's clients. Outside a trial, some sessions expire during a failover.
     pub(crate) fn session_lifetime(&self) -> Duration {
         Duration::from_secs(if self.trial.is_some() { 60 } else { 5 })
     }
 
-    /// Returns the time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
+    /// Returns the retry window of producers, within which the replicas deduplicate a repeated batch.
     pub(crate) fn retries_within(&self) -> Duration {
         if self.has_defaults {
             return replicas::Settings::default().retries_within;
         }
+        // With these margins, a producer stops retrying within the window, as measured by the clock of any node.
         Duration::from_millis(self.timeout() * 3 / 2 + 1750)
     }
 
     /// Returns the factor by which a client lengthens a pause that begins at this time.
     pub(crate) fn pace_at(&self, now_ms: u64) -> u64 {
-        let are_lasting_faults_active = self.trial == Some(Trial::Lasting) && now_ms < self.quorum_until;
-        let is_slowed = are_lasting_faults_active || (self.keeps_pace && self.trial != Some(Trial::Graceful));
-        if now_ms >= self.faults_until && is_slowed { self.pace.max(1) } else { 1 }
+        let are_faults_over = now_ms >= self.faults_until;
+        let is_slowed = match self.trial {
+            Some(Trial::Graceful) => false,
+            Some(Trial::Lasting) => now_ms < self.quorum_until || self.keeps_pace,
+            None => self.keeps_pace,
+        };
+        let has_pause_factor = self.pace > 0;
+        if are_faults_over && is_slowed && has_pause_factor { self.pace } else { 1 }
     }
 }

@@ -1,6 +1,7 @@
 //! What programs see of the world in which they run, and how they report to it.
 //!
-//! A program is a simulated client or operator, which runs as a task. A world is the simulation that hosts the cluster.
+//! A *program* is a simulated client or operator, which runs as a task. Its [`Actor`] is its handle to the *world*: the
+//! simulation that hosts the cluster. *Hosts* are numbered from 1, and each runs one node at a time.
 //!
 //! ```text
 //!   world ── time, log indexes, phase ──► WorldHandle ──► Actor: one for each program, with its own random stream
@@ -35,9 +36,10 @@ use crate::kit::runtime::MILLISECOND;
 
 /// What a world provides to programs.
 pub(crate) trait WorkloadEnvironment: Send + Sync {
-    /// Opens a client that knows all hosts.
+    /// Opens a client that knows all hosts, with the certificate of a role such as client or operator.
     fn client(&self, role: Caller, timeout: Duration, seed: Seed) -> Client {
-        self.client_of(None, role.into(), timeout, seed)
+        let only_address = None;
+        self.client_of(only_address, role.into(), timeout, seed)
     }
 
     /// Opens a client with the certificate of `holder`. It knows `only_address`, or all hosts if that is `None`.
@@ -49,7 +51,7 @@ pub(crate) trait WorkloadEnvironment: Send + Sync {
         seed: Seed,
     ) -> Client;
 
-    /// Performs the token exchange for a node whose keys follow from `seed`.
+    /// Exchanges a join token for the identity of a new node. The node's keys are derived from `seed`.
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>>;
 }
 
@@ -59,7 +61,7 @@ pub(crate) enum Phase {
     /// Faults occur.
     #[default]
     Faults,
-    /// A quorum is healed, or an operator is still at work.
+    /// A quorum is healed. A minority still has faults, or an operator still follows a procedure.
     Quorum,
     /// All nodes are healed.
     Healed,
@@ -94,21 +96,18 @@ pub(crate) enum WorkloadEvent {
     Responded(ClientResponse),
     /// What a member of the consumer group has done.
     Delivered(Delivery),
-    /// The program itself has found a violation, with this description.
+    /// The program itself has found a violation of this rule, with this description.
     Violated(Rule, String),
     /// The outcome of a call, for the liveness checks.
     Called(CallReport),
     /// A result that the model of the log must explain.
     Claimed(Claim),
-    /// The programs are about to lose their access or their sessions.
+    /// An operator is about to suspend the programs: they lose their access or their sessions.
     SuspensionBegins,
     /// The programs have their access back.
     SuspensionEnds,
     /// An answer of `cluster_health`, whose call began at this time in nanoseconds.
-    Health {
-        began_ns: u64,
-        health: Box<ClusterHealth>,
-    },
+    Health { began_ns: u64, health: Box<ClusterHealth> },
     /// A check was skipped for this reason.
     Exempt(Exemption),
     /// The fault with this ID had an effect.
@@ -119,10 +118,11 @@ pub(crate) enum WorkloadEvent {
     RemovalRequested(Vec<u64>),
     /// A joining node was given this ID.
     Enrolled(NodeId),
+    /// An operator begins a backup.
     BackupBegins,
-    /// The file of the backup has reached this length.
+    /// The file of the backup has reached this length in bytes.
     BackupGrows(usize),
-    /// The file of a backup. Only the pure world takes backups, and restores them itself.
+    /// The file and the report of a complete backup. The world handles this event itself, by restoring the backup.
     BackedUp(Vec<u8>, Report),
     /// An operator runs a command on the host with this number.
     HostCommanded(u64, HostCommand),
@@ -133,18 +133,21 @@ pub(crate) enum WorkloadEvent {
 pub(crate) enum HostCommand {
     /// Shuts its node down gracefully.
     Stop,
+    /// Starts its node.
     Start,
     /// Installs the latest releases of the library and of the application.
     Upgrade,
-    /// Kills its node and deletes its volume. With `true`, the operator has just seen all nodes ready.
+    /// Kills its node and deletes its volume. The flag says whether the operator has just seen all nodes ready, so that
+    /// the wipe counts as planned maintenance.
     Wipe(bool),
     /// Configures a new node with this ID and these peers.
     Join(NodeId, Vec<PeerName>),
 }
 
 impl WorkloadEvent {
-    /// Passes the event to the checkers and counters. For a host command, which only the world can run, returns the number
-    /// of the host and the command.
+    /// Passes the event to the checkers and counters.
+    ///
+    /// Only the world can run a host command, so such an event is returned as `(host, command)`.
     pub(crate) fn record(
         self,
         checkers: &mut Checkers,
@@ -195,11 +198,13 @@ pub(crate) struct Progress {
 
 /// The connection between a world and its programs.
 #[derive(Clone)]
-pub(crate) struct WorldHandle(Arc<Shared>);
+pub(crate) struct WorldHandle {
+    shared: Arc<Shared>,
+}
 
 struct Shared {
     shape: Shape,
-    /// Whether the fault plan has a procedure of the manual for an operator to follow.
+    /// Whether the fault plan has a procedure of the operations manual, such as a rolling restart.
     has_procedure: bool,
     state: Mutex<State>,
     /// Wakes programs when the phase or the set of stopped hosts changes.
@@ -214,8 +219,9 @@ struct State {
     events: Vec<WorkloadEvent>,
     /// Hosts whose nodes have stopped after a [`HostCommand::Stop`].
     stopped_hosts: BTreeSet<u64>,
-    /// What the operator is waiting for; `None` if no procedure is left.
+    /// Description of what the operator is waiting for. It is empty before the first procedure, and `None` after the last.
     operator_goal: Option<String>,
+    /// Whether the operator has begun a procedure.
     has_operator_begun: bool,
     /// The random stream of each program, by its ID.
     program_rngs: Vec<Arc<Mutex<Stream>>>,
@@ -227,22 +233,23 @@ impl WorldHandle {
         // The operator has not named a goal yet, but the run must already wait for the procedures.
         let operator_goal = has_procedure.then(String::new);
         let state = State { operator_goal, ..State::default() };
-        WorldHandle(Arc::new(Shared {
+        let shared = Shared {
             shape: shape.clone(),
             has_procedure,
             state: Mutex::new(state),
             state_changed: Notify::new(),
-        }))
+        };
+        WorldHandle { shared: Arc::new(shared) }
     }
 
     /// Returns the shape with which the run began.
     pub(crate) fn initial_shape(&self) -> &Shape {
-        &self.0.shape
+        &self.shared.shape
     }
 
     /// Creates the actor of a program.
     pub(crate) fn actor(&self, environment: &Arc<dyn WorkloadEnvironment>, seed: Seed) -> Actor {
-        let mut state = lock(&self.0.state);
+        let mut state = lock(&self.shared.state);
         let program_id = to_u64(state.program_rngs.len());
         let rng = Arc::new(Mutex::new(seed.stream("program", program_id)));
         state.program_rngs.push(Arc::clone(&rng));
@@ -257,16 +264,16 @@ impl WorldHandle {
         }
     }
 
-    /// Replaces the random streams of all programs.
+    /// Reseeds the random streams of all programs.
     pub(crate) fn redraw(&self, seed: Seed) {
-        for (program_id, rng) in (0..).zip(&lock(&self.0.state).program_rngs) {
+        for (program_id, rng) in (0..).zip(&lock(&self.shared.state).program_rngs) {
             *lock(rng) = seed.stream("program", program_id);
         }
     }
 
-    /// Sets what the programs see until the next call. The phase never goes back.
+    /// Publishes the time, the log indexes and the phase to the programs. The phase never goes back.
     pub(crate) fn publish(&self, now_ns: u64, checkers: &Checkers, phase: Phase) {
-        let mut state = lock(&self.0.state);
+        let mut state = lock(&self.shared.state);
         state.progress = Progress {
             now_ns,
             commit_index: checkers.commit_index(),
@@ -275,28 +282,28 @@ impl WorldHandle {
         };
         if phase > state.phase {
             state.phase = phase;
-            self.0.state_changed.notify_waiters();
+            self.shared.state_changed.notify_waiters();
         }
     }
 
-    /// Returns what the programs have reported since the last call.
+    /// Takes the events that the programs have reported so far.
     pub(crate) fn take_events(&self) -> Vec<WorkloadEvent> {
-        core::mem::take(&mut lock(&self.0.state).events)
+        core::mem::take(&mut lock(&self.shared.state).events)
     }
 
     /// Records that the node of a host has stopped after a [`HostCommand::Stop`].
     pub(crate) fn record_stop(&self, host: u64) {
-        lock(&self.0.state).stopped_hosts.insert(host);
-        self.0.state_changed.notify_waiters();
+        lock(&self.shared.state).stopped_hosts.insert(host);
+        self.shared.state_changed.notify_waiters();
     }
 
     /// Returns what the operator is waiting for, unless all procedures are done.
     pub(crate) fn operator_goal(&self) -> Option<String> {
-        lock(&self.0.state).operator_goal.clone()
+        lock(&self.shared.state).operator_goal.clone()
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        lock(&self.0.state).phase
+        lock(&self.shared.state).phase
     }
 
     /// Waits until the run has reached a phase.
@@ -306,8 +313,8 @@ impl WorldHandle {
 
     async fn wait_for(&self, mut is_done: impl FnMut(&mut State) -> bool) {
         loop {
-            let notification = self.0.state_changed.notified();
-            if is_done(&mut lock(&self.0.state)) {
+            let notification = self.shared.state_changed.notified();
+            if is_done(&mut lock(&self.shared.state)) {
                 return;
             }
             notification.await;
@@ -323,7 +330,7 @@ pub(crate) struct Actor {
     /// Number of the program, unique in the run.
     pub(crate) program_id: u64,
     rng: Arc<Mutex<Stream>>,
-    /// The identity of a restricted program; `None` for a client without a name.
+    /// The named certificate of a *restricted* program, to which the access policy applies; `None` for an unnamed client.
     pub(super) identity: Option<Holder>,
     /// The node in whose process the program runs; `None` if the program has a remote client.
     pub(crate) node: Option<u64>,
@@ -343,7 +350,7 @@ impl Actor {
     }
 
     fn random_seed(&self) -> Seed {
-        Seed::new(self.draw(Stream::draw))
+        Seed::new(lock(&self.rng).draw())
     }
 
     /// Draws a number below `bound`.
@@ -351,17 +358,18 @@ impl Actor {
         self.draw(|rng| rng.below(bound))
     }
 
-    /// Returns `true` in one of `cases` cases, at random.
-    pub(crate) fn one_in(&self, cases: u64) -> bool {
-        self.below(cases) == 0
+    /// Returns `true` with a probability of `1 / denominator`.
+    pub(crate) fn one_in(&self, denominator: u64) -> bool {
+        self.below(denominator) == 0
     }
 
-    /// Like [`Actor::one_in`], but only while faults occur.
-    pub(crate) fn injects_fault_one_in(&self, cases: u64) -> bool {
-        self.phase() == Phase::Faults && self.shape().trial != Some(Trial::Graceful) && self.one_in(cases)
+    /// Like [`Actor::one_in`], but returns `false` whenever the run allows no faults.
+    pub(crate) fn injects_fault_one_in(&self, denominator: u64) -> bool {
+        let are_faults_allowed = self.phase() == Phase::Faults && self.shape().trial != Some(Trial::Graceful);
+        are_faults_allowed && self.one_in(denominator)
     }
 
-    /// Draws one of the items.
+    /// Draws one of the items. Returns `None` if there are none.
     pub(crate) fn pick<T>(&self, items: impl IntoIterator<Item = T>) -> Option<T> {
         let mut items: Vec<T> = items.into_iter().collect();
         if items.is_empty() {
@@ -371,7 +379,7 @@ impl Actor {
         Some(items.swap_remove(index))
     }
 
-    /// Draws a duration from a range of milliseconds.
+    /// Draws a duration from `min_ms..max_ms` milliseconds.
     pub(crate) fn random_millis(&self, min_ms: u64, max_ms: u64) -> Duration {
         Duration::from_millis(self.draw(|rng| rng.between(min_ms, max_ms)))
     }
@@ -381,7 +389,7 @@ impl Actor {
         Duration::from_millis(self.shape().timeout())
     }
 
-    /// Opens a client in this role. A restricted program uses its own certificate as a client.
+    /// Opens a client in this role. In the role of a client, a restricted program uses its named certificate.
     pub(crate) fn open_client(&self, role: Caller) -> Client {
         match self.identity {
             Some(holder) if role == Caller::Client => self.open_client_as(holder),
@@ -389,8 +397,10 @@ impl Actor {
         }
     }
 
+    /// Opens a client with the certificate of `holder`.
     pub(crate) fn open_client_as(&self, holder: Holder) -> Client {
-        self.environment.client_of(None, holder, self.call_timeout(), self.random_seed())
+        let only_address = None;
+        self.environment.client_of(only_address, holder, self.call_timeout(), self.random_seed())
     }
 
     /// Makes the program use this certificate instead of that of a client without a name.
@@ -398,12 +408,12 @@ impl Actor {
         Actor { identity, ..self }
     }
 
-    /// Checks that the cluster has committed the feature level of access control.
+    /// Returns whether the cluster has committed the feature level of access control.
     pub(crate) fn has_access_control(&self) -> bool {
         self.has_feature_level(ACCESS_CONTROL)
     }
 
-    /// Checks that the cluster has committed a feature level.
+    /// Returns whether the cluster has committed a feature level.
     pub(crate) fn has_feature_level(&self, level: u16) -> bool {
         self.progress().feature_level >= level
     }
@@ -418,13 +428,13 @@ impl Actor {
         )
     }
 
-    /// Performs the token exchange for a new node.
+    /// Exchanges a join token for the identity of a new node.
     pub(crate) fn join(&self, config: JoinConfig) -> BoxFuture<Result<Welcome, JoinError>> {
         self.environment.join(config, self.random_seed())
     }
 
     pub(crate) fn progress(&self) -> Progress {
-        lock(&self.world.0.state).progress
+        lock(&self.world.shared.state).progress
     }
 
     /// Returns the simulated time in milliseconds.
@@ -436,12 +446,12 @@ impl Actor {
         self.world.phase()
     }
 
-    /// Checks whether programs must start no further work.
+    /// Returns whether programs must start no further work.
     pub(crate) fn is_work_over(&self) -> bool {
         self.phase() >= Phase::WorkOver
     }
 
-    /// Checks that the work is not over, and that this part of the workload is not in its idle period.
+    /// Returns whether programs may send this traffic now: the work is not over, and the traffic is not in its idle period.
     pub(crate) fn is_active(&self, traffic: Traffic) -> bool {
         !self.is_work_over() && self.shape().idle_until(traffic, self.millis_elapsed()).is_none()
     }
@@ -455,10 +465,11 @@ impl Actor {
         }
     }
 
-    /// Pauses for a time from a range of milliseconds, but not beyond the end of the work.
+    /// Sleeps for a random time, but not beyond the end of the work. After the faults, a run may scale the range up.
     pub(crate) async fn sleep_random_millis(&self, min_ms: u64, max_ms: u64) {
-        let pace = self.shape().pace_at(self.millis_elapsed());
-        self.until_phase(Phase::WorkOver, sleep(self.random_millis(min_ms * pace, max_ms * pace))).await;
+        let factor = self.shape().pace_at(self.millis_elapsed());
+        let duration = self.random_millis(min_ms * factor, max_ms * factor);
+        self.until_phase(Phase::WorkOver, sleep(duration)).await;
     }
 
     /// Waits until a time in milliseconds.
@@ -466,7 +477,7 @@ impl Actor {
         sleep(Duration::from_millis(at_ms.saturating_sub(self.millis_elapsed()))).await;
     }
 
-    /// Waits while this part of the workload is in its idle period.
+    /// Waits while this traffic is in its idle period.
     pub(crate) async fn wait_while_idle(&self, traffic: Traffic) {
         if let Some(resumes_at_ms) = self.shape().idle_until(traffic, self.millis_elapsed()) {
             self.wait_until(resumes_at_ms).await;
@@ -474,7 +485,7 @@ impl Actor {
     }
 
     pub(crate) fn report(&self, event: WorkloadEvent) {
-        lock(&self.world.0.state).events.push(event);
+        lock(&self.world.shared.state).events.push(event);
     }
 
     pub(crate) fn observe(&self, observation: Observation) {
@@ -496,8 +507,8 @@ impl Actor {
     }
 
     /// Reports that a planned fault had an effect.
-    pub(crate) fn report_effect(&self, window: &Window) {
-        self.report(WorkloadEvent::FaultTookEffect(window.id, window.fault.kind()));
+    pub(crate) fn report_effect(&self, fault_window: &Window) {
+        self.report(WorkloadEvent::FaultTookEffect(fault_window.id, fault_window.fault.kind()));
     }
 
     /// Shuts the node of a host down, and waits until it has stopped.
@@ -508,23 +519,23 @@ impl Actor {
 
     /// Records what the operator is waiting for; `None` when all procedures are done.
     pub(crate) fn set_operator_goal(&self, goal: Option<String>) {
-        let mut state = lock(&self.world.0.state);
+        let mut state = lock(&self.world.shared.state);
         state.operator_goal = goal;
         state.has_operator_begun = true;
     }
 
-    /// Checks whether an operator follows a procedure at some time of the run.
+    /// Returns whether an operator follows a procedure at some time of the run.
     pub(crate) fn has_procedure(&self) -> bool {
-        self.world.0.has_procedure
+        self.world.shared.has_procedure
     }
 
-    /// Checks whether an operator has begun a procedure.
+    /// Returns whether an operator has begun a procedure.
     pub(crate) fn has_operator_begun(&self) -> bool {
-        lock(&self.world.0.state).has_operator_begun
+        lock(&self.world.shared.state).has_operator_begun
     }
 }
 
-/// Draws the lifetime of a session. In a trial, it is long enough for a failover.
+/// Draws the lifetime of a session. In a [`Trial`], calls must not fail, so the session must outlast a failover.
 pub(super) fn random_session_lifetime(actor: &Actor) -> Duration {
     if actor.shape().trial.is_some() {
         return actor.call_timeout();

@@ -1,4 +1,4 @@
-//! An operator who backs up the running cluster over the network. The world restores each backup elsewhere.
+//! An operator who backs up the running cluster over the network. The simulator restores each backup, to check it.
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -23,17 +23,17 @@ use crate::kit::faults::FaultKind;
 /// Shortest time between two backups.
 const BACKUP_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// The end of a backup that the quorum has served.
+/// The outcome of a backup that has not failed for lack of a quorum.
 enum BackupOutcome {
     Complete(Report),
-    /// A backup to a stream depends on the node that it has begun with, and that node has failed.
+    /// The node that was streaming the backup has failed, and no other node can resume the stream.
     Interrupted {
         node: NodeId,
         failure: String,
     },
 }
 
-/// The destination of a backup. It reports its growth, so that a slow backup differs from one that hangs.
+/// The destination of a backup. It reports its growth, so that the checkers can tell a slow backup from one that hangs.
 struct BackupFile<'a> {
     actor: &'a Actor,
     bytes: Vec<u8>,
@@ -55,19 +55,24 @@ impl AsyncWrite for BackupFile<'_> {
     }
 }
 
-/// Returns whether a run takes backups. No operation may replace the cluster or its state machine.
+/// Returns whether a run takes backups. Only the pure world, which drives sans-IO nodes, can restore them.
 pub(super) fn is_enabled(scenario: &Scenario) -> bool {
-    use FaultKind::{Ailment, SlowMachine, Strike, WrongProgram};
-    let rules_out_backups = |kind: FaultKind| {
-        let is_harmless = kind.is_procedure() || matches!(kind, Ailment | SlowMachine | Strike);
-        kind == WrongProgram || (kind.is_operation() && !is_harmless)
-    };
     scenario.world == WorldKind::Pure
         && scenario.shape.backs_up
         && !scenario.faults.iter().any(|window| rules_out_backups(window.fault.kind()))
 }
 
-/// Takes backups until one has succeeded after the work is over.
+/// Returns whether a fault may replace the cluster or its state machine.
+fn rules_out_backups(kind: FaultKind) -> bool {
+    let deploys_other_application = kind == FaultKind::WrongProgram;
+    // A gray failure (`Ailment`), a slow state machine and a precisely timed fault (`Strike`) count as operations on the
+    // whole cluster, but they keep its state, as the procedures of the operations manual do.
+    let keeps_state = kind.is_procedure()
+        || matches!(kind, FaultKind::Ailment | FaultKind::SlowMachine | FaultKind::Strike);
+    deploys_other_application || (kind.is_operation() && !keeps_state)
+}
+
+/// Takes backups until the workload has stopped, and the cluster has served one more.
 pub(super) async fn take_backups(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
     loop {
@@ -78,19 +83,23 @@ pub(super) async fn take_backups(actor: Actor) {
         let backup = async {
             match client.back_up(&mut file, OnGap::Continue).await {
                 Ok(report) => Ok(BackupOutcome::Complete(report)),
-                Err(OnlineBackupError::Interrupted { address, reason }) => Ok(BackupOutcome::Interrupted {
-                    node: node_id(Address::of(&address).node),
-                    failure: format!("{address} has interrupted a backup: {reason}"),
-                }),
+                Err(OnlineBackupError::Interrupted { address, reason }) => {
+                    let node = node_id(Address::of(&address).node);
+                    let failure = format!("{address} has interrupted a backup: {reason}");
+                    Ok(BackupOutcome::Interrupted { node, failure })
+                }
                 Err(error) => Err(error),
             }
         };
         let is_served = match actor.call(backup).await {
             Ok(BackupOutcome::Interrupted { node, failure }) => {
+                // The checkers excuse this failure if that node had a fault.
                 actor.report_call(began_ns, Needs::Node(node), Some(failure));
                 false
             }
             Ok(BackupOutcome::Complete(report)) => {
+                // A gap is a part of a topic that could not be copied. The checkers excuse it if the topic was
+                // unavailable, and do not expect the backup to be complete.
                 for gap in &report.gaps {
                     actor.report(WorkloadEvent::Exempt(Exemption::UncheckedCopy));
                     let needs = Needs::Topic(gap.topic.clone());
@@ -100,6 +109,7 @@ pub(super) async fn take_backups(actor: Actor) {
                 actor.report(WorkloadEvent::BackedUp(file.bytes, report));
                 true
             }
+            // Any error other than an outage is the cluster's answer.
             Err(error) => !error.is_outage(),
         };
         if is_served && actor.is_work_over() {

@@ -1,4 +1,7 @@
 //! Passes the outcome of each call of a program to the checkers, which decide whether it may fail.
+//!
+//! A *program* is a simulated client or operator. It is *restricted* if the access policy applies to it, and an operator
+//! may then *suspend* its access for a while.
 
 use core::fmt::Display;
 use core::panic::Location;
@@ -9,8 +12,7 @@ use rivven_cluster::access::DenialKind;
 use rivven_cluster::client::{ClientError, ConsumeFailure, GroupFailure, PartitionError, ProduceFailure};
 use rivven_cluster::node::{Caller, Rejection};
 use rivven_cluster::partition::replicas::io::PartitionRequestError;
-use rivven_cluster::quic::AccessError;
-use rivven_cluster::quic::{OnlineBackupError, TokenError};
+use rivven_cluster::quic::{AccessError, OnlineBackupError, TokenError};
 
 use super::actor::{Actor, WorkloadEvent};
 use crate::cluster::checkers::{CallReport, Needs};
@@ -20,27 +22,30 @@ pub(super) trait CallError: Display {
     /// Returns whether the cluster has failed to serve the call. Otherwise the error is its answer, such as a conflict.
     fn is_outage(&self) -> bool;
 
-    /// Returns whether the error may mean that the client has lost its access.
+    /// Returns whether the error means that the client has lost its access.
     fn access_loss(&self) -> AccessLoss {
-        AccessLoss::None
+        AccessLoss::NotIndicated
     }
 }
 
-/// What an error says about the access of its client.
+/// Whether an error shows that its client has lost its access.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum AccessLoss {
-    None,
+    NotIndicated,
+    /// The access policy has denied the call.
     Certain,
-    /// The outcome is unknown, as it may be if the access has ended during the call.
-    Unknown,
+    /// The outcome of the call is unknown, as it may be if the access has ended during the call.
+    Possible,
 }
 
 impl AccessLoss {
     fn new(denial: Option<DenialKind>, is_outcome_unknown: bool) -> AccessLoss {
-        match denial {
-            Some(_) => AccessLoss::Certain,
-            None if is_outcome_unknown => AccessLoss::Unknown,
-            None => AccessLoss::None,
+        if denial.is_some() {
+            AccessLoss::Certain
+        } else if is_outcome_unknown {
+            AccessLoss::Possible
+        } else {
+            AccessLoss::NotIndicated
         }
     }
 }
@@ -49,6 +54,7 @@ impl Actor {
     /// Lets the program crash: nothing that it still wants to send reaches a node.
     pub(super) fn crash(&self, client: &Client) {
         self.has_crashed.store(true, Ordering::Relaxed);
+        // `tests/smoke/callers.rs` looks for this spelling of the call.
         Client::close(client);
     }
 
@@ -67,7 +73,7 @@ impl Actor {
         self.call_needing(Needs::Quorum, request)
     }
 
-    /// Makes a call that needs more than a quorum.
+    /// Makes a call that the cluster must serve if the part that it `needs` is healthy, such as one node or a topic.
     #[track_caller]
     pub(super) fn call_needing<T, E: CallError>(
         &self,
@@ -78,10 +84,11 @@ impl Actor {
         async move {
             let began_ns = self.progress().now_ns;
             let result = request.await;
+            let is_restricted = self.identity.is_some();
             // A restricted program has all the grants that it needs, so only a suspension explains a denial.
             let access_loss = match &result {
-                Err(error) if self.identity.is_some() => error.access_loss(),
-                Ok(_) | Err(_) => AccessLoss::None,
+                Err(error) if is_restricted => error.access_loss(),
+                Ok(_) | Err(_) => AccessLoss::NotIndicated,
             };
             let failure = match &result {
                 Err(error) if error.is_outage() || access_loss == AccessLoss::Certain => {
@@ -89,9 +96,10 @@ impl Actor {
                 }
                 Ok(_) | Err(_) => None,
             };
-            let may_follow_suspension = access_loss != AccessLoss::None;
+            let may_follow_suspension = access_loss != AccessLoss::NotIndicated;
             if !self.has_crashed.load(Ordering::Relaxed) {
-                self.push_call_report(began_ns, needs, failure, may_follow_suspension);
+                let report = CallReport { began_ns, node: self.node, needs, failure, may_follow_suspension };
+                self.report(WorkloadEvent::Called(report));
             }
             result
         }
@@ -101,16 +109,7 @@ impl Actor {
     pub(super) fn report_call(&self, began_ns: u64, needs: Needs, failure: Option<String>) {
         // Only a restricted program can lose its access.
         let may_follow_suspension = self.identity.is_some();
-        self.push_call_report(began_ns, needs, failure, may_follow_suspension);
-    }
 
-    fn push_call_report(
-        &self,
-        began_ns: u64,
-        needs: Needs,
-        failure: Option<String>,
-        may_follow_suspension: bool,
-    ) {
         let report = CallReport { began_ns, node: self.node, needs, failure, may_follow_suspension };
         self.report(WorkloadEvent::Called(report));
     }
@@ -121,17 +120,21 @@ impl Actor {
         &self,
         request: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = ()> {
-        let request = self.call(request);
-        async { drop(request.await) }
+        // An `async fn` could not track its caller.
+        let reported_call = self.call(request);
+        async {
+            let _ = reported_call.await;
+        }
     }
 }
 
-/// Checks for a denial that programs provoke, in one of two ways.
-///
-/// They send requests that only a later version of the state machine can decode. They also end sessions that were opened
-/// below feature level 5, and so have no owner; the access checker verifies that.
-fn is_expected_denial(error: &str) -> bool {
-    error.contains("cannot decode the request") || error.contains("has no owner")
+/// Returns whether an error message is that of a denial which programs provoke on purpose.
+fn is_expected_denial(message: &str) -> bool {
+    // Programs send requests that only a later version of the state machine can decode.
+    let is_request_too_new = message.contains("cannot decode the request");
+    // They also end sessions that were opened below feature level 5, and so have no owner. The access checker verifies that.
+    let is_session_ownerless = message.contains("has no owner");
+    is_request_too_new || is_session_ownerless
 }
 
 impl CallError for ClientError {
@@ -145,8 +148,9 @@ impl CallError for ClientError {
         if let ClientError::Unknown(last_error) = self {
             // It is no outage if the cluster has refused the last attempt. The outcome is then unknown only because an
             // earlier attempt was lost.
-            return !is_expected_denial(last_error)
-                && !last_error.ends_with(&Rejection::Forbidden.to_string());
+            let was_last_attempt_refused =
+                is_expected_denial(last_error) || last_error.ends_with(&Rejection::Forbidden.to_string());
+            return !was_last_attempt_refused;
         }
         matches!(
             self,
@@ -203,7 +207,9 @@ impl CallError for ConsumeFailure {
         match self {
             ConsumeFailure::Partition(error) => error.is_outage(),
             ConsumeFailure::Refused(error) => error.is_outage(),
-            other => matches!(other, ConsumeFailure::TooLate(_)),
+            // The read has timed out.
+            ConsumeFailure::TooLate(_) => true,
+            _ => false,
         }
     }
 }

@@ -1,12 +1,16 @@
-//! An application that holds a lock, writes keys and records, and is shut down in the middle of that.
+//! An application that embeds the library's client. It holds a distributed lock, writes keys and records, and is shut down
+//! in the middle of that.
 //!
-//! In the turmoil world it runs in the process of each node, on the node's client. In the pure world it has a client of its own.
+//! Over QUIC (the turmoil world), it runs in the process of each node, on the node's client. With sans-IO nodes (the pure
+//! world), it has a remote client. After a graceful shutdown, all of this must hold:
 //!
-//! | After a graceful shutdown | Rule |
-//! |---|---|
-//! | each call that was in flight has succeeded | that of the run's `Trial` |
-//! | the next process gets the lock at once | the same |
-//! | each call of each object fails at once with `Closed` | `clients` |
+//! 1. Each call that was in flight has succeeded.
+//! 2. The next process gets the lock at once.
+//! 3. Each call of the client, and of the *handles* opened through it (a watch, a producer, a consumer), fails at once
+//!    with `Closed`.
+//!
+//! The first two are checked only in runs that demand that calls succeed. Some calls are spelled `Type::method(…)`,
+//! because `tests/smoke/callers.rs` looks for that spelling.
 
 use core::fmt::Debug;
 use core::time::Duration;
@@ -20,7 +24,7 @@ use rivven_cluster::kv::Range;
 use rivven_cluster::node::Caller;
 use rivven_cluster::partition::records::Record;
 use rivven_cluster::partition::replica::io::Acks;
-use rivven_cluster::primitives::lock;
+use rivven_cluster::primitives::lock as lock_mutex;
 use rivven_cluster::{Client, Consumer, LockGuard, PartitionManager, Producer, Watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -35,11 +39,15 @@ use crate::cluster::world::identities::node_id;
 
 /// Time in which a call counts as failing at once.
 const FAIL_FAST_TIMEOUT: Duration = Duration::from_millis(10);
+/// Time at which an application with a remote client first starts, in milliseconds.
+const FIRST_START_MS: u64 = 3000;
+/// The host number of an application with a remote client. The hosts of nodes are numbered from 1.
+const REMOTE_HOST: u64 = 0;
 
 /// What a process knows of the earlier processes on its host.
 #[derive(Default)]
 pub(crate) struct HostHistory {
-    /// Time in nanoseconds at which the previous process began a shutdown that has to release its lock.
+    /// Time at which the previous process began its shutdown, if it held the lock then and so had to release it.
     shutdown_with_lock_at_ns: Option<u64>,
     /// Number of records that all processes on the host have sent.
     sent_record_count: u64,
@@ -61,15 +69,14 @@ pub(crate) struct Embedder {
     writes_in_flight: JoinSet<()>,
 }
 
-/// Runs one process after the other, each with a new client.
+/// Runs one process after the other, each with a new remote client.
 pub(super) async fn redeploy(actor: Actor) {
     let host_history = Arc::default();
-    actor.wait_until(3000).await;
+    actor.wait_until(FIRST_START_MS).await;
     while !actor.is_work_over() {
         let client = actor.open_client(Caller::Client);
-        // Here the application has no node, and hosts are numbered from 1.
-        let host = 0;
-        let mut embedder = Embedder::new(actor.clone(), client.clone(), host, Arc::clone(&host_history));
+        let mut embedder =
+            Embedder::new(actor.clone(), client.clone(), REMOTE_HOST, Arc::clone(&host_history));
         tokio::select! {
             biased;
             () = actor.sleep_random_millis(500, 3000) => {}
@@ -86,12 +93,12 @@ impl Embedder {
         host: u64,
         host_history: Arc<Mutex<HostHistory>>,
     ) -> Embedder {
-        let lock_name = format!("embedder {host}");
+        let name = format!("embedder {host}");
         let client = Client::with_timeout(&client, actor.call_timeout());
         Embedder {
             actor,
             client,
-            name: lock_name,
+            name,
             host_history,
             lock_guard: None,
             watch: None,
@@ -108,6 +115,7 @@ impl Embedder {
                 self.read_locally().await;
                 self.begin_writes();
             } else {
+                // The Raft log must get no traffic now, not even the renewals of a lease.
                 self.lock_guard = None;
             }
             while let Some(result) = self.writes_in_flight.join_next().await {
@@ -124,47 +132,60 @@ impl Embedder {
     async fn open_handles(&mut self) {
         let actor = &self.actor;
         let client = &self.client;
-        if self.lock_guard.as_ref().is_none_or(|guard| guard.lease().remaining().is_none()) {
+        if !self.holds_lock() {
             self.lock_guard = self.take_lock().await;
         }
         if self.watch.is_none() {
-            self.watch = actor.call(Client::watch(client, Range::key("never written"), None)).await.ok();
+            let from_now = None;
+            self.watch = actor.call(Client::watch(client, Range::key("never written"), from_now)).await.ok();
         }
         if self.partition_manager.is_none() && actor.shape().has_partitions() {
             self.partition_manager = records::open_manager(actor, client, Phase::WorkOver).await;
         }
     }
 
-    /// Queries the node in its own process, as soon as that node has applied the current commit index.
-    async fn read_locally(&self) -> Option<()> {
+    /// Returns whether the process has the lock, with a lease that is still valid.
+    fn holds_lock(&self) -> bool {
+        self.lock_guard.as_ref().is_some_and(|guard| guard.lease().remaining().is_some())
+    }
+
+    /// Queries the ledger on the node in its own process, as soon as that node has applied the current commit index.
+    async fn read_locally(&self) {
         let actor = &self.actor;
         let client = &self.client;
-        if actor.shape().program != Program::Ledger {
-            return None;
+        let runs_latest_ledger = actor.shape().program == Program::Ledger;
+        if !runs_latest_ledger {
+            return;
         }
-        let needs = Needs::Node(node_id(actor.node?));
+        let Some(local_node) = actor.node else { return };
+        let needs = Needs::Node(node_id(local_node));
         let commit_index = actor.progress().commit_index;
-        // Only a watch uses the argument.
+        // Asks for the sum of all deposits. Only a long poll uses the argument.
         let query = Query::Deposited(0);
+        // `query_local` waits for the index anyway, so this call is optional.
         if actor.one_in(2) {
-            actor.call_needing(needs.clone(), client.wait_applied(commit_index)).await.ok()?;
+            let Ok(()) = actor.call_needing(needs.clone(), client.wait_applied(commit_index)).await else {
+                return;
+            };
         }
         let ledger = client.typed::<Ledger<2>>();
-        let reply =
-            actor.call_needing(needs, TypedClient::query_local(&ledger, commit_index, &query)).await.ok()?;
+        let request = TypedClient::query_local(&ledger, commit_index, &query);
+        let Ok(reply) = actor.call_needing(needs, request).await else { return };
+        // The reference model must give the same reply at the commit index or later.
         actor.claim(When::Since(commit_index), reply, move |reply, state| {
-            Some(state.accounts.as_ref()?.ledger.query(query.clone()) == *reply)
+            let model_ledger = &state.accounts.as_ref()?.ledger;
+            Some(model_ledger.query(query.clone()) == *reply)
         });
-        Some(())
     }
 
     /// Takes the lock without waiting. Reports a failure if the previous process should have released it, but has not.
     async fn take_lock(&self) -> Option<LockGuard> {
         let actor = &self.actor;
-        let shutdown_at_ns = lock(&self.host_history).shutdown_with_lock_at_ns.take();
+        let shutdown_at_ns = lock_mutex(&self.host_history).shutdown_with_lock_at_ns.take();
         let lease = actor.call(self.client.lease(random_session_lifetime(actor))).await.ok()?;
         let lock_result = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
         if let Some(began_ns) = shutdown_at_ns {
+            // The release of the lock counts as a call that began with the shutdown.
             let is_still_held = matches!(lock_result, Err(ClientError::NotFree));
             let failure =
                 is_still_held.then(|| format!("{} has shut down without releasing its lock", self.name));
@@ -173,8 +194,10 @@ impl Embedder {
         lock_result.ok()
     }
 
-    /// Begins to write a key and some records. The key is written only with the lock, because the client then
-    /// needs no other request first.
+    /// Begins to write a key and some records.
+    ///
+    /// The key is written only while the process has the lock. Otherwise the client might have to send another request
+    /// first, and the write would not be in flight yet at a shutdown.
     fn begin_writes(&mut self) {
         let actor = &self.actor;
         if self.lock_guard.is_some() && actor.is_active(Traffic::Log) {
@@ -195,22 +218,34 @@ impl Embedder {
             ..ProducerSettings::default()
         };
         let producer = Arc::new(Producer::new(Arc::clone(manager), &topic, settings));
-        for _ in 0..=actor.below(4) {
-            let mut host_history = lock(&self.host_history);
+        let record_count = 1 + actor.below(4);
+        for _ in 0..record_count {
+            let mut host_history = lock_mutex(&self.host_history);
             host_history.sent_record_count += 1;
             let record = Record {
                 key: None,
                 value: format!("result {}/{} ", actor.program_id, host_history.sent_record_count).into(),
             };
-            let sending =
-                records::send(actor.clone(), Arc::clone(&producer), topic.clone(), Acks::All, None, record);
-            self.writes_in_flight.spawn(async { _ = sending.await });
+            let any_partition = None;
+            let sending = records::send(
+                actor.clone(),
+                Arc::clone(&producer),
+                topic.clone(),
+                Acks::All,
+                any_partition,
+                record,
+            );
+            self.writes_in_flight.spawn(async {
+                // `send` reports the outcome to the checkers.
+                sending.await;
+            });
         }
     }
 
-    /// Awaits `shutdown` with writes in flight, and then tries all objects.
+    /// Awaits `shutdown` with writes in flight, and then checks that the client and its handles are closed.
     pub(crate) async fn shut_down<T>(mut self, shutdown: impl Future<Output = T>) -> T {
         self.begin_writes();
+        // Lets the tasks of the writes start.
         sleep(Duration::from_millis(1)).await;
         // Discards the writes that have finished already.
         while self.writes_in_flight.try_join_next().is_some() {}
@@ -218,9 +253,9 @@ impl Embedder {
             self.actor.hit(Mark::ShutDownUnderLoad);
         }
         let began_ns = self.actor.progress().now_ns;
+        let had_lock = self.holds_lock();
         let mut guard = self.lock_guard.take();
-        let had_lock = guard.as_ref().is_some_and(|guard| guard.lease().remaining().is_some());
-        // The application cancels its work, or lets the shutdown do that.
+        // In half of the cases the application drops its guard first. Otherwise it holds on until the shutdown revokes it.
         if guard.is_some() && !self.actor.one_in(2) {
             guard = None;
         }
@@ -230,12 +265,12 @@ impl Embedder {
             }
         };
         let (output, ()) = tokio::join!(biased; shutdown, hold_until_lost);
-        lock(&self.host_history).shutdown_with_lock_at_ns = had_lock.then_some(began_ns);
+        lock_mutex(&self.host_history).shutdown_with_lock_at_ns = had_lock.then_some(began_ns);
         self.check_handles_are_closed().await;
         output
     }
 
-    /// Checks that each object of the client fails at once after the shutdown. The arguments of the calls do not matter.
+    /// Checks that the client and each handle fail at once after the shutdown. The arguments of the calls do not matter.
     async fn check_handles_are_closed(mut self) {
         let actor = &self.actor;
         let client = &self.client;
@@ -252,15 +287,11 @@ impl Embedder {
         }
         let Some(manager) = self.partition_manager else { return };
         let producer = Producer::new(Arc::clone(&manager), "topic", ProducerSettings::default());
+        let partition = 0;
         let record = Record { key: None, value: "late".into() };
-        expect_failure(
-            actor,
-            "Producer::send_to",
-            producer.send_to(0, record),
-            ProduceFailure::from(closed_error()),
-        )
-        .await;
-        let mut consumer = Consumer::new(manager, "topic", 0, StartAt::Earliest);
+        let sending = producer.send_to(partition, record);
+        expect_failure(actor, "Producer::send_to", sending, ProduceFailure::from(closed_error())).await;
+        let mut consumer = Consumer::new(manager, "topic", partition, StartAt::Earliest);
         expect_failure(actor, "Consumer::next", consumer.next(), ConsumeFailure::from(closed_error())).await;
     }
 }
@@ -272,7 +303,8 @@ async fn expect_failure<T, E: Debug + PartialEq>(
     call: impl Future<Output = Result<T, E>>,
     expected_error: E,
 ) {
-    let outcome = timeout(FAIL_FAST_TIMEOUT, call).await.map(|result| result.map(drop));
+    // The value of a successful call is discarded, because it need not be comparable or printable.
+    let outcome = timeout(FAIL_FAST_TIMEOUT, call).await.map(|result| result.map(|_value| ()));
     if outcome != Ok(Err(expected_error)) {
         actor.report_violation(Rule::Clients, format!("after a shutdown, {call_name} ends with {outcome:?}"));
     }

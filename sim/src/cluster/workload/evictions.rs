@@ -1,6 +1,7 @@
-//! An operator who evicts the holder of a lock, and checks each signal that the manual promises for that.
+//! An operator who evicts the holder of a lock, and checks what the manual promises for that: the holder's next command
+//! fails with the cause, its guard reports the loss, and the lock is kept until its lease ends or the operator releases it.
 //!
-//! The lease is long, so that no expiry stands in for a signal. Each round counts as one call, which must not fail in a `Trial`.
+//! The lease is so long that its expiry cannot cause any of this. The liveness checker treats each round as one call.
 
 use core::time::Duration;
 
@@ -15,16 +16,20 @@ use super::tenants::certificate_holder;
 use crate::cluster::checkers::Needs;
 use crate::cluster::observe::coverage::Mark;
 
-/// Longest time that a guard waits before it sends its watch query, plus the time for which a node holds that query.
+/// Longest time in which a lock guard may not notice its loss: the delay before its watch query, plus one long poll.
 const GUARD_WATCH_DELAY_MAX: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug)]
 enum EvictionMethod {
+    /// Revokes the name in the holder's certificate.
     Revoke,
+    /// Withdraws the holder's grant for the lock.
     Withdraw,
+    /// Ends the holder's session, and leaves its access alone.
     EndSession,
 }
 
+/// The reason why a round has failed.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
@@ -37,22 +42,25 @@ enum Failure {
     BrokenExpectation(&'static str),
 }
 
-fn ensure_that(is_true: bool, description: &'static str) -> Result<(), Failure> {
-    if is_true { Ok(()) } else { Err(Failure::BrokenExpectation(description)) }
+fn ensure_that(condition: bool, expectation: &'static str) -> Result<(), Failure> {
+    if condition { Ok(()) } else { Err(Failure::BrokenExpectation(expectation)) }
 }
 
+/// Runs one round after the other, from the end of the faults until the workload stops.
 pub(super) async fn evict(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
     let rounds = async {
         actor.wait_until(actor.shape().faults_until).await;
-        for round_number in 0..u64::MAX {
+        for round_number in 0_u64.. {
             sleep(actor.random_millis(100, 1000)).await;
             let methods = [EvictionMethod::Revoke, EvictionMethod::Withdraw, EvictionMethod::EndSession];
-            let Some(method) = actor.pick(methods) else { continue };
+            let method = actor.pick(methods).expect("the list is not empty");
+            // Below this feature level, an operator can neither withdraw a single grant nor end a session.
             if !actor.has_feature_level(ACCESS_CHANGES) {
                 continue;
             }
-            let identity = certificate_holder(&format!("holder-{round_number}.client"), 0);
+            let certificate_number = 0;
+            let identity = certificate_holder(&format!("holder-{round_number}.client"), certificate_number);
             let began_ns = actor.progress().now_ns;
             let client = actor.open_client_as(identity);
             let loss_timeout = GUARD_WATCH_DELAY_MAX + actor.call_timeout();
@@ -73,10 +81,11 @@ pub(super) async fn evict(actor: Actor) {
 /// One eviction: a client takes a lock, loses it, and takes it again.
 struct Round<'a> {
     operator: &'a Client,
+    /// The client of the lock holder.
     client: Client,
     /// Name of the holder, and of its lock.
     principal: Principal,
-    /// Time within which a signal must arrive.
+    /// Time within which the holder must learn that it has lost the lock.
     loss_timeout: Duration,
 }
 
@@ -86,11 +95,14 @@ impl Round<'_> {
         let lock_name = principal.to_string();
         let selector = SessionSelector::Of(principal);
         let grants = vec![Grant::exact(Access::Write, Resource::Lock, &lock_name)];
+        // The holder gets permission for its lock, and takes it.
         operator.restrict(principal, grants.clone()).await?;
         ensure_that(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;
         let lease = client.lease(loss_timeout * 2).await?;
         let guard = lease.lock(&lock_name).await?;
         ensure_that(self.is_lock_held().await?, "the operator sees the lock")?;
+
+        // The operator evicts the holder. Its next command must fail, with a denial if it has lost its access.
         let expected_denial = match method {
             EvictionMethod::Revoke => {
                 operator.revoke(Revocation::Name(principal)).await?;
@@ -107,19 +119,24 @@ impl Round<'_> {
         };
         let mut late_write = guard.set_value("late").await;
         // A node that has missed the change can forward the command and lose track of it. The retry is then refused.
-        let has_lost_access = matches!(method, EvictionMethod::Revoke | EvictionMethod::Withdraw);
+        let has_lost_access = expected_denial.is_some();
         if has_lost_access && matches!(late_write, Err(ClientError::Unknown(_))) {
             late_write = guard.set_value("later").await;
         }
-        match late_write {
-            Err(error) if error.denial() == expected_denial => {}
-            other => return Err(Failure::NextCommand(other)),
+        let has_failed_as_expected =
+            late_write.as_ref().is_err_and(|error| error.denial() == expected_denial);
+        if !has_failed_as_expected {
+            return Err(Failure::NextCommand(late_write));
         }
         ensure_that(timeout(loss_timeout, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
+
+        // The evicted holder cannot release the lock by dropping its guard, even if it is given time for that.
         let lost_lease = guard.lease().clone();
         drop(guard);
         sleep(Duration::from_millis(500)).await;
         ensure_that(self.is_lock_held().await?, "the lock is kept for the rest of its lease")?;
+
+        // The operator restores the access, or releases the lock by force. The client can then take the lock again.
         match method {
             EvictionMethod::Revoke => operator.reinstate(Revocation::Name(principal)).await?,
             EvictionMethod::Withdraw => operator.grant(principal, grants).await?,
@@ -127,16 +144,15 @@ impl Round<'_> {
                 operator.end_sessions(selector, Release::UnsafeImmediate).await?;
             }
         }
-        let next_guard =
+        let relock_result =
             client.lease(loss_timeout).await?.with_timeout(loss_timeout / 2).lock(&lock_name).await;
-        ensure_that(
-            next_guard.as_ref().err() != Some(&ClientError::NotFree),
-            "the lock is released when that is possible",
-        )?;
+        let is_still_held = matches!(relock_result, Err(ClientError::NotFree));
+        ensure_that(!is_still_held, "the lock is released when that is possible")?;
         ensure_that(lost_lease.remaining().is_none(), "a lost lock stays lost")?;
-        Ok(next_guard?.release().await?)
+        Ok(relock_result?.release().await?)
     }
 
+    /// Returns whether a session of the holder has a place in a lock's queue at which it does not wait.
     async fn is_lock_held(&self) -> Result<bool, ClientError> {
         let sessions = self.operator.sessions(SessionSelector::Of(self.principal)).await?;
         Ok(sessions.iter().flat_map(|session| &session.places).any(|place| !place.is_waiting))

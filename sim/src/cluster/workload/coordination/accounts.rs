@@ -1,4 +1,9 @@
-//! The accountant: uses every read and write of the key-value store on a few accounts.
+//! The accountant: a simulated client that uses every read and write of the key-value store on a few keys, its accounts.
+//!
+//! The store keeps a history (MVCC) from its first transaction on. Before that, its results have the log index 0.
+//!
+//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
+//! Some calls are spelled `Type::method(…)`, because `tests/smoke/callers.rs` looks for that spelling.
 
 use bytes::Bytes;
 use rivven_cluster::Client;
@@ -21,9 +26,13 @@ use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::actor::{Actor, random_session_lifetime};
 use crate::cluster::world::names::Names;
 
-/// Keys before and after those of the recipes (locks, elections and so on). A deletion of the range between them must spare the recipes.
+/// A key that sorts before those of the recipes: the library's locks, elections and so on.
 const BEFORE_RECIPES: &str = "p";
+/// A key that sorts after those of the recipes.
 const AFTER_RECIPES: &str = "s";
+
+/// The accountant's session has expired, so it has to start again.
+struct SessionExpired;
 
 struct Accountant<'a> {
     actor: &'a Actor,
@@ -31,13 +40,13 @@ struct Accountant<'a> {
     /// The accounts as the program last saw them, and the index of that state.
     last_seen_accounts: SortedMap<Bytes, Entry>,
     last_seen_index: LogIndex,
-    /// Whether the cluster leaves the recipes alone when a range around them is deleted.
+    /// Whether the store is known to spare the keys of the recipes when a range around them is deleted.
     spares_recipes: bool,
-    /// Whether a transaction has succeeded, so that the history of the store has begun.
+    /// Whether one of this accountant's transactions has succeeded.
     has_transacted: bool,
 }
 
-/// Works until its session expires. Sends no transaction before `first_transaction_at_ms`, in milliseconds.
+/// Works until its session ends. Sends no transaction before `first_transaction_at_ms`. `instance_id` is unique in the run.
 pub(super) async fn run_accountant(
     actor: &Actor,
     client: &Client,
@@ -53,8 +62,12 @@ pub(super) async fn run_accountant(
         spares_recipes: false,
         has_transacted: false,
     };
-    let mut values = (0..).map(|count| Bytes::from(format!("{instance_id:x}.{count}")));
-    let mut next_value = || values.next().expect("the range is endless");
+    let mut value_count = 0;
+    let mut next_value = || {
+        let value = Bytes::from(format!("{instance_id:x}.{value_count}"));
+        value_count += 1;
+        value
+    };
     while actor.millis_elapsed() < first_transaction_at_ms && !actor.is_work_over() {
         accountant.write_without_transaction(next_value()).await;
         accountant.read_without_index().await;
@@ -63,35 +76,26 @@ pub(super) async fn run_accountant(
     let Ok((_, metadata)) = actor.call(client.metadata()).await else { return };
     accountant.spares_recipes =
         metadata.feature_level() >= SYSTEM_KEYS && !accountant.keyspace.has_client_prefix();
-    let Ok(session) =
-        actor.call(accountant.keyspace.client.open_session(random_session_lifetime(actor))).await
-    else {
-        return;
-    };
+    let lifetime = random_session_lifetime(actor);
+    let Ok(session) = actor.call(accountant.keyspace.client.open_session(lifetime)).await else { return };
     while actor.is_active(Traffic::Log) {
         match actor.below(13) {
             0 | 1 => accountant.scan().await,
-            2 | 3 => _ = accountant.read_without_index().await,
+            2 | 3 => accountant.read_without_index().await,
             4 => accountant.write_without_transaction(next_value()).await,
-            5 if actor.one_in(8) => return actor.call_ignoring_result(session.end()).await,
+            5 if actor.one_in(8) => {
+                actor.call_ignoring_result(session.end()).await;
+                return;
+            }
             5 => actor.call_ignoring_result(session.renew()).await,
-            12 => accountant.write_then_scan_history(next_value()).await,
-            // The rolls 6 to 11.
-            _ => {
-                // Several commands of the session are in flight at once.
-                let transact = |value| accountant.transact(&session, value);
-                let (first, second, third) = tokio::join!(biased; transact(next_value()), transact(next_value()), transact(next_value()));
-                for result in [first, second, third] {
-                    match result {
-                        Ok(Some(page)) => {
-                            accountant.has_transacted = true;
-                            accountant.remember_accounts(page);
-                        }
-                        Err(ClientError::SessionExpired) => return,
-                        Ok(None) | Err(_) => {}
-                    }
+            6..=11 => {
+                let values = [next_value(), next_value(), next_value()];
+                let result = accountant.transact_concurrently(&session, values).await;
+                if let Err(SessionExpired) = result {
+                    return;
                 }
             }
+            _ => accountant.write_then_scan_history(next_value()).await,
         }
         actor.sleep_random_millis(5, 250).await;
     }
@@ -105,6 +109,7 @@ impl Accountant<'_> {
 
     /// Draws a condition on an account. It mostly holds, unless another program has changed the account.
     fn random_condition(&self, key: &Bytes) -> Test {
+        // Of nine rolls, 8 guesses the version, 0 is meant to fail, and the others describe the account as last seen.
         let roll = self.actor.below(9);
         if roll == 8 {
             return Test::Version(self.actor.below(3));
@@ -125,35 +130,39 @@ impl Accountant<'_> {
         }
     }
 
-    /// Checks whether the program has seen the store after its first transaction. Earlier reads have the index 0.
+    /// Returns whether the accountant has seen the store after the first transaction of any client.
     fn has_seen_history(&self) -> bool {
         self.last_seen_index > LogIndex::default()
     }
 
-    /// Draws a transaction that changes two accounts and scans all. With `is_session_owned`, its keys belong to the session.
-    fn random_transaction(&self, value: Bytes, is_session_owned: bool) -> Transaction {
+    /// Draws a transaction that changes two accounts and scans all. Ephemeral keys are deleted when their session ends.
+    fn random_transaction(&self, value: Bytes, is_ephemeral: bool) -> Transaction {
         let actor = self.actor;
         let keyspace = &self.keyspace;
         let source_key = keyspace.random_account(actor);
         let target_key = keyspace.random_account(actor);
         let condition = self.random_condition(&source_key);
-        let put = |key: Bytes| Operation::Put { key, value: value.clone(), is_held: is_session_owned };
-        let change = match actor.below(12) {
+        let put = |key: Bytes| Operation::Put { key, value: value.clone(), is_held: is_ephemeral };
+        let second_change = match actor.below(12) {
             0 if self.spares_recipes => Operation::Delete(Range::between(BEFORE_RECIPES, AFTER_RECIPES)),
             1 => Operation::Delete(keyspace.accounts_range()),
             2 | 3 => Operation::delete(target_key),
             _ => put(target_key),
         };
         let scan = || Operation::Scan(Scan::of(keyspace.accounts_range()));
-        let mut transaction =
-            Transaction::new().when(source_key.clone(), condition).then(put(source_key.clone())).then(change);
+        let mut transaction = Transaction::new()
+            .when(source_key.clone(), condition)
+            .then(put(source_key.clone()))
+            .then(second_change);
         match actor.below(8) {
+            // Adds a second condition.
             0 => {
-                transaction = transaction
-                    .when(keyspace.random_account(actor), Test::UnchangedAfter(self.last_seen_index))
+                let is_unchanged = Test::UnchangedAfter(self.last_seen_index);
+                transaction = transaction.when(keyspace.random_account(actor), is_unchanged);
             }
+            // Writes even if the condition fails.
             1 => transaction = transaction.otherwise(put(source_key)),
-            // Writes one key of the system's range several times.
+            // Writes one system key several times.
             2 | 3 if !keyspace.has_client_prefix() => {
                 let note_key = format!("{SYSTEM_PREFIX}note");
                 transaction = transaction
@@ -166,16 +175,37 @@ impl Accountant<'_> {
         transaction.then(scan()).otherwise(scan())
     }
 
-    /// Sends a transaction, or none in a third of the cases. Returns the accounts after it, or `None` if it has no result.
+    /// Has up to three transactions in flight at once, and remembers the accounts that they return.
+    async fn transact_concurrently(
+        &mut self,
+        session: &ClientSession,
+        values: [Bytes; 3],
+    ) -> Result<(), SessionExpired> {
+        let [first, second, third] = values.map(|value| self.transact(session, value));
+        let (first_result, second_result, third_result) = tokio::join!(biased; first, second, third);
+        for result in [first_result, second_result, third_result] {
+            match result {
+                Ok(Some(page)) => {
+                    self.has_transacted = true;
+                    self.remember_accounts(page);
+                }
+                Err(ClientError::SessionExpired) => return Err(SessionExpired),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a transaction in two of three cases. Returns the accounts after it, or `None` if it was skipped or abandoned.
     async fn transact(&self, session: &ClientSession, value: Bytes) -> Result<Option<Page>, ClientError> {
         let actor = self.actor;
         if actor.one_in(3) {
             return Ok(None);
         }
         let is_in_session = !actor.one_in(3);
-        // Outside a session, asking for session-owned keys is a mistake, so it is rare there.
-        let is_session_owned = actor.one_in(if is_in_session { 3 } else { 30 });
-        let transaction = self.random_transaction(value, is_session_owned);
+        // Outside a session, asking for ephemeral keys is a mistake, so it is rare there.
+        let is_ephemeral = if is_in_session { actor.one_in(3) } else { actor.one_in(30) };
+        let transaction = self.random_transaction(value, is_ephemeral);
         let commit_index_before = actor.progress().commit_index;
         let request = async {
             if is_in_session {
@@ -191,6 +221,7 @@ impl Accountant<'_> {
         } else {
             request.await?
         };
+        // Both branches of the transaction end with a scan of the accounts.
         let page = if let Some(Outcome::Scanned(page)) = transacted.outcomes.last() {
             Some(page.clone())
         } else {
@@ -199,6 +230,7 @@ impl Accountant<'_> {
         if is_in_session {
             actor.observe(Observation::Executed { session: session.id(), at: transacted.at });
         }
+        // `at` is the log index of the transaction.
         actor.require(transacted.at > commit_index_before, &transacted);
         actor.observe(Observation::Transacted(self.keyspace.transacted_in_store(transacted)));
         Ok(page)
@@ -216,9 +248,10 @@ impl Accountant<'_> {
         let transaction = Transaction::new()
             .then(Operation::put(UNMODELLED_KEY, value.clone()))
             .then(Operation::Scan(scan_of_past));
-        if let Err(refusal @ ClientError::Refused(_)) = self.actor.call(client.transact(&transaction)).await
-            && self.actor.call(client.get(UNMODELLED_KEY)).await == Ok(Some(value))
-        {
+        let result = self.actor.call(client.transact(&transaction)).await;
+        let Err(refusal @ ClientError::Refused(_)) = result else { return };
+        let was_written = self.actor.call(client.get(UNMODELLED_KEY)).await == Ok(Some(value));
+        if was_written {
             let description = format!("a transaction has written a key, and then failed: {refusal}");
             self.actor.report_violation(Rule::Transactions, description);
         }
@@ -230,13 +263,10 @@ impl Accountant<'_> {
         let window = actor.linearization_window();
         let reads_past = self.has_seen_history() && actor.one_in(3);
         let at = reads_past.then_some(self.last_seen_index);
+        // A limit of two keys splits the accounts into several pages.
         let limit = if actor.one_in(3) { 2 } else { 100 };
-        let Ok(page) = actor
-            .call(self.keyspace.client.scan(Scan { range: self.keyspace.accounts_range(), limit, at }))
-            .await
-        else {
-            return;
-        };
+        let scan = Scan { range: self.keyspace.accounts_range(), limit, at };
+        let Ok(page) = actor.call(self.keyspace.client.scan(scan)).await else { return };
         let range = self.keyspace.range_in_store(self.keyspace.accounts_range());
         let range_and_page = (range, self.keyspace.page_in_store(page.clone()));
         if !reads_past {
@@ -244,84 +274,91 @@ impl Accountant<'_> {
                 Some(is_first_page_of(page, &state.entries(range)?))
             });
         }
-        // Before the first transaction, a page has no index.
+        // The page must also match the state at its own index, which it has only once the store keeps a history.
         actor.claim(When::At(page.at), range_and_page, |(range, page), state| {
             Some(!state.has_history || is_first_page_of(page, &state.entries(range)?))
         });
         self.remember_accounts(page);
     }
 
-    /// Sends one of the reads whose results have no index.
-    async fn read_without_index(&self) -> Option<()> {
+    /// Sends one of the reads whose results do not say which log index they reflect.
+    async fn read_without_index(&self) {
         let Accountant { actor, keyspace, .. } = self;
         let window = actor.linearization_window();
         let key = keyspace.random_account(actor);
         let stored_key = keyspace.key_in_store(&key);
-        let range = keyspace.range_in_store(keyspace.accounts_range());
-        // Only runs with deliberate mistakes have stale reads.
-        if actor.shape().blunders && actor.one_in(3) {
-            return self.read_stale(stored_key).await;
+        let stored_range = keyspace.range_in_store(keyspace.accounts_range());
+        let makes_mistakes = actor.shape().blunders;
+        if makes_mistakes && actor.one_in(3) {
+            self.read_stale(stored_key).await;
+            return;
         }
         match actor.below(4) {
             0 => {
-                let value = actor.call(keyspace.client.get(key)).await.ok()?;
+                let Ok(value) = actor.call(keyspace.client.get(key)).await else { return };
                 actor.claim(window, value, move |value, state| state.has_value(&stored_key, value.as_ref()));
             }
             1 => {
-                let version = actor.call(keyspace.client.version(key)).await.ok()?;
+                let Ok(version) = actor.call(keyspace.client.version(key)).await else { return };
                 actor.claim(window, version, move |version, state| {
                     Some(state.version(&stored_key)? == *version)
                 });
             }
             2 => {
-                let count =
-                    actor.call(Client::count(&keyspace.client, keyspace.accounts_range())).await.ok()?;
+                let request = Client::count(&keyspace.client, keyspace.accounts_range());
+                let Ok(count) = actor.call(request).await else { return };
                 actor.claim(window, count, move |count, state| {
-                    Some(to_u64(state.entries(&range)?.len()) == *count)
+                    Some(to_u64(state.entries(&stored_range)?.len()) == *count)
                 });
             }
             _ => {
-                let entries = actor.call(keyspace.client.range(keyspace.accounts_range())).await.ok()?;
+                let Ok(entries) = actor.call(keyspace.client.range(keyspace.accounts_range())).await else {
+                    return;
+                };
                 let entries: Vec<_> =
                     entries.into_iter().map(|(key, entry)| (keyspace.key_in_store(&key), entry)).collect();
-                // `or` returns the value of a knob, or its argument if the run has not lowered the knob.
-                let exceeds_key_limit = entries.len() > Knob::ScanKeys.or(usize::MAX);
-                let has_byte_limit = Knob::ScanBytes.or(usize::MAX) < usize::MAX;
-                let has_pages = exceeds_key_limit || has_byte_limit;
-                // Before the first transaction, the pages of one read may show different states.
+                let may_have_pages = may_need_several_pages(entries.len());
                 actor.claim(window, entries, move |entries, state| {
-                    Some(state.entries(&range)? == *entries || (has_pages && !state.has_history))
+                    // Without a history, the pages of one read may show different states.
+                    let may_mix_states = may_have_pages && !state.has_history;
+                    Some(state.entries(&stored_range)? == *entries || may_mix_states)
                 });
             }
         }
-        Some(())
     }
 
-    /// Reads a key from any node, which answers with the state at the index that it has applied.
-    async fn read_stale(&self, key: Bytes) -> Option<()> {
-        let host = 1 + self.actor.below(self.actor.shape().nodes);
-        let address = Names::default().own(host).name();
+    /// Reads a key from a random node, which answers with the state at the index that it has applied.
+    async fn read_stale(&self, key: Bytes) {
+        let node = 1 + self.actor.below(self.actor.shape().nodes);
+        let address = Names::default().own(node).name();
         let request = Request::QueryStale { query: key.clone() };
-        if let Reply::Answer { applied, answer } =
-            self.keyspace.client.request(&address, request).await.ok()?
+        if let Ok(Reply::Answer { applied, answer }) = self.keyspace.client.request(&address, request).await
             && let Ok(Answer::Value(value)) = Answer::decode(&answer)
         {
             self.actor
                 .claim(When::At(applied), value, move |value, state| state.has_value(&key, value.as_ref()));
         }
-        Some(())
     }
 
-    /// Sends one of the writes that need no transaction of the program. Later reads show their effects.
+    /// Sends a single write instead of an explicit transaction. Later reads show its effect.
     async fn write_without_transaction(&self, value: Bytes) {
         let client = &self.keyspace.client;
         let key = self.keyspace.random_account(self.actor);
         let expected = self.last_seen_accounts.get(&key).map(|entry| entry.value.clone());
         match self.actor.below(4) {
             0 => self.actor.call_ignoring_result(client.compare_and_set(key, expected, value)).await,
-            // A deletion is a transaction.
+            // The client sends a deletion as a transaction, which would begin the history too early.
             1 if self.has_seen_history() => self.actor.call_ignoring_result(client.delete(key)).await,
             _ => self.actor.call_ignoring_result(client.put(key, value)).await,
         }
     }
+}
+
+/// Returns whether the run has lowered the limits of a scan so far that this many accounts may not fit into one page.
+fn may_need_several_pages(account_count: usize) -> bool {
+    // `Knob::or` returns the lowered limit, or its argument if the run has not lowered it.
+    const UNLIMITED: usize = usize::MAX;
+    let page_keys_max = Knob::ScanKeys.or(UNLIMITED);
+    let page_bytes_max = Knob::ScanBytes.or(UNLIMITED);
+    account_count > page_keys_max || page_bytes_max != UNLIMITED
 }

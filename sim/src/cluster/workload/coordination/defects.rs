@@ -1,4 +1,6 @@
-//! The programs that trigger the defects of the ledger.
+//! The simulated clients that trigger deliberate bugs of the state machine while the matching fault is planned.
+//!
+//! A [`Window`] is a planned fault with its start and end, in milliseconds.
 
 use core::time::Duration;
 
@@ -10,15 +12,18 @@ use crate::cluster::app::recorded::{divergence_probe, poison_command};
 use crate::cluster::workload::actor::Actor;
 use crate::kit::faults::Window;
 
-/// Interval between the commands that trigger a defect.
+/// The second release of the ledger, which has all commands.
+type LatestLedger = Ledger<2>;
+
+/// Interval between the commands that trigger a bug.
 const COMMAND_INTERVAL: Duration = Duration::from_millis(100);
 /// Time within which the nodes compare their results of a command.
 const COMPARISON_DELAY: Duration = Duration::from_secs(2);
 
-/// Makes the state of the ledger undecodable for the time of a fault.
+/// Makes the snapshots of the ledger undecodable during the fault `unreadable-state`, and repairs them afterwards.
 pub(in crate::cluster::workload) async fn garble_state(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
-    let ledger = client.typed::<Ledger<2>>();
+    let ledger = client.typed::<LatestLedger>();
     actor.wait_until(fault_window.begins).await;
     while actor.millis_elapsed() < fault_window.ends {
         if ledger.apply(&Command::Encode(Encoding::Garbled)).await.is_ok() {
@@ -27,12 +32,15 @@ pub(in crate::cluster::workload) async fn garble_state(actor: Actor, fault_windo
         }
         sleep(COMMAND_INTERVAL).await;
     }
-    while !actor.is_work_over() && ledger.apply(&Command::Encode(Encoding::Repaired)).await.is_err() {
+    while !actor.is_work_over() {
+        if ledger.apply(&Command::Encode(Encoding::Repaired)).await.is_ok() {
+            return;
+        }
         sleep(COMMAND_INTERVAL).await;
     }
 }
 
-/// Sends the commands for which a node returns wrong results during a fault.
+/// Keeps sending the command for which one node returns wrong results during the fault `divergence`.
 pub(in crate::cluster::workload) async fn probe_results(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
     actor.wait_until(fault_window.begins).await;
@@ -40,15 +48,20 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, fault_wind
         actor.call_ignoring_result(client.propose(divergence_probe())).await;
         sleep(COMMAND_INTERVAL).await;
     }
-    // The node is seen to agree again only at a command that follows the comparison of its last wrong result.
-    // `Scribble(0)` also repairs a diverged state that the node may have passed on in a snapshot.
+    // The cluster sees that the node agrees again only at a command that follows the comparison of its last wrong result.
     sleep(COMPARISON_DELAY).await;
-    while client.typed::<Ledger<2>>().apply(&Command::Scribble(0)).await.is_err() && !actor.is_work_over() {
+    // This command resets the value in which the node may have diverged silently, also on nodes that got its snapshot.
+    let reset = Command::Scribble(0);
+    loop {
+        let result = client.typed::<LatestLedger>().apply(&reset).await;
+        if result.is_ok() || actor.is_work_over() {
+            return;
+        }
         sleep(COMMAND_INTERVAL).await;
     }
 }
 
-/// Sends the command that makes the state machines fail.
+/// Sends the command at which the state machines fail during the fault `poison`.
 pub(in crate::cluster::workload) async fn send_poison(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
     actor.wait_until(fault_window.begins).await;

@@ -1,4 +1,7 @@
-//! The keys of the accounts, as a client with or without a prefix names them.
+//! The keys of the coordination workload, as a client with or without a key prefix names them.
+//!
+//! In the store, all keys begin with `KEY_PREFIX`. Either the client adds it ([`Client::with_prefix`]), or the workload
+//! spells it out. The checkers need full keys, which the methods `…_in_store` provide.
 
 use bytes::Bytes;
 use rivven_cluster::Client;
@@ -7,14 +10,15 @@ use rivven_cluster::kv::{Changes, Outcome, Page, Range, Transacted};
 use crate::cluster::app::formats::KEY_PREFIX;
 use crate::cluster::workload::actor::Actor;
 
-/// Number of accounts.
+/// Number of the keys that the workload reads and writes, which are called accounts.
 const ACCOUNT_COUNT: u64 = 5;
 
 /// A client, and the translation of its keys to those in the store.
 pub(super) struct Keyspace {
     pub(super) client: Client,
-    /// The part of each key that the client adds, and the part that the program writes.
+    /// The prefix that the client adds to each key. Either this or `explicit_prefix` is empty.
     client_prefix: &'static str,
+    /// The prefix that the workload spells out in each key.
     explicit_prefix: &'static str,
 }
 
@@ -51,6 +55,7 @@ impl Keyspace {
         Range::prefix(self.explicit_prefix)
     }
 
+    /// Returns the full key for a key as the client names it.
     pub(super) fn key_in_store(&self, key: &[u8]) -> Bytes {
         [self.client_prefix.as_bytes(), key].concat().into()
     }
@@ -60,13 +65,16 @@ impl Keyspace {
     }
 
     pub(super) fn page_in_store(&self, mut page: Page) -> Page {
-        let keys = page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next);
-        for key in keys {
+        for (key, _) in &mut page.entries {
             *key = self.key_in_store(key);
+        }
+        if let Some(next_page_key) = &mut page.next {
+            *next_page_key = self.key_in_store(next_page_key);
         }
         page
     }
 
+    /// Converts the keys in the result of a transaction, of which only scans have any.
     pub(super) fn transacted_in_store(&self, mut transacted: Transacted) -> Transacted {
         for outcome in &mut transacted.outcomes {
             if let Outcome::Scanned(page) = outcome {
@@ -76,10 +84,10 @@ impl Keyspace {
         transacted
     }
 
-    pub(super) fn changes_in_store(&self, mut changes: Changes) -> Changes {
-        for change in &mut changes.changes {
+    pub(super) fn changes_in_store(&self, mut batch: Changes) -> Changes {
+        for change in &mut batch.changes {
             change.key = self.key_in_store(&change.key);
         }
-        changes
+        batch
     }
 }

@@ -1,11 +1,17 @@
 //! The participants of locks, elections, semaphores, barriers and service registrations.
 //!
-//! Each program has two participants on one lease. A participant that waits when the work is over keeps waiting, so a queue
-//! that does not advance keeps the run from ending.
+//! The library builds each of these *recipes* on a queue of keys. A participant's entry in a queue is its *place*. The
+//! queue's [`GrantRule`] decides when the participant may proceed, and it then gets a [`LockGuard`].
+//!
+//! Each simulated client has two participants on one lease. A participant that waits when the workload stops keeps waiting,
+//! so a queue that does not advance keeps the run from ending.
+//!
+//! Some calls are spelled `Type::method(…)`, because `tests/smoke/callers.rs` looks for that spelling.
 
+use bytes::Bytes;
 use rivven_cluster::client::{ClientError, Queue, Rule as GrantRule};
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{INDEXES, Operation, Range, Test, Transaction};
+use rivven_cluster::kv::{Entry, INDEXES, Operation, Range, Test, Transaction};
 use rivven_cluster::rng::Stream;
 use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::{sleep, timeout};
@@ -22,13 +28,14 @@ const PERMIT_COUNT: usize = 2;
 /// Number of participants of a barrier.
 const BARRIER_SIZE: usize = 3;
 
-/// A recipe of the manual.
+/// A coordination primitive of the library.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Recipe {
     Lock,
     Election,
     Semaphore,
     Barrier,
+    /// The registration of a service instance.
     Service,
 }
 
@@ -66,11 +73,11 @@ pub(super) async fn participate(actor: &Actor, client: &Client, instance_id: u64
 impl Participant<'_> {
     async fn run(&self, recipes: [Recipe; 2]) {
         let actor = self.actor;
-        let mut barrier_round = 0_u64;
+        let mut failed_barrier_count = 0_u64;
         let [main_recipe, other_recipe] = recipes;
         while actor.is_active(Traffic::Log) && self.report_lease_if_valid() {
-            let quits = actor.one_in(30);
-            if quits {
+            let should_quit = actor.one_in(30);
+            if should_quit {
                 break;
             }
             let recipe = if actor.one_in(3) { other_recipe } else { main_recipe };
@@ -81,9 +88,10 @@ impl Participant<'_> {
                 Recipe::Semaphore => (Queue::Semaphore, GrantRule::Permits(PERMIT_COUNT)),
                 Recipe::Service => (Queue::Service, GrantRule::Always),
                 Recipe::Barrier => {
-                    if self.pass_barrier(&format!("{}.{barrier_round}", self.name)).await.is_err() {
-                        // The entries of a failed round may still be there, and would count in the next one.
-                        barrier_round += 1;
+                    // The places of a failed round may remain and would count in the next, so a failure changes the name.
+                    let barrier_name = format!("{}.{failed_barrier_count}", self.name);
+                    if self.pass_barrier(&barrier_name).await.is_err() {
+                        failed_barrier_count += 1;
                     }
                     actor.sleep_random_millis(50, 600).await;
                     continue;
@@ -96,7 +104,7 @@ impl Participant<'_> {
         }
     }
 
-    /// Checks that the lease is valid, and reports until when the program may rely on it.
+    /// Returns whether the lease is valid. If so, tells the checkers until when the client may rely on it.
     fn report_lease_if_valid(&self) -> bool {
         let Some(remaining) = self.lease.remaining() else { return false };
         let valid_until_ns =
@@ -108,7 +116,7 @@ impl Participant<'_> {
         true
     }
 
-    /// Waits until the queue grants it a place. Some participants give up: by the lease's timeout, or by dropping the call.
+    /// Joins a queue, and waits until it may proceed. Some calls give up: by their own timeout, or by being dropped.
     async fn acquire_place(&self, queue: Queue, grant_rule: GrantRule) -> Result<LockGuard, ClientError> {
         let actor = self.actor;
         let wait_timeout = self.actor.random_millis(1, 200);
@@ -119,32 +127,34 @@ impl Participant<'_> {
                 (Queue::Election, _) => lease.elect(RECIPE_NAME, self.name.clone()).await,
                 (Queue::Semaphore, _) => lease.acquire(RECIPE_NAME, PERMIT_COUNT).await,
                 (Queue::Service, _) => lease.register(RECIPE_NAME, self.name.clone()).await,
-                (_, GrantRule::Shared) => lease.lock_shared(RECIPE_NAME).await,
+                (Queue::Lock, GrantRule::Shared) => lease.lock_shared(RECIPE_NAME).await,
+                // An exclusive lock. Barriers do not get here.
                 (_, _) => Lease::lock(&lease, RECIPE_NAME).await,
             }
         });
         if actor.one_in(6) {
-            timeout(wait_timeout, acquisition).await.map_err(|_| ClientError::NotFree)?
+            timeout(wait_timeout, acquisition).await.unwrap_or(Err(ClientError::NotFree))
         } else {
             acquisition.await
         }
     }
 
-    /// Returns the record of a place in a queue that this participant has just obtained.
+    /// Returns the record of the period in which this participant holds a guard. The period begins now, and is still empty.
     fn begin_tenure(&self, guard: &LockGuard, queue_prefix: String, grant_rule: GrantRule) -> Tenure {
         let progress = self.actor.progress();
-        let token = LogIndex::new(guard.token());
+        let fencing_token = LogIndex::new(guard.token());
         Tenure {
             queue: queue_prefix.into(),
             turn: grant_rule,
-            token,
+            token: fencing_token,
+            // The place was granted at this log index at the latest.
             since: progress.last_index,
             from: progress.now_ns,
             until: progress.now_ns,
         }
     }
 
-    /// Holds its place for a while, sometimes longer than a session lasts without a renewal, and leaves in some way.
+    /// Holds its place for a while, sometimes longer than a session lasts without a renewal, and then gives it up.
     async fn hold(&self, guard: LockGuard, queue: Queue, grant_rule: GrantRule) {
         let actor = self.actor;
         let mut tenure = self.begin_tenure(&guard, queue.prefix(RECIPE_NAME), grant_rule);
@@ -172,71 +182,75 @@ impl Participant<'_> {
         }
     }
 
-    /// Uses one of the operations on a place that is held.
+    /// Does something at random while it holds a place, or nothing.
     async fn use_place(&self, guard: &LockGuard, queue: Queue, grant_rule: GrantRule) {
-        let client = self.client;
-        match self.actor.below(6) {
-            0 | 1 => self.actor.call_ignoring_result(guard.set_value(self.name.clone())).await,
-            2 => {
-                // Below the feature level `INDEXES`, a plain write takes the key from its session.
-                let keeps_session = self
-                    .actor
-                    .call(client.metadata())
-                    .await
-                    .is_ok_and(|(_, metadata)| metadata.feature_level() >= INDEXES);
-                if let Some(key) = self.key_of_place(guard, queue).await
-                    && keeps_session
-                {
-                    self.actor.call_ignoring_result(client.put(key, "overwritten")).await;
-                }
-            }
+        let actor = self.actor;
+        match actor.below(6) {
+            0 | 1 => actor.call_ignoring_result(guard.set_value(self.name.clone())).await,
+            2 => self.overwrite_own_key(guard, queue).await,
             // A tool that copies keys leaves one without a session in the queue.
-            4 if self.actor.one_in(8) => {
-                self.actor
-                    .call_ignoring_result(client.put(format!("{}copy", queue.prefix(RECIPE_NAME)), ""))
-                    .await
+            4 if actor.one_in(8) => {
+                let orphan_key = format!("{}copy", queue.prefix(RECIPE_NAME));
+                actor.call_ignoring_result(self.client.put(orphan_key, "")).await;
             }
-            5 if grant_rule == GrantRule::First => _ = self.evict_waiter(guard, queue).await,
+            5 if grant_rule == GrantRule::First => self.evict_waiter(guard, queue).await,
             _ => {}
         }
     }
 
+    /// Overwrites the key of its place with a plain write, which must not cost it the place.
+    async fn overwrite_own_key(&self, guard: &LockGuard, queue: Queue) {
+        // Below the feature level `INDEXES`, a plain write detaches the key from its session.
+        let key_stays_attached = match self.actor.call(self.client.metadata()).await {
+            Ok((_, metadata)) => metadata.feature_level() >= INDEXES,
+            Err(_) => false,
+        };
+        let Some(key) = self.key_of_place(guard, queue).await else { return };
+        if key_stays_attached {
+            self.actor.call_ignoring_result(self.client.put(key, "overwritten")).await;
+        }
+    }
+
     /// Deletes the key of a waiter, as an operator may, while this participant holds the lock.
-    async fn evict_waiter(&self, guard: &LockGuard, queue: Queue) -> Option<()> {
-        let entries =
-            self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE_NAME)))).await.ok()?;
-        let (own_key, own_entry) =
-            entries.iter().find(|(_, entry)| entry.created.value() == guard.token())?;
-        let (waiter_key, _) =
-            self.actor.pick(entries.iter().filter(|(_, other)| other.created > own_entry.created))?;
+    async fn evict_waiter(&self, guard: &LockGuard, queue: Queue) {
+        let Ok(entries) = self.read_queue(queue).await else { return };
+        let Some((own_key, own_entry)) = entries.iter().find(|(_, entry)| is_place_of(guard, entry)) else {
+            return;
+        };
+        let waiters = entries.iter().filter(|(_, entry)| entry.created > own_entry.created);
+        let Some((waiter_key, _)) = self.actor.pick(waiters) else { return };
         let eviction = Transaction::new()
             .when(own_key.clone(), Test::CreatedAt(own_entry.created))
             .then(Operation::delete(waiter_key.clone()));
         self.actor.call_ignoring_result(self.client.transact(&eviction)).await;
-        Some(())
     }
 
-    /// Looks up the key that stands for a guard in its queue. The guard's token is the index at which that key was created.
-    async fn key_of_place(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {
-        let entries =
-            self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE_NAME)))).await.ok()?;
-        entries.into_iter().find(|(_, entry)| entry.created.value() == guard.token()).map(|(key, _)| key)
+    /// Looks up the key that stands for a guard in its queue.
+    async fn key_of_place(&self, guard: &LockGuard, queue: Queue) -> Option<Bytes> {
+        let entries = self.read_queue(queue).await.ok()?;
+        let (key, _) = entries.into_iter().find(|(_, entry)| is_place_of(guard, entry))?;
+        Some(key)
+    }
+
+    async fn read_queue(&self, queue: Queue) -> Result<Vec<(Bytes, Entry)>, ClientError> {
+        self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE_NAME)))).await
     }
 
     /// Deletes the key of its place, as a careless operator might, and waits until the guard notices.
     async fn break_own_lock(&self, guard: &LockGuard, queue: Queue) {
-        if let Some(key) = self.key_of_place(guard, queue).await
-            && self.actor.call(self.client.delete(key)).await == Ok(true)
-        {
+        let Some(key) = self.key_of_place(guard, queue).await else { return };
+        let Ok(did_key_exist) = self.actor.call(self.client.delete(key)).await else { return };
+        if did_key_exist {
             guard.lost().await;
             self.actor.hit(Mark::LockBroken);
         }
     }
 
-    /// Sends all participants of one round to a barrier, at different times.
+    /// Plays all [`BARRIER_SIZE`] parties of one round of a barrier, which arrive at different times.
     async fn pass_barrier(&self, name: &str) -> Result<(), ClientError> {
         let actor = self.actor;
-        let waits_for_others = self.actor.one_in(2);
+        // Unlike `release`, `leave` waits until the other parties have left, too.
+        let waits_for_others = actor.one_in(2);
         let pass = || async {
             sleep(actor.random_millis(0, 150)).await;
             let guard = actor.call(self.lease.barrier(name, BARRIER_SIZE)).await?;
@@ -249,4 +263,9 @@ impl Participant<'_> {
         actor.hit(Mark::BarrierPassed);
         Ok(())
     }
+}
+
+/// Returns whether an entry of a queue stands for a guard, whose token is the log index at which its key was created.
+fn is_place_of(guard: &LockGuard, entry: &Entry) -> bool {
+    entry.created.value() == guard.token()
 }

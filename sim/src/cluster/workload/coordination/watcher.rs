@@ -1,4 +1,6 @@
 //! The watcher: follows a range of keys, sometimes far behind, and sometimes with a new watch from its last position.
+//!
+//! The *position* of a watch, [`Watch::after`](rivven_cluster::Watch::after), is the log index after which it continues.
 
 use rivven_cluster::Client;
 use rivven_cluster::client::{ClientError, Queue, RECIPE_PREFIX};
@@ -13,55 +15,55 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::actor::{Actor, Phase};
 
-/// Prefix of keys that nobody writes.
+/// Prefix of keys that no client writes.
 const UNUSED_PREFIX: &str = "unused/";
+/// Number of attempts to watch from the oldest position, which compaction may overtake each time.
+const REPLAY_ATTEMPTS_MAX: usize = 4;
 
-/// Watches until the history lacks its position. `watch_id` is unique in the run.
-pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
+/// Watches for a random time, or until its position is compacted out of the history. `watch_id` is unique in the run.
+pub(super) async fn run_watcher(actor: &Actor, client: &Client, watch_id: u64) {
     let keyspace = Keyspace::draw(actor, client);
     if actor.one_in(3) {
-        return replay_history(actor, &keyspace, watch_id).await;
+        replay_history(actor, &keyspace, watch_id).await;
+        return;
     }
     let range = random_range(actor, &keyspace);
+    // Elections and services have their own methods for watching their ranges.
     let open_result = if range == Range::prefix(Queue::Election.prefix(RECIPE_NAME)) {
         actor.call(client.watch_election(RECIPE_NAME)).await
     } else if range == Range::prefix(Queue::Service.prefix(RECIPE_NAME)) {
         actor.call(client.watch_instances(RECIPE_NAME)).await
     } else {
-        actor.call(keyspace.client.watch(range.clone(), None)).await
+        let from_now = None;
+        actor.call(keyspace.client.watch(range.clone(), from_now)).await
     };
     let Ok(mut watch) = open_result else { return };
     if range == Range::prefix(UNUSED_PREFIX) {
-        // Meanwhile the changes of other keys displace its position from the history.
+        // Meanwhile, changes of other keys may push its position out of the history.
         actor.sleep_random_millis(500, 3000).await;
     }
     while actor.is_active(Traffic::Log) {
         let position = watch.after();
-        // A watch that stops waiting misses nothing.
+        // `next` is cancel-safe, so a timeout loses no changes.
         let next_changes = timeout(actor.random_millis(50, 7000), actor.call(watch.next()));
-        // `None` if the wait has timed out, or the work is over.
-        let result = actor.until_phase(Phase::WorkOver, next_changes).await.and_then(Result::ok);
-        match result {
-            Some(Ok(changes)) => {
-                let range = keyspace.range_in_store(range.clone());
-                let changes = keyspace.changes_in_store(changes);
-                actor.observe(Observation::Watched(Watched { watch_id, range, after: position, changes }));
-            }
+        let wait_result = actor.until_phase(Phase::WorkOver, next_changes).await;
+        // `None` if the work is over, or the wait has timed out.
+        let response = wait_result.and_then(Result::ok);
+        match response {
+            Some(Ok(changes)) => actor.observe(watched(&keyspace, watch_id, &range, position, changes)),
+            // The store refuses a position that its history no longer has.
             Some(Err(ClientError::Refused(_))) => {
                 let range = keyspace.range_in_store(range);
-                actor.observe(Observation::Compacted {
-                    range,
-                    after: position,
-                    until: actor.progress().last_index,
-                });
-                return actor.hit(Mark::WatchCompacted);
+                let last_index = actor.progress().last_index;
+                actor.observe(Observation::Compacted { range, after: position, until: last_index });
+                actor.hit(Mark::WatchCompacted);
+                return;
             }
             Some(Err(_)) => actor.sleep_random_millis(50, 500).await,
             // The watch has advanced without a change in its range.
             None if watch.after() > position => {
-                let range = keyspace.range_in_store(range.clone());
-                let changes = Changes { until: watch.after(), changes: Vec::new() };
-                actor.observe(Observation::Watched(Watched { watch_id, range, after: position, changes }));
+                let no_changes = Changes { until: watch.after(), changes: Vec::new() };
+                actor.observe(watched(&keyspace, watch_id, &range, position, no_changes));
             }
             None => {}
         }
@@ -80,6 +82,20 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
     }
 }
 
+/// Describes for the checkers that a watch of `range` has returned these changes after `position`.
+fn watched(
+    keyspace: &Keyspace,
+    watch_id: u64,
+    range: &Range,
+    position: LogIndex,
+    changes: Changes,
+) -> Observation {
+    let range = keyspace.range_in_store(range.clone());
+    let changes = keyspace.changes_in_store(changes);
+    Observation::Watched(Watched { watch_id, range, after: position, changes })
+}
+
+/// Draws the range to watch. The keys of locks, elections and services are visible only to a client without a prefix.
 fn random_range(actor: &Actor, keyspace: &Keyspace) -> Range {
     match actor.below(9) {
         0 => Range::key(keyspace.random_account(actor)),
@@ -95,23 +111,22 @@ fn random_range(actor: &Actor, keyspace: &Keyspace) -> Range {
 /// Watches from the start of the log, and then from the oldest position that the store says it has.
 async fn replay_history(actor: &Actor, keyspace: &Keyspace, watch_id: u64) {
     let range = keyspace.full_range();
-    let mut position = LogIndex::default();
-    for _ in 0..4 {
+    let log_start = LogIndex::default();
+    let mut position = log_start;
+    for _ in 0..REPLAY_ATTEMPTS_MAX {
         let Ok(mut watch) = actor.call(keyspace.client.watch(range.clone(), Some(position))).await else {
             return;
         };
-        match timeout(actor.random_millis(200, 500), actor.call(watch.next())).await {
-            Ok(Err(ClientError::Refused(Refusal::Compacted(compacted)))) => position = compacted.kept,
-            // The history begins with the first transaction, which may be later.
-            Ok(Ok(changes)) if position > LogIndex::default() => {
-                let range = keyspace.range_in_store(range);
-                let changes = keyspace.changes_in_store(changes);
-                return actor.observe(Observation::Watched(Watched {
-                    watch_id,
-                    range,
-                    after: position,
-                    changes,
-                }));
+        let Ok(response) = timeout(actor.random_millis(200, 500), actor.call(watch.next())).await else {
+            return;
+        };
+        match response {
+            // The history is complete after the index `kept`.
+            Err(ClientError::Refused(Refusal::Compacted(compacted))) => position = compacted.kept,
+            // Changes since the start of the log cannot be checked, because the history begins with the first transaction.
+            Ok(changes) if position > log_start => {
+                actor.observe(watched(keyspace, watch_id, &range, position, changes));
+                return;
             }
             Ok(_) | Err(_) => return,
         }

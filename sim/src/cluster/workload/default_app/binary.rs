@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::app::ledger::Ledger;
 
-/// The state machine of a node.
+/// The state machine of the binary that a node runs. It dereferences to [`StateMachine`].
+///
+/// [`WithMap`] puts the library's key-value store next to another state machine.
 pub enum Binary {
     /// The key-value store alone.
     Map(KeyValue),
@@ -19,29 +21,32 @@ pub enum Binary {
     LedgerRelease2(WithMap<Typed<Ledger<2>>>),
     /// The store next to a ledger whose state is on disk.
     OnDisk(WithMap<Stored>),
-    /// Another application.
+    /// Another application, which an operator has deployed by mistake.
     Impostor(Typed<Impostor>),
 }
 
-/// The state of another application, which counts commands.
+/// The state of another application: the number of commands that it has applied.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Impostor(u64);
 
 impl Replicated for Impostor {
     type Command = ();
+    /// The result of a command.
     type Answer = ();
     type Query = ();
+    /// The result of a query.
     type Reply = u64;
 
     fn rules() -> Rules {
-        Rules::new("impostor", 1..=2)
+        let supported_versions = 1..=2;
+        Rules::new("impostor", supported_versions)
     }
 
-    fn apply(&mut self, _context: &Context, (): ()) {
+    fn apply(&mut self, _context: &Context, _command: ()) {
         self.0 += 1;
     }
 
-    fn query(&self, (): ()) -> u64 {
+    fn query(&self, _query: ()) -> u64 {
         self.0
     }
 }

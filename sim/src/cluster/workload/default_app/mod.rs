@@ -1,11 +1,10 @@
-//! The built-in application, which `sweep`, `hunt` and `mutants` run: the key-value store next to a typed [`ledger`].
+//! The simulator's built-in application: the key-value store next to a typed [`ledger`] of accounts.
 //!
-//! The [`Program`] of a scenario selects its releases.
+//! The ledger has two releases with different snapshot formats. It also has timers, long polls, a per-process cache and
+//! a query that panics. The [`Program`] of a scenario selects what the nodes run: the second release, an upgrade to it
+//! from the first release or from the store alone, or only the store.
 //!
-//! The ledger has two versions with different snapshot formats, timers, long queries, a cache of its process and a
-//! query that panics. A run has the second version, an upgrade from the first one or from the plain store, or the plain
-//! store alone. In half of the seeds, the state machine runs off the node's task, and the node continues while a call
-//! is in progress.
+//! In half of the seeds, the state machine runs off the node's task, and the node continues while a call is in progress.
 
 mod binary;
 mod on_disk;
@@ -30,35 +29,45 @@ use crate::cluster::scenario::conditions::{OnDisk, Program};
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::storage::block_device::Device;
 
+/// The release of the ledger that has all commands and queries. Clients encode their calls for it.
+type LatestLedger = Typed<Ledger<2>>;
+
+/// The state machine version with which a cluster starts.
+const FIRST_VERSION: u16 = 1;
 /// The state machine version that introduces the ledger, in an upgrade from the key-value store alone.
 const VERSION_AFTER_MAP_UPGRADE: u16 = 2;
-/// Reserve on the disk of a database, in bytes.
+/// Free space below which the disk of a database counts as full, in bytes.
 pub(crate) const RESERVE_BYTES: u64 = 1024 * 1024;
+/// Length of the prefix that marks an encoded command as one for the ledger, in bytes.
+const LEDGER_COMMAND_PREFIX_BYTES: usize = 2;
 
 /// The built-in application. Each client uses one private key, some shared keys, and the accounts of the ledger.
 #[derive(Clone, Debug)]
 pub struct DefaultApp {
+    /// The state machine that the nodes run.
     program: Program,
     /// Number of keys that all clients share.
-    shared_keys: u64,
+    shared_key_count: u64,
     value_bytes_max: u64,
+    /// Whether clients set timers in the ledger.
     sets_alarms: bool,
+    /// The settings of the ledger's database; `None` if the ledger keeps its state in memory.
     on_disk: Option<OnDisk>,
 }
 
 impl DefaultApp {
-    /// Creates the workload for a run of this shape.
+    /// Creates the application for a run of this shape.
     pub fn new(shape: &Shape) -> DefaultApp {
         DefaultApp {
             program: shape.program,
-            shared_keys: shape.shared_keys,
+            shared_key_count: shape.shared_keys,
             value_bytes_max: shape.value_bytes_max,
             sets_alarms: shape.sets_alarms,
             on_disk: shape.on_disk,
         }
     }
 
-    /// Creates the state machine of a release, with its state in memory.
+    /// Creates the state machine of a release, with its state in memory. Release 1 is the one before the upgrade, if any.
     fn in_memory_binary(&self, release: u16) -> Binary {
         match (self.program, release) {
             (Program::Map, _) | (Program::MapUpgrade, 1) => Binary::Map(KeyValue::default()),
@@ -72,7 +81,7 @@ impl DefaultApp {
         }
     }
 
-    /// Returns a value that is unique to a call, padded to a random length.
+    /// Returns a value that names the call with this ticket (its unique ID), padded to a random length.
     fn random_value(&self, ticket: Ticket, rng: &mut Stream) -> Bytes {
         let mut value = format!("{}.{}", ticket.client, ticket.operation);
         let length = to_usize(rng.below(self.value_bytes_max));
@@ -111,7 +120,8 @@ impl Application for DefaultApp {
             }
             (in_memory, _) => return Ok(IndirectMachine::new(in_memory)),
         };
-        if settings.capacity > 0 {
+        let has_limited_capacity = settings.capacity > 0;
+        if has_limited_capacity {
             disk.set_capacity(settings.capacity);
             stored_machine = stored_machine.folder(disk.files()).reserve_bytes(RESERVE_BYTES);
         }
@@ -119,7 +129,7 @@ impl Application for DefaultApp {
             stored_machine.journal_bytes(settings.journal_bytes).transfer_rate(settings.transfer_rate),
         );
         let first_ledger_version =
-            if self.program == Program::MapUpgrade { VERSION_AFTER_MAP_UPGRADE } else { 1 };
+            if self.program == Program::MapUpgrade { VERSION_AFTER_MAP_UPGRADE } else { FIRST_VERSION };
         Ok(IndirectMachine::new(Binary::OnDisk(machine_with_map.machine_since(first_ledger_version))))
     }
 
@@ -132,9 +142,9 @@ impl Application for DefaultApp {
     }
 
     fn burst_at_ms(&self) -> Option<u64> {
-        let burst_at = self.on_disk?.burst_at;
-        let has_burst = burst_at > 0;
-        has_burst.then_some(burst_at)
+        // A time of 0 means that there is no burst of commands.
+        let burst_at_ms = self.on_disk?.burst_at;
+        (burst_at_ms > 0).then_some(burst_at_ms)
     }
 
     fn impostor(&self) -> Option<Self::Machine> {
@@ -142,7 +152,8 @@ impl Application for DefaultApp {
     }
 
     fn silent_command(&self, value: u64) -> Option<Bytes> {
-        Some(Typed::<Ledger<2>>::command(&ledger::Command::Scribble(value)))
+        // No result depends on the value that this command stores.
+        Some(LatestLedger::command(&ledger::Command::Scribble(value)))
     }
 
     fn check(&self, machine: &Self::Machine) -> Result<(), String> {
@@ -156,23 +167,28 @@ impl Application for DefaultApp {
 
     fn call(&self, last_seen_values: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call {
         let value = self.random_value(ticket, rng);
-        let shared_key = Bytes::from(format!("shared {}", rng.below(self.shared_keys)));
+        let shared_key = Bytes::from(format!("shared {}", rng.below(self.shared_key_count)));
         let private_key = Bytes::from(format!("own {}", ticket.client));
-        if ticket.client.is_multiple_of(3) && rng.chance(9, 10) {
-            // This client mostly reads: it detects a deposed leader that still answers queries.
+        // Every third client mostly reads, which exposes a deposed leader that still answers queries.
+        let is_reader = ticket.client.is_multiple_of(3);
+        if is_reader && rng.chance(9, 10) {
             return Call::Query(shared_key);
         }
         if self.sets_alarms && rng.chance(1, 16) {
-            return Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::Alarm(rng.below(1000))));
+            let delay_ms = rng.below(1000);
+            return Call::Command(LatestLedger::command(&ledger::Command::Alarm(delay_ms)));
         }
-        if self.program != Program::Map && rng.chance(1, 4) {
+        let has_ledger = self.program != Program::Map;
+        if has_ledger && rng.chance(1, 4) {
             // While the ledger is being introduced, the meaning of a query would change between two commands.
-            return if self.program != Program::MapUpgrade && rng.chance(1, 3) {
-                Call::Query(Typed::<Ledger<2>>::query_of(&ledger::Query::draw(rng)))
+            let may_query_ledger = self.program != Program::MapUpgrade;
+            return if may_query_ledger && rng.chance(1, 3) {
+                Call::Query(LatestLedger::query_of(&ledger::Query::draw(rng)))
             } else {
-                Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::draw(rng)))
+                Call::Command(LatestLedger::command(&ledger::Command::draw(rng)))
             };
         }
+        // A `Get` reads through the Raft log, and a query reads without a log entry.
         let command = match rng.below(12) {
             0 | 1 => Command::Put { key: private_key, value },
             2 => Command::Get { key: private_key },
@@ -188,7 +204,7 @@ impl Application for DefaultApp {
         Call::Command(command.encode())
     }
 
-    /// Remembers the value that an answer shows, as the expected value of a later compare-and-set.
+    /// Handles the answer to a call. The value that it shows becomes the expected value of a later compare-and-set.
     fn told(&self, last_seen_values: &mut Self::Memory, call: &Call, answer: &[u8]) {
         let Some(command) = as_command(call) else { return };
         let Ok(answer) = Answer::decode(answer) else { return };
@@ -212,15 +228,18 @@ impl Application for DefaultApp {
         if let Ok(store_command) = codec::decode::<Command>(command) {
             return Some(format!("{store_command:?}"));
         }
-        // A command for the ledger follows a prefix of two bytes.
-        let (_version, ledger_command) = codec::decode::<(u16, ledger::Command)>(command.get(2..)?).ok()?;
+        let payload = command.get(LEDGER_COMMAND_PREFIX_BYTES..)?;
+        let (_version, ledger_command) = codec::decode::<(u16, ledger::Command)>(payload).ok()?;
         Some(format!("{ledger_command:?}"))
     }
 
     fn describe_answer(&self, command: &[u8], answer: &[u8]) -> Option<String> {
-        // Only the answers of the key-value store are described.
-        codec::decode::<Command>(command).ok()?;
-        Answer::decode(answer).ok().map(|answer| format!("{answer:?}"))
+        let is_store_command = codec::decode::<Command>(command).is_ok();
+        if !is_store_command {
+            return None;
+        }
+        let store_answer = Answer::decode(answer).ok()?;
+        Some(format!("{store_answer:?}"))
     }
 
     /// Describes a call of the key-value store as an operation on a register, for the linearizability checker.
@@ -230,17 +249,18 @@ impl Application for DefaultApp {
         let (key, action) = match as_command(call)? {
             Command::Put { key, value } => (key, RegisterAction::Write { value: to_text(&value) }),
             Command::Get { key } => {
-                let found = answer.and_then(|answer| match answer {
-                    Answer::Value(found) => Some(found.as_ref().map(to_text)),
-                    Answer::Stored | Answer::Conflict(_) | Answer::Malformed => None,
-                });
+                // `found` is `None` if the result is unknown, and `Some(None)` if the key is absent.
+                let found = match answer {
+                    Some(Answer::Value(value)) => Some(value.as_ref().map(to_text)),
+                    Some(Answer::Stored | Answer::Conflict(_) | Answer::Malformed) | None => None,
+                };
                 (key, RegisterAction::Read { found })
             }
             Command::CompareAndSet { key, expected, value } => {
-                let stored = answer.map(|answer| answer == Answer::Stored);
+                let was_stored = answer.map(|answer| answer == Answer::Stored);
                 let expected = expected.as_ref().map(to_text);
                 let value = to_text(&value);
-                (key, RegisterAction::CompareAndSet { expected, value, stored })
+                (key, RegisterAction::CompareAndSet { expected, value, stored: was_stored })
             }
         };
         Some(RegisterCall { key: to_text(&key), action })
@@ -256,8 +276,13 @@ impl Application for DefaultApp {
 fn as_command(call: &Call) -> Option<Command> {
     match call {
         Call::Command(command) => codec::decode(command).ok(),
-        // The query is for the ledger.
-        Call::Query(query) if query.starts_with(&own_query(&[])) => None,
+        Call::Query(query) if is_ledger_query(query) => None,
         Call::Query(key) => Some(Command::Get { key: key.clone() }),
     }
+}
+
+fn is_ledger_query(query: &[u8]) -> bool {
+    // `own_query` adds the prefix that routes a query to the ledger, so for an empty query it returns just that prefix.
+    let routing_prefix = own_query(&[]);
+    query.starts_with(&routing_prefix)
 }

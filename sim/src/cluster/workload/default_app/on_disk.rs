@@ -1,8 +1,8 @@
 //! The [ledger](crate::cluster::app::ledger) as a [`Database`], on redb.
 //!
-//! It runs the code of the ledger in memory, so that the two can be compared. Its rows are short slices of the ledger's
-//! snapshot, so that a transfer takes several chunks. After them come the large rows of the hoarders, the clients that
-//! fill the disks.
+//! Commands run on an in-memory ledger, so the results equal those of a node without a database. Each commit then writes
+//! the ledger's snapshot to the table of rows, in short slices, so that a transfer takes several chunks. The same table
+//! has the *large rows*, with which some clients fill the disks. A second table holds the journal that the library keeps.
 
 use core::time::Duration;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -30,28 +30,31 @@ use crate::cluster::storage::block_device::Device;
 
 const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
 const JOURNAL: TableDefinition<u64, &[u8]> = TableDefinition::new("journal");
-/// Length of a row's value, in bytes.
+/// Length of the slice of the ledger's snapshot in one row, in bytes.
 const LEDGER_ROW_BYTES: usize = 16;
 /// The command that adds a large row. The ledger in memory ignores it.
 pub(in crate::cluster::workload) const ADD_LARGE_ROW: &[u8] = b"hoard";
 /// The command that deletes all large rows. The ledger in memory ignores it.
 pub(in crate::cluster::workload) const DELETE_LARGE_ROWS: &[u8] = b"discard";
-/// Like [`ADD_LARGE_ROW`], but [`Database::grows`] wrongly returns `false` for it.
+/// Like [`ADD_LARGE_ROW`], but [`Database::grows`] wrongly returns `false` for it. Its content is arbitrary.
 pub(in crate::cluster::workload) const ADD_LARGE_ROW_UNDECLARED: &[u8] = &[b'h'; 800];
-/// First byte of the key of a hoarder's row.
+/// First byte of the key of a large row. It sorts after the keys of the ledger's rows.
 const LARGE_ROW_KEY_PREFIX: &[u8] = &[0xff];
-/// Length of the value of a hoarder's row.
+/// Length of the value of a large row.
 const LARGE_ROW_BYTES: usize = 16_000;
 
-/// The content of the file as which the database is copied.
+/// The content of both tables, for a node that fetches the database as a file.
 #[derive(Default, serde::Deserialize, serde::Serialize)]
 struct Dump {
+    /// The key and the value of each row.
     rows: Vec<(Bytes, Bytes)>,
+    /// The number and the content of each journal record.
     journal: Vec<(u64, Bytes)>,
 }
 
 /// A ledger of a release, and its database.
 pub(super) struct LedgerOnDisk<const RELEASE: u16> {
+    /// The changes since the last commit; `None` if there are none.
     open_transaction: Option<WriteTransaction>,
     database: redb::Database,
     disk: Device,
@@ -67,6 +70,7 @@ pub(super) struct LedgerOnDisk<const RELEASE: u16> {
 
 impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     pub(super) fn open(disk: Device, settings: OnDisk) -> DatabaseResult<Self> {
+        // After a failed sync, the page cache may hold data that is not on the disk.
         disk.evict_cache();
         let database = redb::Builder::new().create_with_backend(disk.clone())?;
         let mut store = LedgerOnDisk {
@@ -86,6 +90,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         Ok(store)
     }
 
+    /// Returns the open transaction, after beginning one if necessary.
     fn transaction(&mut self) -> DatabaseResult<&WriteTransaction> {
         let transaction = self.take_transaction()?;
         Ok(self.open_transaction.insert(transaction))
@@ -99,23 +104,24 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         }
     }
 
+    /// Returns the in-memory ledger, after reading it from the rows if necessary.
     fn ledger(&mut self) -> DatabaseResult<&mut Typed<Ledger<RELEASE>>> {
         let ledger = match self.ledger.take() {
             Some(ledger) => ledger,
-            None => LedgerView::<RELEASE> { transaction: self.database.begin_read()?, usage: Arc::default() }
-                .ledger()?,
+            None => read_ledger(&self.database.begin_read()?)?,
         };
         Ok(self.ledger.insert(ledger))
     }
 
-    /// Changes the ledger in the open transaction, and audits it.
+    /// Changes the in-memory ledger, and checks its invariants. The next commit writes it to the rows.
     fn change_ledger<T>(
         &mut self,
         context: &Context,
         mutate: impl FnOnce(&mut Typed<Ledger<RELEASE>>) -> T,
     ) -> DatabaseResult<T> {
         // Reads a byte from the disk, as a cache miss of a large database would. So a disk fault can fail the call on one node.
-        self.disk.read(0, &mut [0])?;
+        let mut first_byte = [0];
+        self.disk.read(0, &mut first_byte)?;
         self.dirty_version = Some(context.version);
         let ledger = self.ledger()?;
         let result = mutate(ledger);
@@ -123,14 +129,15 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         Ok(result)
     }
 
-    /// Writes the version and the state to the rows.
+    /// Replaces the ledger's rows with the state machine version, followed by a snapshot in that version.
     fn write_ledger_rows(&mut self, version: u16) -> DatabaseResult<()> {
-        let state = [&version.to_le_bytes()[..], &self.ledger()?.state().save(version)].concat();
+        let snapshot = self.ledger()?.state().save(version);
+        let content = [&version.to_le_bytes()[..], &snapshot].concat();
         let mut rows = self.transaction()?.open_table(ROWS)?;
-        // Deletes the ledger's old rows, and leaves those of the hoarders.
+        // Deletes the ledger's old rows, and leaves the large rows.
         rows.retain_in(..LARGE_ROW_KEY_PREFIX, |_, _| false)?;
-        for (row_index, chunk) in (0_u16..).zip(state.chunks(LEDGER_ROW_BYTES)) {
-            rows.insert(&row_index.to_be_bytes()[..], chunk)?;
+        for (row_index, slice) in (0_u16..).zip(content.chunks(LEDGER_ROW_BYTES)) {
+            rows.insert(&row_index.to_be_bytes()[..], slice)?;
         }
         Ok(())
     }
@@ -147,15 +154,14 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
         if command == ADD_LARGE_ROW || command == ADD_LARGE_ROW_UNDECLARED {
-            self.insert(
-                &[LARGE_ROW_KEY_PREFIX, &context.index.value().to_be_bytes()].concat(),
-                &[1; LARGE_ROW_BYTES],
-            )?;
+            let key = [LARGE_ROW_KEY_PREFIX, &context.index.value().to_be_bytes()].concat();
+            self.insert(&key, &[1; LARGE_ROW_BYTES])?;
         } else if command == DELETE_LARGE_ROWS {
             self.transaction()?.open_table(ROWS)?.retain_in(LARGE_ROW_KEY_PREFIX.., |_, _| false)?;
         }
-        let apply_result = self.change_ledger(context, |ledger| ledger.try_apply(context, command))?;
-        Ok(apply_result?)
+        // The outer error is that of the database, and the inner one that of the command.
+        let command_result = self.change_ledger(context, |ledger| ledger.try_apply(context, command))?;
+        Ok(command_result?)
     }
 
     fn grows(&self, command: &[u8]) -> bool {
@@ -163,16 +169,18 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
+        // redb has statistics only on a write transaction.
         let stats = self.database.begin_write()?.stats()?;
-        Ok(self.disk.reclaim(stats.allocated_pages() * to_u64(stats.page_size()))?)
+        let used_bytes = stats.allocated_pages() * to_u64(stats.page_size());
+        Ok(self.disk.reclaim(used_bytes)?)
     }
 
     fn copy_method(&self) -> CopyMethod {
         if self.copies_file { CopyMethod::File } else { CopyMethod::Rows }
     }
 
-    fn install_file(&mut self, file: &ReceivedFile<'_>) -> DatabaseResult<()> {
-        let file = self.disk.files().open(file.name())?;
+    fn install_file(&mut self, received: &ReceivedFile<'_>) -> DatabaseResult<()> {
+        let file = self.disk.files().open(received.name())?;
         let mut bytes = vec![0; to_usize(file.length()?)];
         file.read(0, &mut bytes)?;
         let Dump { rows, journal } = if bytes.is_empty() { Dump::default() } else { codec::decode(&bytes)? };
@@ -180,12 +188,13 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         for (key, value) in rows {
             self.insert(&key, &value)?;
         }
-        let journal: Vec<_> =
+        let journal_changes: Vec<JournalChange> =
             journal.into_iter().map(|(number, record)| (number, Some(record.into()))).collect();
         let sync = true;
-        self.commit(&journal, sync)
+        self.commit(&journal_changes, sync)
     }
 
+    /// Handles the activation of a new state machine version.
     fn raised(&mut self, context: &Context) -> DatabaseResult<()> {
         self.change_ledger(context, |ledger| ledger.raised(context))
     }
@@ -198,6 +207,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         self.change_ledger(context, |ledger| ledger.deadline_reached(context))
     }
 
+    /// Returns whether a query is a long poll that has to wait for a change.
     fn waits(&mut self, query: &[u8]) -> DatabaseResult<bool> {
         Ok(self.ledger()?.waits_for(query).is_some())
     }
@@ -213,6 +223,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         let transaction = self.transaction()?;
         transaction.delete_table(JOURNAL)?;
         transaction.delete_table(ROWS)?;
+        // Creates the table again, so that a view can open it.
         transaction.open_table(ROWS)?;
         Ok(())
     }
@@ -234,7 +245,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         transaction.set_durability(if sync { Durability::Immediate } else { Durability::None })?;
         transaction.commit()?;
         if self.disk.has_remapped_pages() {
-            // As a side effect, this returns the free pages to the disk.
+            // As a side effect, this tells the simulated disk which pages are in use, so that its free space stays accurate.
             self.reusable_bytes()?;
         }
         Ok(())
@@ -248,35 +259,23 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 }
 
-/// A read transaction.
+/// A consistent snapshot of the database, in a read transaction.
 struct LedgerView<const RELEASE: u16> {
     transaction: ReadTransaction,
-    /// The view's share of the [`ViewRetention`] accounting.
+    /// What [`ViewRetention`] tracks about this view.
     usage: Arc<ViewUsage>,
 }
 
 impl<const RELEASE: u16> LedgerView<RELEASE> {
-    fn ledger(&self) -> DatabaseResult<Typed<Ledger<RELEASE>>> {
-        let mut ledger = Typed::default();
-        let mut state = Vec::new();
-        for row in self.transaction.open_table(ROWS)?.range(..LARGE_ROW_KEY_PREFIX)? {
-            let (_, value) = row?;
-            state.extend_from_slice(value.value());
-        }
-        if let Some((version, state)) = state.split_first_chunk() {
-            ledger.restore_as(u16::from_le_bytes(*version), state)?;
-        }
-        Ok(ledger)
-    }
-
+    /// Encodes both tables as a [`Dump`].
     fn dump(&self) -> DatabaseResult<Vec<u8>> {
         let mut dump = Dump::default();
         for row in self.transaction.open_table(ROWS)?.range::<&[u8]>(..)? {
             let (key, value) = row?;
             dump.rows.push((Bytes::copy_from_slice(key.value()), Bytes::copy_from_slice(value.value())));
         }
-        for record in self.transaction.open_table(JOURNAL)?.range(0..)? {
-            let (number, record) = record?;
+        for entry in self.transaction.open_table(JOURNAL)?.range(0..)? {
+            let (number, record) = entry?;
             dump.journal.push((number.value(), Bytes::copy_from_slice(record.value())));
         }
         Ok(codec::encode(&dump))
@@ -285,15 +284,17 @@ impl<const RELEASE: u16> LedgerView<RELEASE> {
 
 impl<const RELEASE: u16> View for LedgerView<RELEASE> {
     fn query(&self, context: &QueryContext, query: &[u8]) -> DatabaseResult<Bytes> {
-        Ok(self.ledger()?.query_in(context, query))
+        Ok(read_ledger::<RELEASE>(&self.transaction)?.query_in(context, query))
     }
 
     fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()> {
         let rows = self.transaction.open_table(ROWS)?;
-        for row in rows.range::<&[u8]>((after.map_or(Unbounded, Excluded), Unbounded))? {
+        let lower_bound = after.map_or(Unbounded, Excluded);
+        for row in rows.range::<&[u8]>((lower_bound, Unbounded))? {
             let (key, value) = row?;
             self.usage.record_read(key.value().len() + value.value().len());
-            if !visit(key.value(), value.value()) {
+            let wants_more = visit(key.value(), value.value());
+            if !wants_more {
                 break;
             }
         }
@@ -310,8 +311,23 @@ impl<const RELEASE: u16> View for LedgerView<RELEASE> {
         Ok(())
     }
 
+    /// Returns the first journal record whose number is at least `from`, with that number.
     fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
         let first_record = self.transaction.open_table(JOURNAL)?.range(from..)?.next().transpose()?;
         Ok(first_record.map(|(number, record)| (number.value(), record.value().to_vec())))
     }
+}
+
+/// Decodes the ledger from its rows. Without rows, the ledger is empty.
+fn read_ledger<const RELEASE: u16>(transaction: &ReadTransaction) -> DatabaseResult<Typed<Ledger<RELEASE>>> {
+    let mut ledger = Typed::default();
+    let mut content = Vec::new();
+    for row in transaction.open_table(ROWS)?.range(..LARGE_ROW_KEY_PREFIX)? {
+        let (_, slice) = row?;
+        content.extend_from_slice(slice.value());
+    }
+    if let Some((version_bytes, snapshot)) = content.split_first_chunk() {
+        ledger.restore_as(u16::from_le_bytes(*version_bytes), snapshot)?;
+    }
+    Ok(ledger)
 }

@@ -1,6 +1,8 @@
 //! Reads the access policy and the sessions, and changes the access of a client that never connects.
 //!
 //! The [tenants](crate::cluster::workload::tenants) test what the policy permits.
+//!
+//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
 
 use core::ops::Bound;
 
@@ -14,6 +16,7 @@ use super::caller::{CallResult, Caller};
 use crate::cluster::checkers::When;
 use crate::cluster::workload::actor::Actor;
 
+/// Makes one random call about access or sessions, and checks its result.
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let absent_client: Principal = "absent.client".parse().expect("a valid name");
     let Caller { actor, client, .. } = &*caller;
@@ -25,68 +28,80 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
         }
         1 => {
             let grants = actor.call(client.own_grants()).await.ok()?;
-            // The callers of the generator are not restricted.
+            // The policy does not restrict this client, so it has no list of grants.
             actor.require(grants.is_none(), grants);
         }
         2 => {
-            let is_seen = actor.call(client.has_seen(Revocation::Name(absent_client))).await.ok()?;
-            actor.require(!is_seen, is_seen);
+            // `has_seen` names a client in the form in which it would be revoked.
+            let subject = Revocation::Name(absent_client);
+            let has_connected = actor.call(client.has_seen(subject)).await.ok()?;
+            actor.require(!has_connected, has_connected);
         }
-        3 | 4 if actor.shape().uses_transactions() => {
-            let commit_index_before = actor.progress().commit_index;
-            let sessions =
-                caller.check_privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
-            if let Some(id) = actor.pick(&sessions).map(|session| session.id) {
-                let window = actor.linearization_window();
-                let selected_sessions = actor.call(client.sessions(SessionSelector::Id(id))).await.ok()?;
-                actor.claim(window, selected_sessions, move |selected_sessions, state| {
-                    let expected = state.sessions.as_ref()?.contains_key(&id).then_some(id);
-                    Some(selected_sessions.iter().map(|session| session.id).eq(expected))
-                });
-            }
-            claim_sessions(actor, commit_index_before, &sessions);
-        }
+        // The model knows the sessions only in runs with transactions.
+        3 | 4 if actor.shape().uses_transactions() => read_sessions(caller).await?,
         _ => change_policy(caller, absent_client).await?,
     }
     Some(())
 }
 
-/// Claims each page of a list by itself, because the list "takes several reads, and is no snapshot".
+/// Lists all sessions, and then looks one of them up by its ID.
+async fn read_sessions(caller: &Caller) -> CallResult {
+    let Caller { actor, client, .. } = caller;
+    let commit_index_before = actor.progress().commit_index;
+    let sessions = caller.check_privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
+    if let Some(id) = actor.pick(&sessions).map(|session| session.id) {
+        let window = actor.linearization_window();
+        let found_sessions = actor.call(client.sessions(SessionSelector::Id(id))).await.ok()?;
+        actor.claim(window, found_sessions, move |found_sessions, state| {
+            let is_open = state.sessions.as_ref()?.contains_key(&id);
+            Some(match &found_sessions[..] {
+                [] => !is_open,
+                [session] => is_open && session.id == id,
+                _ => false,
+            })
+        });
+    }
+    claim_sessions(actor, commit_index_before, &sessions);
+    Some(())
+}
+
+/// Checks a list of all sessions. The client reads it in pages, so each page may show another state.
+///
+/// The ID of a session is the log index at which it was opened, and the list is in that order.
 fn claim_sessions(actor: &Actor, commit_index_before: LogIndex, sessions: &[SessionStatus]) {
     let page_size = match actor.shape().knobs.get(&Knob::ScanKeys) {
-        Some(keys_per_page) => keys_per_page.get().into(),
+        Some(lowered_limit) => usize::from(lowered_limit.get()),
+        // With the default limit, all sessions of a run fit into one page.
         None => usize::MAX,
     };
+    // No session has the ID 0.
     let mut previous_page_last_id = LogIndex::default();
     for page in sessions.chunks(page_size) {
-        let last_id = page[page.len() - 1].id;
-        let upper_bound = if page.len() < page_size { Bound::Unbounded } else { Bound::Included(last_id) };
+        let last_id = page.last().expect("a chunk is not empty").id;
+        let is_final_page = page.len() < page_size;
+        let upper_bound = if is_final_page { Bound::Unbounded } else { Bound::Included(last_id) };
         actor.claim(When::Since(commit_index_before), page.to_vec(), move |page, state| {
             let open_sessions =
                 state.sessions.as_ref()?.range((Bound::Excluded(previous_page_last_id), upper_bound));
-            Some(page.iter().map(|session| (&session.id, &session.lifetime)).eq(open_sessions))
+            let listed_sessions = page.iter().map(|session| (&session.id, &session.lifetime));
+            Some(listed_sessions.eq(open_sessions))
         });
         previous_page_last_id = last_id;
     }
     // The list lacks no session at its end, except those that were opened during the call.
-    actor.claim(
-        When::Since(commit_index_before),
-        ("no session after", previous_page_last_id),
-        move |_, state| {
-            Some(
-                state
-                    .sessions
-                    .as_ref()?
-                    .keys()
-                    .all(|id| *id <= previous_page_last_id || *id > commit_index_before),
-            )
-        },
-    );
+    let last_listed_id = previous_page_last_id;
+    let description = ("no session after", last_listed_id);
+    actor.claim(When::Since(commit_index_before), description, move |_, state| {
+        let mut open_ids = state.sessions.as_ref()?.keys();
+        Some(open_ids.all(|id| *id <= last_listed_id || *id > commit_index_before))
+    });
 }
 
+/// Makes a random change to the access of `principal`, and checks that the policy shows it.
 async fn change_policy(caller: &Caller, principal: Principal) -> CallResult {
     let Caller { actor, client, .. } = caller;
-    let grant = Grant::new(Access::Read, Resource::Key, actor.pick(["a/", "b/"])?);
+    let key_prefix = actor.pick(["a/", "b/"])?;
+    let grant = Grant::new(Access::Read, Resource::Key, key_prefix);
     let grants = vec![grant.clone()];
     let revocation = Revocation::Name(principal);
     let window = actor.linearization_window();
@@ -110,13 +125,14 @@ async fn change_policy(caller: &Caller, principal: Principal) -> CallResult {
     };
     caller.check_privileged(actor.call(change).await)?;
     actor.claim(window, change_kind, move |change_kind, state| {
-        let grants = state.policy.grants_of(&principal);
+        // `None` if the principal is not restricted.
+        let current_grants = state.policy.grants_of(&principal);
         let is_revoked = state.policy.revocations().any(|revoked| *revoked == revocation);
         Some(match change_kind {
-            PolicyChange::Restrict => grants == Some(core::slice::from_ref(&grant)),
-            PolicyChange::Grant => grants.is_some_and(|grants| grants.contains(&grant)),
-            PolicyChange::Withdraw => grants.is_some_and(|grants| !grants.contains(&grant)),
-            PolicyChange::Unrestrict => grants.is_none(),
+            PolicyChange::Restrict => current_grants == Some(core::slice::from_ref(&grant)),
+            PolicyChange::Grant => current_grants.is_some_and(|grants| grants.contains(&grant)),
+            PolicyChange::Withdraw => current_grants.is_some_and(|grants| !grants.contains(&grant)),
+            PolicyChange::Unrestrict => current_grants.is_none(),
             PolicyChange::Revoke => is_revoked,
             PolicyChange::Reinstate => !is_revoked,
         })
@@ -124,6 +140,7 @@ async fn change_policy(caller: &Caller, principal: Principal) -> CallResult {
     Some(())
 }
 
+/// A change of the access policy, named after the client's method that makes it.
 #[derive(Clone, Copy, Debug)]
 enum PolicyChange {
     Restrict,
