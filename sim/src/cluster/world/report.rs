@@ -1,4 +1,4 @@
-//! The options and the result of a run, in either world.
+//! The options and the result of a run, in the pure world or the turmoil world.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use crate::kit::report::SharedPicture;
 /// Options of a run.
 #[derive(Default)]
 pub struct Options {
-    /// Invariants that are not checked.
+    /// Rules (invariants) that are not checked.
     pub ignored: BTreeSet<Rule>,
     /// Receives one line per record of the trace, if set.
     pub trace: Option<Box<dyn Write + Send>>,
@@ -33,7 +33,7 @@ pub struct Report {
     pub effects: Effects,
     /// Coverage marks: the rare branches that the run reached.
     pub marks: Coverage,
-    /// How often each rule was checked, and the exemptions that have applied.
+    /// How often each rule was checked, and which exemptions from the rules were used.
     pub tally: Tally,
     /// Calls of the clients, with their outcomes.
     pub history: History,
@@ -45,15 +45,15 @@ pub struct Report {
     pub elections: u64,
     /// Number of process starts, excluding the first start of each node.
     pub restarts: u64,
-    /// Number of records in the trace.
+    /// Number of records (lines) in the trace. These are not the records of a partition.
     pub records: u64,
-    /// Hash of the trace.
+    /// Hash of the trace, which shows whether two runs were identical.
     pub hash: u64,
     /// Whether the linearizability search reached its step limit without a result.
     pub undecided: bool,
-    /// Whether a fault occurred that Raft does not tolerate, such as the loss of synced data. After such a fault, only
-    /// [`Rule::Invariant`] and [`Rule::Stored`] are checked.
+    /// Whether most checks were suspended, because a fault occurred that Raft does not tolerate, such as the loss of synced
+    /// data. After such a fault, only [`Rule::Invariant`] and [`Rule::Stored`] are checked.
     pub forgiven: bool,
-    /// The first invariant violation, if any.
+    /// The first violation of a rule, if any.
     pub violation: Option<Violation>,
 }

@@ -1,7 +1,7 @@
 //! What is installed on each host: a node ID, a configuration, and versions of the library and of the application.
 //!
 //! Faults, addresses and traces refer to hosts. Messages and checkers refer to node IDs. The two are equal until an operator
-//! joins a host with a token. One spare host follows those of the shape.
+//! joins a host with a token. Hosts are numbered from 1 to `shape.nodes`, followed by one spare host for a clone or a new node.
 
 use core::net::SocketAddr;
 use core::ops::RangeInclusive;
@@ -23,12 +23,14 @@ use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::upgrades::Upgrades;
 use crate::kit::faults::Effects;
 
-/// The host of the only initial member, in a run with a founding record.
+/// The host of the only initial member, in a run with a *founding record*: the permission to bootstrap that `init` writes.
 const INITIAL_MEMBER_HOST: u64 = 1;
+/// Distance between the keys of the processes of two consecutive hosts.
+const PROCESS_KEYS_PER_HOST: u64 = 10_000;
 
 /// Returns the key from which the seed of a process is derived. `process_number` is its number on the host.
 pub(super) fn process_key(host: u64, process_number: u64) -> u64 {
-    host * 10_000 + process_number
+    host * PROCESS_KEYS_PER_HOST + process_number
 }
 
 /// The software on all hosts. Times are in milliseconds.
@@ -36,7 +38,6 @@ pub(super) struct Roster {
     shape: Shape,
     /// The plan by which the hosts change their release of the application.
     app_upgrades: Upgrades,
-    /// Latest release of the application.
     latest_app_release: u16,
     /// The node of each host that has joined with a token.
     joined_nodes: SortedMap<u64, JoinedNode>,
@@ -44,9 +45,9 @@ pub(super) struct Roster {
     upgraded_hosts: BTreeSet<u64>,
     /// Hosts whose nodes do not start until an operator starts them.
     disabled_hosts: BTreeSet<u64>,
-    /// Nodes that never start again.
+    /// Nodes that never start again, unless their hosts are in `returned_hosts`.
     retired_ids: BTreeSet<u64>,
-    /// Hosts of lost nodes that run again, beside the cluster that has gone on without them.
+    /// Hosts whose retired nodes run again, beside the cluster that was recovered or restored without them.
     returned_hosts: BTreeSet<u64>,
 }
 
@@ -54,6 +55,12 @@ pub(super) struct Roster {
 struct JoinedNode {
     id: NodeId,
     peers: Vec<PeerName>,
+}
+
+/// A planned restart of a host with another version of the library or of the application.
+pub(super) struct VersionChange {
+    pub(super) at_millis: u64,
+    pub(super) host: u64,
 }
 
 impl Roster {
@@ -90,18 +97,18 @@ impl Roster {
         self.joined_nodes.get(&host).map_or(host, |node| node.id.value())
     }
 
-    /// Returns the time before which a host has no node.
+    /// Returns the earliest time at which the node of a host may start. The spare host may start as soon as it is enabled.
     pub(super) fn first_start_millis(&self, host: u64) -> u64 {
         if host == self.spare_host() { 0 } else { self.shape.first_start_at(host) }
     }
 
-    /// Checks whether the node of a host may start: it is neither stopped by an operator nor retired.
+    /// Checks whether the node of a host may start: the host is not disabled, and the node is not retired.
     pub(super) fn is_enabled(&self, host: u64) -> bool {
         let is_retired = self.retired_ids.contains(&self.id(host)) && !self.has_returned(host);
         !self.disabled_hosts.contains(&host) && !is_retired
     }
 
-    /// Lets a lost node start again, until it is retired a second time.
+    /// Lets the retired node of a host start again, until it is retired a second time.
     pub(super) fn mark_returned(&mut self, host: u64) {
         self.returned_hosts.insert(host);
     }
@@ -118,17 +125,18 @@ impl Roster {
         self.disabled_hosts.remove(&host);
     }
 
-    /// Records that the node of a host is out for good: it was removed or lost, or it refuses to start on its disk.
+    /// Records that the node of a host never starts again: it was removed or lost, or it refuses to start on its disk.
     pub(super) fn retire(&mut self, host: u64) {
         self.retired_ids.insert(self.id(host));
         self.returned_hosts.remove(&host);
     }
 
+    /// Installs the latest versions on a host, regardless of the planned upgrades.
     pub(super) fn upgrade(&mut self, host: u64) {
         self.upgraded_hosts.insert(host);
     }
 
-    /// Installs a new node on a host.
+    /// Installs a node that has joined with a token. On any host but the spare one, it replaces the previous node.
     pub(super) fn install_joined_node(
         &mut self,
         host: u64,
@@ -143,9 +151,10 @@ impl Roster {
         self.upgrade(host);
     }
 
-    /// Returns the times at which the scenario restarts a host with another version, each with its host.
-    pub(super) fn version_changes(&self) -> Vec<(u64, u64)> {
-        self.shape.version_changes().into_iter().chain(self.app_upgrades.steps()).collect()
+    /// Returns the planned upgrades and downgrades of the library and of the application.
+    pub(super) fn version_changes(&self) -> Vec<VersionChange> {
+        let changes = self.shape.version_changes().into_iter().chain(self.app_upgrades.steps());
+        changes.map(|(at_millis, host)| VersionChange { at_millis, host }).collect()
     }
 
     /// Returns the highest feature level of a process that starts at this time.
@@ -188,6 +197,7 @@ impl Roster {
     ) -> Config {
         let shape = &self.shape;
         let id = self.id(host);
+        // The address that the node advertises.
         let address = names.own(host).name();
         let peers = match self.joined_nodes.get(&host) {
             Some(node) => node.peers.iter().filter(|peer| **peer != address).cloned().collect(),
@@ -208,7 +218,7 @@ impl Roster {
         }
     }
 
-    /// Returns the nodes that must catch up in the end. The others never serve again under their IDs: they were removed or
+    /// Returns the IDs of the nodes that must catch up in the end. The others never serve again under their IDs: they were removed or
     /// refused to start, or their disks were emptied or rolled back.
     pub(super) fn remaining_nodes(
         &self,
@@ -221,6 +231,7 @@ impl Roster {
             .into_iter()
             .chain(self.retired_ids.iter().copied())
             .chain(checkers.removed_nodes());
+        // A joining node is lost, too, if it knows only lost peers.
         let lost_ids = checkers.add_stranded_joiners(&scenario.shape, lost_ids.collect());
         let hosts = (1..=self.shape.nodes).chain(self.joined_nodes.keys().copied());
         hosts.map(|host| self.id(host)).filter(|id| !lost_ids.contains(id)).collect()

@@ -1,4 +1,8 @@
 //! A production store on a simulated medium, used as the disk of a node.
+//!
+//! A *cut* is a crash: the process is killed or the power fails. It can interrupt any disk command since the medium last
+//! *settled*. *Decay* is the corruption of stored records while the node runs. The [`Inventory`] tracks what the store
+//! should hold. `attach` returns the handle through which a new process uses a medium.
 
 use bytes::Bytes;
 #[cfg(feature = "cluster")]
@@ -31,24 +35,25 @@ pub(super) trait Medium: Send {
     fn folder(&self) -> Option<&SimFolder> {
         None
     }
-    /// Opens the store as the command of an operator does, without reading it.
+    /// Opens the store as the offline tools of an operator do, without reading it.
     fn open_offline(&self, owner: &Owner) -> Result<Box<dyn Storage>, StorageError>;
-    /// Restores a backup to the empty medium, as the command of an operator does.
+    /// Restores a backup to the empty medium, as the offline tool does.
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError>;
     /// Moves the store out of the way, so that the next process finds none.
     fn quarantine(&self) -> Result<(), StorageError>;
-    /// Reports all commands to the disk as done. Unsynced writes can still be lost.
+    /// Completes all disk commands so far, so that no crash interrupts them. Unsynced writes can still be lost.
     fn settle(&self);
 
-    /// Ends the process at a random point of its recent commands.
+    /// Crashes the process at a random point among the disk commands that have not settled.
     fn cut(&self, crash_mode: Cut, rng: &mut Stream) -> Loss;
 
     /// Returns the durable content.
     fn image(&self) -> Image;
 
+    /// Replaces the whole content.
     fn replace(&self, image: Image);
 
-    /// Damages a few stored bytes, and returns how many.
+    /// Simulates bit rot: damages a few stored bytes, and returns how many.
     fn rot(&self, rng: &mut Stream) -> u64;
     fn disk_faults(&self) -> DiskFaults;
     fn set_disk_faults(&self, disk_faults: DiskFaults);
@@ -61,7 +66,7 @@ pub(super) enum InterruptedWrite {
     Idle,
     /// The write is durable, but the node was not notified.
     Kept,
-    /// The write is lost, whole or in part. `is_typical` is set if the loss is typical for this way to end the process
+    /// The write is lost, whole or in part. `is_typical` is set if the crash mode had its distinctive effect, such as a torn write
     /// (see [`Loss::is_typical_of`](crate::cluster::storage::block_device::Loss::is_typical_of)).
     Lost { is_typical: bool },
 }
@@ -89,12 +94,10 @@ impl ProductionDisk {
         }
     }
 
-    /// Cuts the power right after the command of an operator, whose effects must be durable by then. Passes its
-    /// `result` through.
-    pub(super) fn cut_power_after_command<T>(&self, result: T) -> T {
+    /// Cuts the power right after an offline command of an operator, whose effects must be durable by then.
+    pub(super) fn cut_power_after_command(&self) {
         self.medium.settle();
         self.medium.cut(Cut::Lost, &mut offline::power_loss_rng());
-        result
     }
 
     pub(super) fn store(&mut self) -> &mut dyn Storage {
@@ -108,6 +111,7 @@ impl ProductionDisk {
         durable
     }
 
+    /// Opens the store for a new process, and returns its durable state. Quarantines a store that is permanently damaged.
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         if let Some(folder) = self.medium.folder() {
             undo_fatal_damage(folder, &mut self.inventory, owner);
@@ -123,6 +127,7 @@ impl ProductionDisk {
         };
         let (store, mut durable) = opened?;
         self.medium.settle();
+        // After a quarantine, an empty store must not look like that of a new node.
         if self.is_quarantined && durable.standing == FormationState::Fresh {
             durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
         }
@@ -151,14 +156,15 @@ impl ProductionDisk {
         self.is_writing = false;
     }
 
-    /// Records the result of a scrub or repair task, if the store has decayed. After a whole pass of the scrub, checks
-    /// whether the store is intact again, unless it `has_failed`.
+    /// Records the result of an *upkeep* task, a scrub or a repair, if the store has decayed.
+    ///
+    /// After a whole pass of the scrub, checks whether the store is intact again, unless an operation of the store has failed.
     pub(super) fn record_upkeep(
         &mut self,
         owner: &Owner,
         task: &Upkeep,
         result: &UpkeepResult,
-        has_failed: bool,
+        has_store_failed: bool,
     ) {
         if !self.inventory.has_decayed() {
             return;
@@ -172,7 +178,8 @@ impl ProductionDisk {
                 self.inventory.on_repaired(BatchId { partition: *partition, first_offset: batch.first });
             }
         }
-        if matches!(result, UpkeepResult::Scrubbed(scrub) if scrub.ends_pass) && !has_failed {
+        let is_scrub_complete = matches!(result, UpkeepResult::Scrubbed(scrub) if scrub.ends_pass);
+        if is_scrub_complete && !has_store_failed {
             let read_only_store = SegmentStorage::open(ReadOnly(folder.attach()), owner, READ_ONLY_SALT);
             if let Ok(durable) = read_only_store.and_then(|mut store| store.recover()) {
                 self.inventory.on_verified(&durable);
@@ -180,7 +187,9 @@ impl ProductionDisk {
         }
     }
 
-    /// Calls [`Decay::plan`] for a batch. A process must run.
+    /// Plans damage to a batch, in its header if `hits_header`. The store must be open.
+    ///
+    /// Returns `None` if the batch cannot be read, the medium is no folder, or [`Decay::plan`] declines.
     pub(super) fn plan_decay(
         &mut self,
         owner: &Owner,
@@ -188,17 +197,12 @@ impl ProductionDisk {
         hits_header: bool,
     ) -> Option<Decay> {
         let batches = self.store().read(&single_batch_read(batch_id)).ok()?;
-        Decay::plan(
-            self.medium.folder()?,
-            &self.inventory,
-            owner,
-            batch_id.partition,
-            batches.first()?,
-            hits_header,
-        )
+        let folder = self.medium.folder()?;
+        let batch = batches.first()?;
+        Decay::plan(folder, &self.inventory, owner, batch_id.partition, batch, hits_header)
     }
 
-    /// Does the planned damage, after it has saved the contents of the batches that will be lost.
+    /// Copies the batches that will be lost to the inventory, and then does the planned damage.
     pub(super) fn apply_decay(&mut self, decay: Decay) {
         for &batch_id in &decay.lost_batches {
             let batches = self.store().read(&single_batch_read(batch_id)).unwrap_or_default();
@@ -211,6 +215,7 @@ impl ProductionDisk {
         }
     }
 
+    /// Crashes the process that has the store open.
     pub(super) fn cut(&mut self, crash_mode: Cut, rng: &mut Stream) -> InterruptedWrite {
         let was_writing = core::mem::take(&mut self.is_writing);
         // Cut the medium first: writes that the store makes while it is dropped must not be saved.
@@ -225,6 +230,7 @@ impl ProductionDisk {
         }
     }
 
+    /// Replaces the content of the disk. An empty image stands for a new disk, which has no quarantined store.
     pub(super) fn replace(&mut self, image: Image) {
         if image.is_empty() {
             self.is_quarantined = false;
@@ -236,7 +242,7 @@ impl ProductionDisk {
     }
 }
 
-/// Returns a read of one batch. A read returns its first batch even if that exceeds `bytes`.
+/// Returns a read of exactly one batch: a read always returns its first batch, even with a limit of 0 `bytes`.
 fn single_batch_read(BatchId { partition, first_offset }: BatchId) -> Read {
     Read { partition, from: first_offset, until: first_offset.next(), bytes: 0 }
 }
@@ -319,7 +325,9 @@ impl Medium for SimFolder {
     ) -> Result<(Box<dyn Storage>, Durable), StorageError> {
         self.clear_out_of_space();
         let salt = owner.node.value();
-        let open_store = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
+        let open_store =
+            |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_progress| {});
+        // A misdirected write lands in the wrong place of the disk.
         let will_misdirect = self.disk_faults().misdirects_by.is_some();
         let folder_before_start = will_misdirect.then(|| self.duplicate());
         let (mut store, resumed) = open_or_quarantine(&self.attach(), open_store)?;
@@ -328,7 +336,8 @@ impl Medium for SimFolder {
         if inventory.has_decayed() && !starts_after_quarantine(&resumed) {
             return Ok((Box::new(store), inventory.add_batches(resumed)));
         }
-        // A start writes the last record again. If that is misdirected, the disk no longer has what the start has read.
+        // Each start but the first rewrites the last record. If that write is misdirected, only the earlier copy of the folder still
+        // matches `resumed`.
         let has_booted_before = resumed.boot != BootId::default();
         let folder_to_read = match folder_before_start {
             Some(folder_before_start) if has_booted_before => folder_before_start,
@@ -343,7 +352,8 @@ impl Medium for SimFolder {
                 let (store, resumed) = open_or_quarantine(&self.attach(), open_store)?;
                 Ok((Box::new(store), with_batches(resumed, self.attach(), owner)?))
             }
-            durable => Ok((Box::new(store), durable?)),
+            Err(error) => Err(error),
+            Ok(durable) => Ok((Box::new(store), durable)),
         }
     }
 
@@ -394,11 +404,11 @@ impl Medium for SimFolder {
 /// A copy of the content of a disk.
 #[derive(PartialEq)]
 pub(super) enum Image {
-    /// Of the model of a store.
+    /// The content of the in-memory model of a store.
     Model(Box<ModelImage>),
-    /// Of a block device with redb.
+    /// The blocks of a device with a redb store.
     Blocks(Content),
-    /// Of a folder with a segment log.
+    /// The files of a folder with a segment log.
     Files(folder::Image),
 }
 

@@ -155,7 +155,8 @@ impl NodeDisk {
             LogDisk::Model(disk) => offline::recover(disk.as_mut(), owner, wall_clock),
             LogDisk::Production(disk) => {
                 let survivor = offline::recover(disk.medium.open_offline(owner)?.as_mut(), owner, wall_clock);
-                disk.cut_power_after_command(survivor)
+                disk.cut_power_after_command();
+                survivor
             }
         }
     }
@@ -172,7 +173,8 @@ impl NodeDisk {
             LogDisk::Production(disk) => {
                 let backup =
                     offline::back_up(disk.medium.open_offline(owner)?.as_mut(), machine, owner, durable);
-                disk.cut_power_after_command(backup)
+                disk.cut_power_after_command();
+                backup
             }
         }
     }
@@ -194,7 +196,8 @@ impl NodeDisk {
                 let survivor = offline::restore(owner, offline_backup, database, wall_clock, |backup| {
                     disk.medium.restore(owner, backup)
                 });
-                disk.cut_power_after_command(survivor)
+                disk.cut_power_after_command();
+                survivor
             }
         }
     }

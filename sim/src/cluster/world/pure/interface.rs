@@ -88,8 +88,8 @@ pub(super) struct DrivenNode<S> {
 }
 
 impl<S: StateMachine> DrivenNode<S> {
-    pub(super) fn new(machine: NodeMachine<S>, has_custom_driver: bool) -> DrivenNode<S> {
-        DrivenNode { node: machine, has_custom_driver, announced_sender: None, stop_result: None }
+    pub(super) fn new(node: NodeMachine<S>, has_custom_driver: bool) -> DrivenNode<S> {
+        DrivenNode { node, has_custom_driver, announced_sender: None, stop_result: None }
     }
 
     pub(super) fn handle(&mut self, now: Instant, input: DriverInput) {

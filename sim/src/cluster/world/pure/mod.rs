@@ -79,7 +79,7 @@ use self::host::Host;
 use self::links::Link;
 use super::names::Names;
 use super::phases::Phases;
-use super::roster::Roster;
+use super::roster::{Roster, VersionChange};
 use super::{Options, Report};
 use crate::cluster::app::Application;
 use crate::cluster::app::erased::Erased;
@@ -299,7 +299,7 @@ impl<A: Application> World<A> {
             .iter_mut()
             .filter(|host| !host.has_wrong_program)
             .filter_map(|host| host.process.as_mut());
-        processes.map(|process| process.round_trip_image(&self.app)).sum()
+        processes.filter_map(|process| process.round_trip_image(&self.app)).sum()
     }
 
     /// Returns the flight recording of each running node since the last call. A node that was not being recorded gets a ring
@@ -401,8 +401,8 @@ impl<A: Application> World<A> {
         if self.scenario.shape.records_flights && self.old_release.is_none() {
             self.queue.push(0, Event::ReplayFlights);
         }
-        for (at_millis, node) in self.roster.version_changes() {
-            self.queue.push(at_millis * MILLISECOND, Event::ChangeVersion { node });
+        for VersionChange { at_millis, host } in self.roster.version_changes() {
+            self.queue.push(at_millis * MILLISECOND, Event::ChangeVersion { node: host });
         }
         self.schedule_faults();
         self.queue.push(self.scenario.shape.work_until * MILLISECOND, Event::CheckEnd);

@@ -9,6 +9,7 @@ use rivven_cluster::wire::{self, Decoded, Frame};
 
 use super::event::{CLIENT_HOST, Envelope, Event, Path};
 use super::links::{Departure, LinkMessage, SendOutcome};
+use super::process::Route;
 use super::{World, link_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Rule, level_of};
@@ -35,7 +36,7 @@ impl<A: Application> World<A> {
         let sender_id = self.configured_id(sender_host);
         let lineage = self.host(sender_host).node().and_then(|running_node| running_node.lineage());
         let route = self.host(sender_host).process.as_ref().and_then(|process| process.route(to));
-        let is_sent = if let Some((dialed_host, receiver_id)) = route {
+        let is_sent = if let Some(Route { host: dialed_host, node_id: receiver_id }) = route {
             match self.receiving_host(dialed_host, receiver_id, &message) {
                 Some(receiving_host) => {
                     let path = Path { from: sender_host, to: receiving_host };

@@ -1,5 +1,11 @@
 //! Operator actions on the whole cluster in the pure world: forced recovery, restore, relocation and replaced disks.
+//!
+//! An *operation* is a fault of the plan that an operator carries out. It acts at the start of its [`Window`], at its end,
+//! and in some cases at steps in between. The times of a window are in milliseconds, and `node` is the number of a host.
+//!
+//! A *founder* is an initial member. The *survivor* is the only member after a forced recovery or a restore.
 
+use core::ops::Range;
 use core::time::Duration;
 
 use rivven_cluster::driver::backup::BackupError;
@@ -7,8 +13,8 @@ use rivven_cluster::node::Input;
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::Membership;
 
-use super::World;
 use super::event::Event;
+use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::offline::SurvivorState;
@@ -19,10 +25,12 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
 
-/// Time that a node gets to leave before it is stopped, in nanoseconds.
-const LEAVE_DURATION: u64 = 200 * MILLISECOND;
+/// Time that a node gets for a graceful shutdown before it is killed, in nanoseconds.
+const SHUTDOWN_GRACE_PERIOD: u64 = 200 * MILLISECOND;
 /// Time after the start of a split brain from which only one cluster may acknowledge writes, in milliseconds.
 const SPLIT_BRAIN_MILLIS_MAX: u64 = 10_000;
+/// Range of the delay of [`World::start_soon`], in milliseconds.
+const START_DELAY_MILLIS: Range<u64> = 10..300;
 
 impl<A: Application> World<A> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
@@ -34,13 +42,13 @@ impl<A: Application> World<A> {
             }
             Fault::Restore { node } if self.is_member(*node) => {
                 // The operator stops the node for the backup, in half of the cases gracefully.
-                let is_graceful =
-                    self.choices.draw_below(Draw::Fault, self.scenario.faults[fault_index].id, 2) == 1;
+                let fault_id = self.scenario.faults[fault_index].id;
+                let is_graceful = self.choices.draw_below(Draw::Fault, fault_id, 2) == 1;
                 if is_graceful {
                     let process_number = self.host(*node).last_process_number;
                     self.dispatch(Event::Input { node: *node, process_number, input: Input::Leave.into() });
                 }
-                let delay = if is_graceful { LEAVE_DURATION } else { 0 };
+                let delay = if is_graceful { SHUTDOWN_GRACE_PERIOD } else { 0 };
                 self.queue.push(self.now + delay, Event::FaultStep { fault_index });
             }
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } | Fault::Decay => {
@@ -52,13 +60,15 @@ impl<A: Application> World<A> {
                 self.replace_disk(*node, &window);
             }
             Fault::WrongFounder { .. } => {
+                // The misconfigured member restarts halfway between the start of the run and the end of the fault.
                 let midpoint_millis = self.scenario.faults[fault_index].ends / 2;
-                self.queue
-                    .push(self.now.max(midpoint_millis * MILLISECOND), Event::FaultStep { fault_index });
+                let restart_at = self.now.max(midpoint_millis * MILLISECOND);
+                self.queue.push(restart_at, Event::FaultStep { fault_index });
             }
             Fault::Clone { node } => self.clone_host(*node),
             Fault::WrongDatabase { node, .. } => {
-                self.host(*node).old_database_image = self.host(*node).disk.database.image()
+                let host = self.host(*node);
+                host.old_database_image = host.disk.database.image();
             }
             Fault::TwoNames => self.names.use_aliases = true,
             Fault::Relocation => {
@@ -77,7 +87,7 @@ impl<A: Application> World<A> {
                 self.kill_process(*node);
                 let wall_clock = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_app_release(*node) };
-                if !self.hosts[super::index_of(*node)].disk.can_continue_alone(binary, &store_owner(*node)) {
+                if !self.hosts[index_of(*node)].disk.can_continue_alone(binary, &store_owner(*node)) {
                     self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
                     return;
@@ -91,24 +101,23 @@ impl<A: Application> World<A> {
                 self.kill_process(*node);
                 let wall_clock = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_app_release(*node) };
-                let survivor_state = self.hosts[super::index_of(*node)].disk.restore_with_binary(
-                    binary,
-                    &store_owner(*node),
-                    &backup,
-                    wall_clock,
-                );
+                let disk = &mut self.hosts[index_of(*node)].disk;
+                let survivor_state =
+                    disk.restore_with_binary(binary, &store_owner(*node), &backup, wall_clock);
                 self.restart_survivor(*node, window, survivor_state);
             }
             Fault::Clone { .. } => {
                 self.kill_process(self.roster.spare_host());
                 self.roster.disable(self.roster.spare_host());
             }
-            Fault::WrongDatabase { node, by } => self.replace_database(*node, *by, window),
+            Fault::WrongDatabase { node, by: replacement } => {
+                self.replace_database(*node, *replacement, window)
+            }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
                 self.check_after_initial_member_wipe(*node, window)
             }
             Fault::WrongFounder { node, .. } => self.correct_initial_member(*node, window),
-            // A split brain that has happened ends the run.
+            // The run ends if the fault had an effect, that is, if the disk was replaced.
             Fault::SplitBrain { .. } => self.is_over = self.effects.had(window.id),
             Fault::TwoNames => self.names.use_aliases = false,
             Fault::Relocation => {
@@ -134,10 +143,12 @@ impl<A: Application> World<A> {
             Fault::Restore { node } => {
                 self.kill_process(*node);
                 let binary = Binary { app: &self.app, release: self.installed_app_release(*node) };
-                // The restore begins with a backup. The end of the fault restores it.
-                match self.hosts[super::index_of(*node)].disk.back_up_with_binary(binary, &store_owner(*node))
-                {
-                    Some(Ok(backup)) => _ = self.backups.insert(fault_index, backup),
+                let disk = &mut self.hosts[index_of(*node)].disk;
+                // This step takes the backup that `end_operation` restores.
+                match disk.back_up_with_binary(binary, &store_owner(*node)) {
+                    Some(Ok(backup)) => {
+                        self.backups.insert(fault_index, backup);
+                    }
                     Some(Err(error)) => self.checkers.on_operation_failure(*node, &error),
                     None => self.checkers.exempt(Exemption::SurvivorLacksState),
                 }
@@ -157,14 +168,14 @@ impl<A: Application> World<A> {
     }
 
     fn membership_of(&self, node: u64) -> Option<&Membership> {
-        self.hosts[super::index_of(node)].process.as_ref()?.membership()
+        self.hosts[index_of(node)].process.as_ref()?.membership()
     }
 
     fn is_member(&self, node: u64) -> bool {
         self.membership_of(node).is_some_and(|members| members.contains(node_id(node)))
     }
 
-    /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
+    /// Stops all nodes but the survivor permanently. Its *successors*, which join it later, are not affected.
     fn retire_all_except(&mut self, survivor: u64) {
         for node in 1..=self.scenario.shape.nodes {
             if node == survivor || self.scenario.shape.is_successor(node) {
@@ -179,11 +190,10 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn start_soon(&mut self, node: u64) {
-        let delay_millis = 10..300;
-        self.schedule_start(node, delay_millis);
+        self.schedule_start(node, START_DELAY_MILLIS);
     }
 
-    /// Continues the cluster with one node, which starts on its recovered or restored disk.
+    /// Passes the result of a forced recovery or a restore to the checkers, and starts the survivor if it has succeeded.
     fn restart_survivor(
         &mut self,
         node: u64,
@@ -191,8 +201,9 @@ impl<A: Application> World<A> {
         survivor_state: Result<SurvivorState, BackupError>,
     ) {
         let binary = Binary { app: &self.app, release: self.installed_app_release(node) };
-        let disk = &mut self.hosts[super::index_of(node)].disk;
+        let disk = &mut self.hosts[index_of(node)].disk;
         let recovered = survivor_state.and_then(|survivor_state| {
+            // `Some` if the database has contents that a replay of the log would not produce.
             let database_contents = disk.rows_not_from_log(binary, &survivor_state)?;
             let durable = disk.read_durable(&store_owner(node))?;
             Ok((database_contents, survivor_state, durable))
@@ -224,6 +235,7 @@ impl<A: Application> World<A> {
     pub(super) fn replace_disk(&mut self, node: u64, window: &Window) {
         self.kill_process(node);
         if window.fault.kind() == FaultKind::FounderDamaged {
+            // A quarantined store is what a node has after it has detected damage.
             self.checkers.mark_damaged(node);
             if let Err(error) = self.host(node).disk.quarantine() {
                 self.checkers.on_operation_failure(node, &error.into());
@@ -249,7 +261,7 @@ impl<A: Application> World<A> {
         self.roster.id(self.original_host(host))
     }
 
-    /// Clones the machine of a stopped node and starts both copies. Both vote under one ID, which Raft does not
+    /// Stops a node, clones its host and starts both copies. Both vote under one ID, which Raft does not
     /// tolerate. The only requirement is that one of them reports the conflict.
     fn clone_host(&mut self, node: u64) {
         self.kill_process(node);
@@ -257,10 +269,10 @@ impl<A: Application> World<A> {
         let disk_image = self.host(node).disk.image();
         let last_process_number = self.host(node).last_process_number;
         let database_image = self.host(node).disk.database.image();
-        let cloned = self.host(spare_host);
-        cloned.disk.replace(disk_image);
-        cloned.disk.database.replace(database_image);
-        cloned.last_process_number = last_process_number;
+        let spare = self.host(spare_host);
+        spare.disk.replace(disk_image);
+        spare.disk.database.replace(database_image);
+        spare.last_process_number = last_process_number;
         self.roster.enable(spare_host);
         self.cloned_host = Some(node);
         self.checkers.ignore_node(spare_host);

@@ -1,5 +1,9 @@
-//! The quiet phases of a run in the pure world, and its end.
+//! Ends the phases after the faults, and then the run, in the pure world.
+//!
+//! In the first *quiet* phase, from `faults_until` to `quorum_until`, only a minority of the nodes has faults. In the second,
+//! until `work_until`, none has. These times are in milliseconds. See [`phases`](crate::cluster::world::phases).
 
+use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine as _;
 
 use super::World;
@@ -13,7 +17,7 @@ use crate::cluster::world::phases::CHECK_INTERVAL_MILLIS;
 use crate::kit::runtime::MILLISECOND;
 
 impl<A: Application> World<A> {
-    /// Ends the present quiet phase if its work is done. Checks again later if not.
+    /// Ends the current quiet phase early if the cluster has served its clients for long enough, and schedules the next check.
     pub(super) fn end_phase_if_done(&mut self) {
         self.handle_awaited_state_transfer();
         self.unblock_bootstrap();
@@ -24,12 +28,14 @@ impl<A: Application> World<A> {
         }
         let planned_quorum_until = shape.quorum_until;
         self.phases.advance(shape, now_millis, &self.history, &self.workload, &mut self.checkers);
-        // `advance` ends a phase by moving its end in `shape` to the present time.
-        if shape.work_until == now_millis {
+        // `advance` ends a phase by moving its end in `shape` to the current time.
+        let has_workload_ended = shape.work_until == now_millis;
+        if has_workload_ended {
             self.wake_clients();
             return self.check_end();
         }
-        if shape.quorum_until < planned_quorum_until {
+        let has_minority_phase_ended_early = shape.quorum_until < planned_quorum_until;
+        if has_minority_phase_ended_early {
             self.end_minority_faults(planned_quorum_until);
         }
         self.queue.push(self.now + CHECK_INTERVAL_MILLIS * MILLISECOND, Event::CheckPhase);
@@ -41,8 +47,8 @@ impl<A: Application> World<A> {
             let window = &mut self.scenario.faults[fault_index];
             if window.ends == planned_end_millis {
                 window.ends = self.now / MILLISECOND;
-                let begins = false;
-                self.toggle_fault(fault_index, begins);
+                let is_start = false;
+                self.toggle_fault(fault_index, is_start);
             }
         }
     }
@@ -66,21 +72,25 @@ impl<A: Application> World<A> {
     /// Checks all nodes once more, and returns whether the run can end.
     fn try_end(&mut self, are_clients_idle: bool) -> bool {
         for node in self.roster.hosts() {
+            // Force the check to include the partitions, although the node has taken no step.
             self.host(node).has_partition_output = true;
             let output_count = 0;
             self.check_node(node, output_count);
         }
         let remaining_nodes = self.roster.remaining_nodes(&self.scenario, &self.effects, &self.checkers);
         let are_all_running = remaining_nodes.is_subset(&self.running_node_ids().collect());
-        let mut fetching_nodes = self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
+        // A node that lacks the application's state fetches it from a peer.
+        let fetching_nodes = || self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
         self.checkers.fetched_bytes =
-            fetching_nodes.clone().filter_map(|node| node.health().state_bytes_fetched).sum();
+            fetching_nodes().filter_map(|node| node.health().state_bytes_fetched).sum();
         let is_work_done = are_clients_idle && self.programs.is_none();
         let has_caught_up = is_work_done
             && are_all_running
-            && !fetching_nodes.any(|node| remaining_nodes.contains(&node.status().node.value()));
+            && !fetching_nodes().any(|node| remaining_nodes.contains(&node.status().node.value()));
+        // Nodes that were lost in a forced recovery may run again beside the new cluster, and must then stop.
         let have_lost_nodes_stopped = self.check_lost_nodes_stopped();
         let is_all_done = have_lost_nodes_stopped && has_caught_up;
+        // The fault `decay` may still damage a snapshot. The run waits until all damage is repaired.
         self.decay_after_workload();
         self.checkers.set_unrepaired(self.describe_unrepaired_store(&remaining_nodes));
         self.phases.try_end(
@@ -96,26 +106,30 @@ impl<A: Application> World<A> {
         self.is_over = true;
         self.compare_states();
         self.check_log_sizes();
-        self.is_linearizability_undecided =
-            self.checkers.finish(&self.app, &self.scenario, &self.history, &mut self.coverage).is_err();
+        let linearizability_result =
+            self.checkers.finish(&self.app, &self.scenario, &self.history, &mut self.coverage);
+        self.is_linearizability_undecided = linearizability_result.is_err();
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         self.coverage.hit_many(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());
     }
 
+    /// Checks that the remaining nodes have equal states if they have applied the same entries.
     fn compare_states(&mut self) {
         let remaining_nodes = self.roster.remaining_nodes(&self.scenario, &self.effects, &self.checkers);
-        let mut states = Vec::new();
+        let mut states = SortedMap::new();
         for (host_number, host) in (1..).zip(&self.hosts) {
-            let id = self.roster.id(host_number);
-            if remaining_nodes.contains(&id)
+            let node_id = self.roster.id(host_number);
+            if remaining_nodes.contains(&node_id)
                 && let Some(node) = host.node()
                 && let Some(indexes) = node.indexes()
             {
                 let state_machine = node.state_machine();
-                let state = (state_machine.snapshot(), Contents::of(state_machine), node.cluster_state());
-                states.push((id, (indexes.applied, state)));
+                let snapshot = state_machine.snapshot();
+                let database_contents = Contents::of(state_machine);
+                let state = (snapshot, database_contents, node.cluster_state());
+                states.insert(node_id, (indexes.applied, state));
             }
         }
-        self.checkers.compare_states(&states.into_iter().collect());
+        self.checkers.compare_states(&states);
     }
 }

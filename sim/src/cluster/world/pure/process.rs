@@ -1,4 +1,6 @@
-//! One process of a node: the state machines, its connections, and the requests that it has not answered yet.
+//! One process of a node: the node itself, its connections, and the requests that it has not answered yet.
+//!
+//! An [`Instant`] is a time on the node's own clock. The *world's time* is in nanoseconds since the start of the run.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +31,8 @@ use crate::cluster::releases::ReleasedNode;
 use crate::cluster::releases::protocol::{self, Files, Turn};
 use crate::cluster::world::names::Address;
 
-/// The first release of an application, and the first version of its rules.
 const FIRST_APP_RELEASE: u16 = 1;
+/// The first version of the application's *rules*, that is, of the behavior of its state machine.
 const FIRST_RULES_VERSION: u16 = 1;
 
 /// What a process runs.
@@ -43,12 +45,20 @@ enum RunningNode<M> {
 
 /// A node of an earlier release.
 struct OldReleaseNode {
-    node: ReleasedNode,
-    /// Its state after the last call, and the outputs that the world has not taken yet.
+    child: ReleasedNode,
+    /// The merged responses of the child process: its latest state, and the outputs that the world has not taken yet.
     response: Turn,
 }
 
-/// A running process.
+/// A connection over which a process can reach a peer.
+pub(super) struct Route {
+    /// Number of the host that the process has dialed.
+    pub(super) host: u64,
+    /// ID of the node that has answered.
+    pub(super) node_id: u64,
+}
+
+/// A running process. `M` is the state machine of the application.
 pub(super) struct Process<M> {
     /// Number of the process on its node, from 1.
     pub(super) number: u64,
@@ -59,11 +69,11 @@ pub(super) struct Process<M> {
     flight_recorder: Option<Ring>,
     /// Clients that wait for an answer, by request.
     pub(super) requests: SortedMap<RequestId, Attempt>,
-    /// What the answers to the pending requests for records will claim, for the checkers.
+    /// What the checkers need to know about the pending requests to partitions, in order to check their answers.
     pub(super) claims: Claims,
     /// The sender of requests that the world has last announced to the node, as the QUIC server does.
     pub(super) announced_sender: Option<Sender>,
-    /// The lineage of a peer that the world has last announced to the node.
+    /// The lineage (cluster ID and generation) of a peer that the world has last announced to the node.
     pub(super) announced_lineage: Option<Lineage>,
     /// The queued job that needs the state machine. The node cannot use the state machine until the job has run.
     job: Option<NodeJob>,
@@ -84,7 +94,7 @@ pub(super) struct Process<M> {
     pub(super) next_timer_at: Option<u64>,
     /// Whether a node of an earlier release waits for a write.
     pub(super) is_old_release_writing: bool,
-    /// Work of the present step, in units of [`effort::UNIT`].
+    /// Work of the current step, in units of [`effort::UNIT`].
     step_effort: u64,
 }
 
@@ -97,7 +107,9 @@ pub(super) struct StartArguments {
     pub(super) now: Instant,
     /// Release of the application.
     pub(super) app_release: u16,
+    /// Whether inputs may be passed in any way that a custom driver could, instead of as the QUIC transport does.
     pub(super) has_custom_driver: bool,
+    /// See [`Process::has_minimal_driver`].
     pub(super) has_minimal_driver: bool,
 }
 
@@ -125,8 +137,8 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Takes over a process that runs an earlier release.
-    pub(super) fn from_old_release(number: u64, node: ReleasedNode, response: Turn) -> Process<M> {
-        Process::new(number, RunningNode::OldRelease(Box::new(OldReleaseNode { node, response })))
+    pub(super) fn from_old_release(number: u64, child: ReleasedNode, response: Turn) -> Process<M> {
+        Process::new(number, RunningNode::OldRelease(Box::new(OldReleaseNode { child, response })))
     }
 
     fn new(number: u64, running_node: RunningNode<M>) -> Process<M> {
@@ -154,22 +166,20 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Replaces the node by a copy that is decoded from its encoded image, unless it has halted or a job has its state
-    /// machine. Returns the length of the image in bytes, or 0 if the node was not replaced.
-    pub(super) fn round_trip_image<A: Application<Machine = M>>(&mut self, app: &A) -> usize {
-        let RunningNode::Current(driven) = &mut self.running_node else { return 0 };
+    /// machine. Returns the length of the image in bytes, or `None` if the node was not replaced.
+    pub(super) fn round_trip_image<A: Application<Machine = M>>(&mut self, app: &A) -> Option<usize> {
+        let RunningNode::Current(driven) = &mut self.running_node else { return None };
         let node = &mut driven.node;
         if self.job.is_some() {
-            return 0;
+            return None;
         }
-        let Some(image) = node.image() else { return 0 };
-        let Some(state_machine) = copy_of_state_machine(node, app.machine_of(self.app_release)) else {
-            return 0;
-        };
+        let image = node.image()?;
+        let state_machine = copy_of_state_machine(node, app.machine_of(self.app_release))?;
         let encoded_image = encode_image(&image);
         node.replace_node(decode_image(&encoded_image).restore(state_machine));
         let restored_image = node.image().expect("a restored node has nothing to say");
         assert_eq!(encode_image(&restored_image), encoded_image, "a restored node has the same image");
-        encoded_image.len()
+        Some(encoded_image.len())
     }
 
     /// Returns the node, unless it runs an earlier release.
@@ -180,6 +190,10 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
+    pub(super) fn is_old_release(&self) -> bool {
+        matches!(self.running_node, RunningNode::OldRelease(_))
+    }
+
     /// Ends the process. Returns its files if it runs an earlier release. If `is_write_lost`, they lack the last write.
     pub(super) fn into_files(self, is_write_lost: bool) -> Option<Files> {
         match self.running_node {
@@ -187,7 +201,8 @@ impl<M: StateMachine> Process<M> {
             RunningNode::OldRelease(old_node) => {
                 // A batch that the world has not taken yet was never written.
                 let is_write = |output: &Output| matches!(output, Output::Write(_));
-                Some(old_node.node.stop(is_write_lost || old_node.response.outputs.iter().any(is_write)))
+                let has_untaken_write = old_node.response.outputs.iter().any(is_write);
+                Some(old_node.child.stop(is_write_lost || has_untaken_write))
             }
         }
     }
@@ -209,6 +224,7 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
+    /// Returns Raft's soft state (role, term and leader), which the library calls the node's `standing`.
     pub(super) fn soft_state(&self) -> Option<SoftState> {
         match &self.running_node {
             RunningNode::Current(driven) => driven.node.standing(),
@@ -239,7 +255,7 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
-    /// Returns the replicas of a node that runs an earlier release.
+    /// Returns the replicas of a node that runs an earlier release, and none for a node of this build.
     pub(super) fn old_release_replicas(&self) -> Vec<(PartitionId, ReplicaState)> {
         let RunningNode::OldRelease(old_node) = &self.running_node else { return Vec::new() };
         let to_replica_state = |replica: &protocol::Replica| {
@@ -283,14 +299,15 @@ impl<M: StateMachine> Process<M> {
         self.node().map_or(0, |node| node.status().stats.reads_by_lease)
     }
 
-    /// Returns the host and the ID of a peer, if the process is connected to it. Any connection to it will do.
-    pub(super) fn route(&self, to: &Peer) -> Option<(u64, u64)> {
-        let mut connections = self.connections.iter().map(|(address, id)| (address.node, *id));
+    /// Returns a connection to a peer, if the process has any.
+    pub(super) fn route(&self, to: &Peer) -> Option<Route> {
+        let mut routes =
+            self.connections.iter().map(|(address, node_id)| Route { host: address.node, node_id: *node_id });
         match to {
-            // A minimal driver takes the last of several connections, and the others take the first.
-            Peer::Node(node) if self.has_minimal_driver => connections.rfind(|(_, id)| *id == node.value()),
-            Peer::Node(node) => connections.find(|(_, id)| *id == node.value()),
-            Peer::Address(name) => connections.find(|(host, _)| *host == Address::of(name).node),
+            // A minimal driver takes the last of several connections, and other drivers take the first.
+            Peer::Node(id) if self.has_minimal_driver => routes.rfind(|route| route.node_id == id.value()),
+            Peer::Node(id) => routes.find(|route| route.node_id == id.value()),
+            Peer::Address(name) => routes.find(|route| route.host == Address::of(name).node),
         }
     }
 
@@ -305,7 +322,7 @@ impl<M: StateMachine> Process<M> {
                 self.with_node(|driven| driven.handle(now, driver_input))
             }
             (RunningNode::OldRelease(old_node), DriverInput::Plain(input)) => {
-                let response = old_node.node.handle(now, input);
+                let response = old_node.child.handle(now, input);
                 old_node.response.merge(response);
             }
             (RunningNode::OldRelease(_), DriverInput::WorkResult(_)) => {
@@ -321,7 +338,7 @@ impl<M: StateMachine> Process<M> {
         match &mut self.running_node {
             RunningNode::Current(_) => self.with_node(|driven| driven.node.handle_timeout(now)),
             RunningNode::OldRelease(old_node) => {
-                let response = old_node.node.handle_timeout(now);
+                let response = old_node.child.handle_timeout(now);
                 old_node.response.merge(response);
             }
         }
@@ -331,7 +348,7 @@ impl<M: StateMachine> Process<M> {
         if let RunningNode::OldRelease(old_node) = &mut self.running_node {
             return old_node.response.outputs.pop_front().map(DriverAction::Output);
         }
-        // The ring leaves `self` while the node is polled, so that both can be borrowed.
+        // The recorder is moved out of `self` while the node is polled, so that both can be borrowed.
         let Some(mut recorder) = self.flight_recorder.take() else {
             return self.with_node(|driven| driven.poll(|_| {}));
         };
@@ -346,7 +363,7 @@ impl<M: StateMachine> Process<M> {
         old_node.response.results.pop_front()
     }
 
-    /// Records that the node has no further output.
+    /// Tells the flight recorder that the node has no further output.
     pub(super) fn record_settled(&mut self) {
         if let RunningNode::Current(driven) = &self.running_node
             && let Some(recorder) = &mut self.flight_recorder
@@ -375,22 +392,23 @@ impl<M: StateMachine> Process<M> {
     /// job applies none.
     pub(super) fn queue_job(&mut self, job: NodeJob) -> u64 {
         self.job = Some(job);
-        if let Some(node) = self.node()
-            && let Some(applies_entries) = node.pending_task()
-            && applies_entries
-            && let Some(indexes) = node.indexes()
-        {
-            return indexes.commit.value().saturating_sub(indexes.applied.value());
+        let Some(node) = self.node() else { return 0 };
+        let applies_entries = node.pending_task().unwrap_or(false);
+        if applies_entries && let Some(indexes) = node.indexes() {
+            indexes.commit.value().saturating_sub(indexes.applied.value())
+        } else {
+            0
         }
-        0
     }
 
     /// Runs the queued job, for at most `steps_max` entries or queries.
     pub(super) fn run_job(&mut self, steps_max: u64) -> Option<NodeInput> {
-        // The job takes its first step without asking, and asks the closure before each further one.
-        let mut remaining_steps = 1..steps_max;
         let RunningNode::Current(driven) = &mut self.running_node else { return None };
-        Some(driven.node.run_local(self.job.take()?, || remaining_steps.next().is_some()))
+        let job = self.job.take()?;
+        // The job always takes its first step, and calls `should_continue` before each further one.
+        let mut further_steps = 1..steps_max;
+        let should_continue = || further_steps.next().is_some();
+        Some(driven.node.run_local(job, should_continue))
     }
 
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
@@ -399,11 +417,12 @@ impl<M: StateMachine> Process<M> {
         let RunningNode::Current(driven) = &self.running_node else { return None };
         let recorder = self.flight_recorder.get_or_insert_with(new_ring);
         let tape = recorder.take(Reason::Asked);
+        // A new recorder starts to record at this call.
         recorder.settled(&driven.node);
         tape
     }
 
-    /// Calls the node and counts its work. Does nothing if it runs an earlier release.
+    /// Calls the node and counts its work. If it runs an earlier release, returns the default of `T` instead.
     ///
     /// The state machine is told that it is on the node's task meanwhile, so that it can report calls that should be
     /// offloaded.
@@ -438,8 +457,9 @@ impl<M: StateMachine> Process<M> {
     }
 }
 
-/// Copies the state of the state machine of `node` into `empty_state_machine`. Returns `None` if the state is on disk, or the two
-/// have different rules.
+/// Loads a snapshot of the state machine of `node` into `empty_state_machine`.
+///
+/// Returns `None` if the state is on disk, or the two have different rules.
 fn copy_of_state_machine<M: StateMachine>(
     node: &Node<Recorded<M>>,
     empty_state_machine: M,
@@ -458,7 +478,7 @@ fn copy_of_state_machine<M: StateMachine>(
     Some(state_machine.with_records_of(original))
 }
 
-// Outside of the generic code, these two are not compiled again for each application.
+// `encode_image` and `decode_image` are neither generic nor inlined, so they are not compiled again for each application.
 #[inline(never)]
 fn encode_image(image: &Image) -> Vec<u8> {
     codec::encode(image)

@@ -1,4 +1,6 @@
-//! The paused runtime on which the programs run, and the transport of their clients.
+//! The tokio runtime with a paused clock on which the programs run, and the transport of their clients.
+//!
+//! A *program* is an async task of the workload, such as a producer or an operator.
 
 use core::time::Duration;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +27,10 @@ use crate::cluster::workload::actor::WorkloadEnvironment;
 use crate::cluster::world::identities::{Holder, credentials, node_id};
 use crate::cluster::world::names::{Address, Names};
 
+/// Timeout of the client through which a joining node enrolls.
+const ENROLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reply to a request, or the reason why there is none.
 pub(super) type Outcome = Result<Reply, Failure>;
 
 /// The programs of a run, while any of them runs.
@@ -37,21 +43,28 @@ pub(super) struct RunningPrograms {
     pub(super) outbox: Outbox,
     /// Programs that wait for a reply, by the number of the request.
     pub(super) reply_senders: SortedMap<u64, oneshot::Sender<Outcome>>,
-    /// Outcomes for the next turn, each with the number of its request.
-    pub(super) arrived_outcomes: Vec<(u64, Outcome)>,
-    /// Tickets of the awaited commands that are in a session, by the number of the request.
+    /// Outcomes that the programs get at the next poll.
+    pub(super) arrived_outcomes: Vec<ArrivedOutcome>,
+    /// Tickets (session ID and sequence number) of the commands that programs await, by the number of the request.
     pub(super) tickets: SortedMap<u64, Ticket>,
-    /// Time of the next turn, in milliseconds.
+    /// Time of the next poll, in milliseconds since the start of the run.
     pub(super) next_poll_millis: u64,
 }
 
-/// The requests of all clients of the programs.
+pub(super) struct ArrivedOutcome {
+    pub(super) request_number: u64,
+    pub(super) outcome: Outcome,
+}
+
+/// Creates the clients of the programs, and collects their requests until the world sends them.
 #[derive(Clone)]
-pub(super) struct Outbox(pub(super) Arc<Mutex<OutboxState>>);
+pub(super) struct Outbox {
+    pub(super) state: Arc<Mutex<OutboxState>>,
+}
 
 #[derive(Default)]
 pub(super) struct OutboxState {
-    /// ID of the node on each host, without the spare one.
+    /// ID of the node on each host except the spare host. Host 1 is at index 0.
     pub(super) node_ids: Vec<u64>,
     /// Number of clients that were created so far.
     pub(super) client_count: u64,
@@ -69,9 +82,11 @@ pub(super) struct UnsentRequest {
     pub(super) reply_to: oneshot::Sender<Outcome>,
 }
 
+/// The transport of one client, which puts its requests into the outbox.
 struct Transport {
     outbox: Outbox,
-    client: u64,
+    client_number: u64,
+    /// Identity under which the nodes authorize the requests.
     sender: Sender,
     is_closed: AtomicBool,
 }
@@ -80,15 +95,16 @@ impl SimulatedTransport for Transport {
     fn ask(&self, to: &PeerName, request: Request, connect_deadline: Instant) -> BoxFuture<Outcome> {
         let (reply_to, receiver) = oneshot::channel();
         if !self.is_closed.load(Ordering::Relaxed) {
-            let mut outbox = lock(&self.outbox.0);
+            let mut outbox = lock(&self.outbox.state);
             outbox.request_count += 1;
             // The async client retries with a new request, so each one is a first attempt.
             let attempt_number = 1;
-            let attempt =
-                Attempt::new(self.client, outbox.request_count, attempt_number, Address::of(to).node);
-            let attempt = Attempt { sender: self.sender, ..attempt };
+            let host = Address::of(to).node;
+            let mut attempt = Attempt::new(self.client_number, outbox.request_count, attempt_number, host);
+            attempt.sender = self.sender;
             outbox.unsent_requests.push(UnsentRequest { attempt, request, connect_deadline, reply_to });
         }
+        // A closed client drops `reply_to`, so that its request fails at once.
         Box::pin(async {
             receiver.await.unwrap_or_else(|_| Err(Failure::NotSent("the client is closed".to_owned())))
         })
@@ -107,20 +123,26 @@ impl WorkloadEnvironment for Outbox {
         timeout: Duration,
         seed: Seed,
     ) -> Client {
-        let mut outbox = lock(&self.0);
-        let client = FIRST_PROGRAM_CLIENT + outbox.client_count;
+        let mut outbox = lock(&self.state);
+        let client_number = FIRST_PROGRAM_CLIENT + outbox.client_count;
         outbox.client_count += 1;
-        // Each client begins with another node.
-        let node_count = to_u64(outbox.node_ids.len());
-        let all_addresses =
-            (0..node_count).map(|step| Names::default().own((client + step) % node_count + 1).name());
-        let addresses =
-            only_address.map_or_else(|| all_addresses.collect(), |only_address| vec![only_address]);
-        let first_authority = 0;
-        let credentials = credentials(holder, first_authority);
+        let addresses = match only_address {
+            Some(address) => vec![address],
+            None => {
+                // Each client lists the hosts, which are numbered from 1, in another rotation.
+                let host_count = to_u64(outbox.node_ids.len());
+                let hosts = (0..host_count).map(|position| (client_number + position) % host_count + 1);
+                hosts.map(|host| Names::default().own(host).name()).collect()
+            }
+        };
+        let first_authority_index = 0;
+        let credentials = credentials(holder, first_authority_index);
+        // A client without a name is known only by its role.
         let role = holder.principal.role();
-        let sender = if holder.principal.name().is_some() { credentials.sender() } else { role.into() };
-        let transport = Transport { outbox: self.clone(), client, sender, is_closed: AtomicBool::new(false) };
+        let sender =
+            if holder.principal.name().is_some() { credentials.sender() } else { Sender::from(role) };
+        let transport =
+            Transport { outbox: self.clone(), client_number, sender, is_closed: AtomicBool::new(false) };
         Client::simulated(Box::new(transport), credentials, ClientConfig { addresses, timeout }, seed)
     }
 
@@ -130,44 +152,45 @@ impl WorkloadEnvironment for Outbox {
         // The random key also chooses the member that is asked.
         let member_index = usize::from(joiner_key[0]) % config.members.len();
         let host = Address::of(&config.members[member_index]).node;
-        let member_id = node_id(lock(&self.0).node_ids[to_usize(host - 1)]);
-        let member_client = self.client(Caller::Node(member_id), Duration::from_secs(2), seed);
+        let member_id = node_id(lock(&self.state).node_ids[to_usize(host - 1)]);
+        // No server handles the join request in this world. The admission runs here, with the identity of the member.
+        let member_client = self.client(Caller::Node(member_id), ENROLL_TIMEOUT, seed);
         Box::pin(async move { config.enroll_simulated(&member_client, joiner_key).await })
     }
 }
 
 impl RunningPrograms {
-    /// Records the ticket of a request.
-    ///
-    /// Returns the number of a command that is still awaited, if the ticket lets the cluster discard its result.
-    pub(super) fn record_ticket(
-        &mut self,
-        request_number: u64,
-        ticket: Ticket,
-        is_renewal: bool,
-    ) -> Option<u64> {
+    /// Records the ticket of a request, unless it only renews a session. Forgets the tickets that are no longer awaited.
+    pub(super) fn record_ticket(&mut self, request_number: u64, ticket: Ticket, is_renewal: bool) {
         if !is_renewal {
             self.tickets.insert(request_number, ticket);
         }
         self.tickets.retain(|request_number, _| {
             self.reply_senders.get(request_number).is_some_and(|reply_to| !reply_to.is_closed())
         });
-        if ticket.number == Ticket::END {
-            return None;
-        }
-        // A ticket lets the cluster discard the results of all commands before `oldest`.
-        let same_session = self.tickets.values().filter(|other| other.session == ticket.session);
-        same_session.map(|other| other.number).find(|number| *number < ticket.oldest)
     }
 
-    /// Runs all tasks up to a time in milliseconds. Returns whether all programs have ended.
+    /// Returns the sequence number of a command that is still awaited, but whose result `ticket` lets the cluster discard.
+    pub(super) fn find_discarded_command(&self, ticket: Ticket) -> Option<u64> {
+        let ends_session = ticket.number == Ticket::END;
+        if ends_session {
+            return None;
+        }
+        // A ticket lets the cluster discard the results of all commands of its session before `oldest`.
+        let is_discarded =
+            |awaited: &Ticket| awaited.session == ticket.session && awaited.number < ticket.oldest;
+        self.tickets.values().copied().find(is_discarded).map(|awaited| awaited.number)
+    }
+
+    /// Delivers the arrived outcomes, and runs all tasks up to `now_millis`. Returns whether all programs have ended.
     pub(super) fn poll_until(&mut self, now_millis: u64) -> bool {
         let RunningPrograms { runtime, started_at, task, reply_senders, arrived_outcomes, .. } = self;
         let now = *started_at + Duration::from_millis(now_millis);
         runtime.block_on(async {
             // The clock jumps to a millisecond before `now`, so that no task sees a time that is long past.
-            advance((now - Duration::from_millis(1)).saturating_duration_since(Instant::now())).await;
-            for (request_number, outcome) in arrived_outcomes.drain(..) {
+            let just_before_now = now - Duration::from_millis(1);
+            advance(just_before_now.saturating_duration_since(Instant::now())).await;
+            for ArrivedOutcome { request_number, outcome } in arrived_outcomes.drain(..) {
                 if let Some(reply_to) = reply_senders.remove(&request_number) {
                     // The program may have cancelled the request.
                     let _ = reply_to.send(outcome);
@@ -178,7 +201,9 @@ impl RunningPrograms {
             if !task.is_finished() {
                 return false;
             }
-            task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+            if let Err(error) = task.await {
+                std::panic::resume_unwind(error.into_panic());
+            }
             true
         })
     }

@@ -1,6 +1,8 @@
 //! Carries the requests of clients to the nodes, and the replies back.
 //!
 //! Lost packets are sent again, as QUIC does. A connection breaks if nothing arrives for some time.
+//!
+//! `node` is the number of a host. Times are in nanoseconds, except for those of the shape, which are in milliseconds.
 
 use core::ops::Range;
 
@@ -11,7 +13,7 @@ use rivven_cluster::primitives::to_usize;
 
 use super::event::{Attempt, CLIENT_HOST, Event, Path};
 use super::links::LinkMessage;
-use super::{World, client_stream_key};
+use super::{World, client_stream_key, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::kit::faults::Transition;
@@ -53,10 +55,12 @@ impl<A: Application> World<A> {
     /// Schedules the arrival of a request or a reply, or the failure that its client sees if it is lost.
     pub(super) fn deliver_client_message(&mut self, path: Path, leaves_at: u64, message: LinkMessage) {
         let message_bytes = || to_usize(message.length());
+        // `None` if all transmissions are lost.
         let mut arrival_at = None;
         for delay_millis in TRANSMISSION_DELAYS_MILLIS {
-            if let Some(arrives_at) = self.arrival_time(path, leaves_at, message_bytes) {
-                arrival_at = Some(arrives_at + delay_millis * MILLISECOND);
+            // Each call draws anew whether the packet is lost.
+            if let Some(undelayed_arrival) = self.arrival_time(path, leaves_at, message_bytes) {
+                arrival_at = Some(undelayed_arrival + delay_millis * MILLISECOND);
                 break;
             }
         }
@@ -83,10 +87,8 @@ impl<A: Application> World<A> {
                 if is_lasting_fault || !self.client_connections.contains(&(attempt.client, attempt.node)) =>
             {
                 let outcome = Err(Failure::NotSent("no connection in time".to_owned()));
-                self.queue.push(
-                    connect_deadline.clamp(self.now, self.now + IDLE_TIMEOUT),
-                    Event::ClientOutcome { attempt, outcome },
-                );
+                let gives_up_at = connect_deadline.clamp(self.now, self.now + IDLE_TIMEOUT);
+                self.queue.push(gives_up_at, Event::ClientOutcome { attempt, outcome });
             }
             (LinkMessage::Request { attempt, .. } | LinkMessage::Reply(attempt, _), None) => {
                 self.break_connection(attempt, IDLE_TIMEOUT)
@@ -100,9 +102,9 @@ impl<A: Application> World<A> {
         self.now >= self.scenario.shape.faults_until * MILLISECOND && self.host(node).is_paused
     }
 
-    /// Returns the nanoseconds for which the stream of a message stalls while other streams overtake it. That is 0 for most.
+    /// Draws the time for which the stream of a message stalls while other streams overtake it, or 0 if it does not stall.
     ///
-    /// Only the streams of commands and of requests for records stall.
+    /// Only the streams of commands and of requests to partitions stall. An *exchange* is a batch of such requests.
     fn draw_stall_time(&mut self, message: &LinkMessage) -> u64 {
         let attempt = match message {
             LinkMessage::Request { attempt, request, .. }
@@ -144,18 +146,20 @@ impl<A: Application> World<A> {
         self.queue.push(self.now + delay, Event::ClientOutcome { attempt, outcome });
     }
 
+    /// Passes a request that has arrived to the process of a node, or refuses the connection.
     pub(super) fn on_request(&mut self, node: u64, attempt: Attempt, request: Request) {
-        // The operator has taken lost nodes out of the clients' reach.
+        // A node that was lost in a forced recovery may run again, but the operator has made it unreachable for clients.
         if self.roster.has_returned(node) {
             self.checkers.exempt(Exemption::LostNodesUnreachable);
             return self.refuse_connection(attempt);
         }
-        let Some(process) = &mut self.hosts[super::index_of(node)].process else {
+        let Some(process) = &mut self.hosts[index_of(node)].process else {
             return self.refuse_connection(attempt);
         };
         let request_id = process.admit_request(attempt);
         let caller = attempt.sender.principal.role();
         let node_id = self.roster.id(node);
+        // The checkers judge the reply by the leader epochs at the arrival of the request.
         process
             .claims
             .record_request(request_id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
@@ -165,9 +169,11 @@ impl<A: Application> World<A> {
             process.announced_sender = Some(attempt.sender);
         }
         self.client_connections.insert((attempt.client, node));
-        let may_trigger_backup_fault = !self.armed_faults.is_empty() && request.is_export();
+        // An export is a step of a backup, for which a targeted fault may be waiting.
+        let may_trigger_fault = !self.armed_faults.is_empty() && request.is_export();
+        let peer_host = None;
         let is_reply_lost =
-            may_trigger_backup_fault && self.trigger_targeted_faults(node, Transition::Backup, None);
+            may_trigger_fault && self.trigger_targeted_faults(node, Transition::Backup, peer_host);
         if is_reply_lost {
             if let Some(process) = &mut self.host(node).process {
                 process.requests.remove(&request_id);
@@ -186,7 +192,7 @@ impl<A: Application> World<A> {
     /// Passes the reply of a node to the checkers and the client.
     pub(super) fn send_reply(&mut self, node: u64, request_id: RequestId, reply: Reply) {
         let node_id = self.roster.id(node);
-        let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
+        let Some(process) = &mut self.hosts[index_of(node)].process else { return };
         let Some(attempt) = process.requests.remove(&request_id) else { return };
         for response in process.claims.take_responses(request_id, &reply) {
             self.checkers.on_node_response(node_id, response);

@@ -1,4 +1,9 @@
-//! Recognizes the steps of each [`Transition`] in the pure world, and injects a targeted fault at the one that the plan names.
+//! Injects targeted faults ([`Fault::Strike`]) in the pure world.
+//!
+//! A [`Transition`] is a procedure with several steps, such as a join or a snapshot transfer. Once a targeted fault is *armed*,
+//! it lets a planned number of these steps pass. At the next one, a host briefly loses power or a message is lost.
+
+use core::ops::Range;
 
 use rivven_cluster::node::{Event as NodeEvent, Message, Output, Peer, SnapshotMessage};
 use rivven_cluster::partition::metadata::Delta;
@@ -10,8 +15,13 @@ use crate::cluster::app::Application;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Fault, FaultKind, Transition, Victim};
 
+/// Snapshot index that marks a [`SnapshotMessage::Part`] as a message about a state on disk. The field `length` of such a
+/// part holds the kind of the message.
+const STATE_MESSAGE_INDEX: u64 = 0;
 /// The kind of the message that fetches a state on disk.
 const FETCH_KIND: u64 = 1;
+/// Range of the time from a step until the power loss that it triggers, in milliseconds.
+const POWER_LOSS_DELAY_MILLIS: Range<u64> = 0..3;
 
 /// Returns the transition of which an output is a step.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others are ordinary work")]
@@ -23,13 +33,15 @@ fn transition_of(output: &Output) -> Option<Transition> {
         Output::Send { message, .. } => match message {
             Message::Announce { .. } | Message::Notice { .. } => Some(Transition::Join),
             Message::Raft(message) if message.body == Body::TimeoutNow => Some(Transition::HandOver),
-            // The messages about a state on disk are parts of a snapshot at index 0. Their `length` holds their kind.
-            Message::Transfer(SnapshotMessage::Part { parcel, .. }) if parcel.at.index.value() == 0 => {
+            Message::Transfer(SnapshotMessage::Part { parcel, .. })
+                if parcel.at.index.value() == STATE_MESSAGE_INDEX =>
+            {
                 (parcel.length == FETCH_KIND).then_some(Transition::Fetch)
             }
             Message::Transfer(_) => Some(Transition::Transfer),
             _ => None,
         },
+        // `TakenIn` means that the node was admitted to the cluster.
         Output::Event(NodeEvent::TakenIn | NodeEvent::Membership(_)) => Some(Transition::Join),
         Output::Event(NodeEvent::RecordsUnreadable { .. } | NodeEvent::RecordsRepaired { .. }) => {
             Some(Transition::Repair)
@@ -47,17 +59,19 @@ impl<A: Application> World<A> {
         let Some(transition) = transition_of(output) else { return false };
         let Output::Send { to, .. } = output else {
             // This step has no message that could be lost. If the fault aims at the message, the node loses power instead.
-            let targets_message = self.trigger_targeted_faults(host, transition, None);
+            let peer_host = None;
+            let targets_message = self.trigger_targeted_faults(host, transition, peer_host);
             if targets_message {
                 self.cut_power_soon(host);
             }
             return false;
         };
         let peer_host = match to {
-            Peer::Node(id) => self.roster.hosts().find(|host| self.roster.id(*host) == id.value()),
+            Peer::Node(id) => self.roster.hosts().find(|candidate| self.roster.id(*candidate) == id.value()),
             Peer::Address(name) => {
-                let host = Address::of(name).node;
-                (host <= self.roster.spare_host()).then_some(host)
+                let named_host = Address::of(name).node;
+                let exists = named_host <= self.roster.spare_host();
+                exists.then_some(named_host)
             }
         };
         self.trigger_targeted_faults(host, transition, peer_host)
@@ -73,6 +87,7 @@ impl<A: Application> World<A> {
         peer_host: Option<u64>,
     ) -> bool {
         let mut is_message_lost = false;
+        // The faults that keep waiting are put back.
         for mut armed_fault in core::mem::take(&mut self.armed_faults) {
             let window = &self.scenario.faults[armed_fault.fault_index];
             let Fault::Strike { transition: awaited_transition, step: awaited_step, victim } = window.fault
@@ -90,12 +105,13 @@ impl<A: Application> World<A> {
             }
             self.effects.count(window.id, FaultKind::Strike);
             self.coverage.hit(transition.into());
+            // If there is no peer or no leader, the host of the step is the victim.
             match victim {
                 Victim::Node => self.cut_power_soon(host),
                 Victim::Peer => self.cut_power_soon(peer_host.unwrap_or(host)),
                 Victim::Leader => {
-                    let leader = self.roster.hosts().find(|host| self.is_active_leader(*host));
-                    self.cut_power_soon(leader.unwrap_or(host));
+                    let leader_host = self.roster.hosts().find(|candidate| self.is_active_leader(*candidate));
+                    self.cut_power_soon(leader_host.unwrap_or(host));
                 }
                 Victim::Message => is_message_lost = true,
             }
@@ -104,9 +120,8 @@ impl<A: Application> World<A> {
     }
 
     fn cut_power_soon(&mut self, host: u64) {
-        let delay_millis = 0..3;
-        let at = self.now + self.random_delay(host, delay_millis);
+        let delay = self.random_delay(host, POWER_LOSS_DELAY_MILLIS);
         let process_number = self.host(host).last_process_number;
-        self.queue.push(at, Event::BriefPowerLoss { node: host, process_number });
+        self.queue.push(self.now + delay, Event::BriefPowerLoss { node: host, process_number });
     }
 }

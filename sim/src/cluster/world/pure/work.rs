@@ -1,9 +1,9 @@
-//! The cost of work in the pure world, and a backlog of commands that causes much work in a few runs.
+//! The cost of work in the pure world, and the *backlog*: filler commands that cause much work in a few runs.
 //!
 //! Code takes no simulated time. A node that is busy for a second would therefore send its heartbeats as if nothing
 //! had happened. To prevent that, the work of each step is counted ([`effort`]), and the node handles no other event
-//! for as long as the work would take. Now and then it is also descheduled. Whatever arrives meanwhile is passed to it as
-//! one batch, as the production driver does.
+//! for as long as the work would take. Now and then it also *stalls*, as if it were descheduled. Whatever arrives
+//! meanwhile is passed to it as one batch, as the production driver does.
 
 use rivven_cluster::effort;
 use rivven_cluster::id::{RequestId, TopicId};
@@ -22,34 +22,39 @@ use crate::reachable;
 
 /// Shortest work that keeps a node busy, in nanoseconds. Shorter steps take no time.
 const BUSY_TIME_MIN: u64 = MILLISECOND;
-/// A node is descheduled after one in this many steps.
+/// A node stalls after one in this many steps.
 const STALL_ONE_IN: u64 = 8;
 /// Maximum number of inputs in a batch, as in the driver.
 const BATCH_EVENTS_MAX: usize = 1024;
-/// Number of commands that are proposed together. The next ones follow after [`BURST_INTERVAL`] nanoseconds.
+/// Number of filler commands that are proposed together.
 const COMMANDS_PER_BURST: u64 = 500;
+/// Time between two bursts of filler commands, in nanoseconds.
 const BURST_INTERVAL: u64 = 30 * MILLISECOND;
-/// First request ID of the backlog. No client waits for the answers.
+/// First request ID of the backlog. It is far above the IDs of clients, so the replies are dropped.
 const FIRST_BACKLOG_REQUEST_ID: u64 = 1 << 59;
+/// An ID that no topic has, so that deleting it changes nothing.
+const NONEXISTENT_TOPIC_ID: u64 = u64::MAX;
 
 impl<A: Application> World<A> {
     /// Keeps a node busy for as long as the work of its last step takes.
-    pub(super) fn charge_effort(&mut self, node: u64, effort: u64) {
-        self.checkers.check_effort(self.roster.id(node), effort);
+    pub(super) fn charge_effort(&mut self, node: u64, effort_units: u64) {
+        self.checkers.check_effort(self.roster.id(node), effort_units);
         let unit_nanos = saturating_u64(effort::UNIT.as_nanos());
-        let work_time = effort.saturating_mul(unit_nanos);
+        let work_time = effort_units.saturating_mul(unit_nanos);
         let mut busy_time = if work_time >= BUSY_TIME_MIN { work_time } else { 0 };
-        let stall_micros_max = self.scenario.shape.stall_micros;
-        if stall_micros_max > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_ONE_IN) {
-            busy_time += self.choices.draw_below(Draw::Stall, node, stall_micros_max * MICROSECOND);
+        let stall_time_max = self.scenario.shape.stall_micros * MICROSECOND;
+        let are_stalls_enabled = stall_time_max > 0;
+        if are_stalls_enabled && self.choices.stream(Draw::Stall, node).chance(1, STALL_ONE_IN) {
+            busy_time += self.choices.draw_below(Draw::Stall, node, stall_time_max);
         }
-        // A stall in the middle of a backlog lets other inputs overtake the entries that wait to be applied.
+        // During the faults, a follower with entries to apply always stalls, and for up to twice as long. This lets other inputs
+        // overtake those entries.
         let indexes = self.host(node).process.as_ref().and_then(Process::indexes);
         let has_unapplied_entries =
             indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
-        let may_stall = stall_micros_max > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND;
-        if has_unapplied_entries && may_stall && !self.is_active_leader(node) {
-            busy_time += self.choices.draw_below(Draw::Stall, node, stall_micros_max * MICROSECOND * 2);
+        let is_fault_phase = self.now < self.scenario.shape.faults_until * MILLISECOND;
+        if are_stalls_enabled && is_fault_phase && has_unapplied_entries && !self.is_active_leader(node) {
+            busy_time += self.choices.draw_below(Draw::Stall, node, 2 * stall_time_max);
         }
         if busy_time == 0 {
             return;
@@ -69,7 +74,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Delivers all events that arrived while a process was paused or busy.
+    /// Delivers the events that arrived while a process was paused or busy. Does nothing if it still is.
     pub(super) fn resume(&mut self, node: u64) {
         let now = self.now;
         let host = self.host(node);
@@ -90,6 +95,7 @@ impl<A: Application> World<A> {
         }
         self.host(node).is_receiving_batch = false;
         self.complete_step(node);
+        // These are deferred again if the batch has made the node busy.
         for event in later_events {
             self.dispatch(event);
         }
@@ -102,15 +108,13 @@ impl<A: Application> World<A> {
             return;
         }
         self.queue.push(self.now + BURST_INTERVAL, Event::ProposeBacklog);
-        let Some(leader) = (1..=self.scenario.shape.nodes).find(|leader| self.is_active_leader(*leader))
-        else {
+        let Some(leader) = (1..=self.scenario.shape.nodes).find(|node| self.is_active_leader(*node)) else {
             return;
         };
-        for number in self.proposed_backlog_count..self.proposed_backlog_count + COMMANDS_PER_BURST {
-            // No topic has this ID.
-            let command = Command::DeleteTopic { topic: TopicId::new(u64::MAX) };
+        for command_number in self.proposed_backlog_count..self.proposed_backlog_count + COMMANDS_PER_BURST {
+            let command = Command::DeleteTopic { topic: TopicId::new(NONEXISTENT_TOPIC_ID) };
             let request = Request::Propose(Proposal::Metadata(Box::new(command)));
-            let id = RequestId::new(FIRST_BACKLOG_REQUEST_ID + number);
+            let id = RequestId::new(FIRST_BACKLOG_REQUEST_ID + command_number);
             self.pass_input(leader, Input::Request { id, from: Caller::Client, request });
         }
         self.proposed_backlog_count += COMMANDS_PER_BURST;
@@ -120,7 +124,6 @@ impl<A: Application> World<A> {
     /// Checks whether a node is a leader that has committed in its term, and is neither paused nor busy.
     pub(super) fn is_active_leader(&self, node: u64) -> bool {
         let host = &self.hosts[index_of(node)];
-        !host.is_deferring_events()
-            && host.process.as_ref().is_some_and(|process| process.has_committed_in_its_term())
+        !host.is_deferring_events() && host.process.as_ref().is_some_and(Process::has_committed_in_its_term)
     }
 }

@@ -2,7 +2,11 @@
 //!
 //! Every other worker sends its commands in a session. Some sessions expire while it waits for a leader, or between two
 //! attempts of one command. Without a session, a command whose answer is lost has an unknown outcome.
+//!
+//! A *call* is a command or a query. Its [`Ticket`] consists of the number of the client and the number of the call
+//! (`operation`). Times of type `u64` are in nanoseconds, except for those of the shape, which are in milliseconds.
 
+use core::ops::Range;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +30,15 @@ const BRIEF_SESSION_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Time for which a session must still last, so that a worker uses it for a command after the faults.
 const SESSION_TIME_LEFT_MIN: Duration = Duration::from_secs(3);
+
+// During the faults, one in this many calls renews its session first, has a short timeout, or is cancelled.
+const RENEWAL_ONE_IN: u64 = 8;
+const SHORT_TIMEOUT_ONE_IN: u64 = 8;
+const CANCEL_ONE_IN: u64 = 50;
+
+const SHORT_TIMEOUT_MILLIS: Range<u64> = 5..200;
+/// Range of the time from the start of a call until it is cancelled.
+const CANCEL_DELAY_MILLIS: Range<u64> = 1..300;
 
 /// Set in the ID of a request that opens or renews a session.
 const OPENS_SESSION_BIT: u64 = 1;
@@ -56,19 +69,26 @@ impl<M> Worker<M> {
         self.ticket.client.is_multiple_of(2)
     }
 
-    /// Checks whether the worker is one of those with short think times. Such a worker notices a deposed leader that
-    /// still answers.
+    /// Checks whether the sessions that the worker opens during the faults are brief. That holds for half of the workers that use
+    /// sessions.
+    fn uses_brief_sessions(&self) -> bool {
+        self.ticket.client.is_multiple_of(4)
+    }
+
+    /// Checks whether the worker pauses only briefly between its calls. Such a worker notices a deposed leader that still answers.
     fn has_short_think_time(&self) -> bool {
         self.ticket.client.is_multiple_of(3)
     }
 
-    /// Returns the request that sends a command, or opens or renews a session for it.
+    /// Returns the request that sends the pending command, or that first opens or renews a session for it. Records in the pending
+    /// call which of the two it is.
     fn prepare_command_request(&mut self, may_reuse_session: bool, is_fault_phase: bool) -> ClientInput {
-        let should_renew = is_fault_phase && self.rng.chance(1, 8);
+        let should_renew = is_fault_phase && self.rng.chance(1, RENEWAL_ONE_IN);
         let uses_sessions = self.uses_sessions();
         let Some(PendingCall { call, is_opening_session, deadline, .. }) = &mut self.pending_call else {
             unreachable!("a command is under way")
         };
+        // The ticket goes in front of the command, so that the checkers can match its execution to the call.
         let command = self.ticket.wrap(call.bytes());
         let times_out_at = *deadline;
         let session = if may_reuse_session { self.session } else { None };
@@ -81,8 +101,7 @@ impl<M> Worker<M> {
             }
             Some(session) => ClientInput::Execute { id, session, command, until: times_out_at },
             None if uses_sessions => {
-                // Half of the workers with sessions use brief ones during the faults.
-                let is_brief = is_fault_phase && self.ticket.client.is_multiple_of(4);
+                let is_brief = is_fault_phase && self.uses_brief_sessions();
                 let lifetime = if is_brief { BRIEF_SESSION_LIFETIME } else { self.session_lifetime };
                 ClientInput::Ask {
                     id,
@@ -100,7 +119,7 @@ impl<M> Worker<M> {
 }
 
 impl<A: Application> World<A> {
-    /// Lets a worker send its next call, or cancel the present one. Returns the time of its next timer.
+    /// Lets a worker send its next call, or cancel the pending one. Returns the time of its next timer, or [`NEVER`].
     ///
     /// `is_fault_phase` says whether the run is in its phase of faults, in which workers also misbehave.
     pub(super) fn run_worker(
@@ -129,6 +148,7 @@ impl<A: Application> World<A> {
             self.finish_call(client_index, outcome);
             return self.run_worker(client_index, is_fault_phase, is_work_over);
         }
+        // The scenario may plan a pause of all calls that go through the Raft log.
         if let Some(idle_until_millis) = self.scenario.shape.idle_until(Traffic::Log, now / MILLISECOND) {
             worker.next_call_at = idle_until_millis * MILLISECOND;
         }
@@ -138,20 +158,33 @@ impl<A: Application> World<A> {
         if now < worker.next_call_at {
             return worker.next_call_at;
         }
+        self.start_call(client_index, is_fault_phase)
+    }
+
+    /// Draws the next call of a worker and sends it. Returns the time at which the worker will cancel it, or [`NEVER`].
+    fn start_call(&mut self, client_index: usize, is_fault_phase: bool) -> u64 {
+        let now = self.now;
+        let client_now = self.client_time();
+        let shape = &self.scenario.shape;
+        let client = &mut self.clients[client_index];
+        let worker = &mut client.worker;
         worker.ticket.operation += 1;
-        // After the faults, each call must succeed. Before, some calls have a short timeout.
-        let has_short_timeout = is_fault_phase && worker.rng.chance(1, 8);
-        let usual_timeout_millis = if is_fault_phase {
-            self.scenario.shape.patience
+        let timeout_millis = if !is_fault_phase {
+            // After the faults, each call must succeed.
+            shape.timeout_after_faults()
+        } else if worker.rng.chance(1, SHORT_TIMEOUT_ONE_IN) {
+            worker.rng.between(SHORT_TIMEOUT_MILLIS.start, SHORT_TIMEOUT_MILLIS.end)
         } else {
-            self.scenario.shape.timeout_after_faults()
+            // The usual timeout of a call.
+            shape.patience
         };
-        let timeout_millis =
-            if has_short_timeout { worker.rng.between(5, 200) } else { usual_timeout_millis };
         let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.rng);
         self.history.call(worker.ticket, call.clone(), now);
-        let will_cancel = is_fault_phase && worker.rng.chance(1, 50);
-        let cancels_at = if will_cancel { now + worker.rng.between(1, 300) * MILLISECOND } else { NEVER };
+        let cancels_at = if is_fault_phase && worker.rng.chance(1, CANCEL_ONE_IN) {
+            now + worker.rng.between(CANCEL_DELAY_MILLIS.start, CANCEL_DELAY_MILLIS.end) * MILLISECOND
+        } else {
+            NEVER
+        };
         let times_out_at = client_now + Duration::from_millis(timeout_millis);
         worker.pending_call = Some(PendingCall {
             call: call.clone(),
@@ -186,10 +219,11 @@ impl<A: Application> World<A> {
         request_id: u64,
         result: Result<Reply, ClientError>,
     ) {
-        let at = self.client_time();
+        let client_now = self.client_time();
         let client = &mut self.clients[client_index];
         let worker = &mut client.worker;
-        if worker.is_idle() || request_id != worker.request_id() {
+        let is_stale = worker.is_idle() || request_id != worker.request_id();
+        if is_stale {
             return;
         }
         let is_opening_session = request_id & OPENS_SESSION_BIT != 0;
@@ -198,13 +232,13 @@ impl<A: Application> World<A> {
                 if let Reply::Opened { session } = reply {
                     worker.session = Some(session);
                 }
-                // The command follows at once in this session, without a further renewal.
+                // The command follows at once in this session. As if the faults were over, no further renewal is drawn.
                 let may_reuse_session = true;
                 let is_fault_phase = false;
                 let input = worker.prepare_command_request(may_reuse_session, is_fault_phase);
-                return client.machine.handle(at, input);
+                return client.machine.handle(client_now, input);
             }
-            Ok(Reply::Done { at, answer }) => Outcome::Done { index: at.index, answer },
+            Ok(Reply::Done { at: position, answer }) => Outcome::Done { index: position.index, answer },
             Ok(Reply::Answer { applied, answer }) => Outcome::Done { index: applied, answer },
             Ok(other) => unreachable!("a call is not answered with {other:?}"),
             Err(error) => {
@@ -230,25 +264,25 @@ impl<A: Application> World<A> {
         let Some(PendingCall { call, .. }) = worker.pending_call.take() else { return };
         let ticket = worker.ticket;
         if let Outcome::Done { answer, .. } = &outcome {
+            // The application may choose later calls by this answer.
             self.app.told(&mut worker.memory, &call, answer);
         }
         let record =
             Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: outcome.name() };
         self.trace.record(now, &record);
-        // The think time before the next call. A reader has a quarter of it.
-        let (millis_min, millis_max) = self.scenario.shape.think;
-        let (millis_min, millis_max) = if worker.has_short_think_time() {
-            (millis_min / 4, millis_max / 4 + 1)
-        } else {
-            (millis_min, millis_max)
-        };
+        let (mut think_millis_min, mut think_millis_max) = self.scenario.shape.think;
+        if worker.has_short_think_time() {
+            think_millis_min /= 4;
+            // Adding 1 keeps the half-open range from becoming empty.
+            think_millis_max = think_millis_max / 4 + 1;
+        }
         let slowdown_factor = self.scenario.shape.pace_at(now / MILLISECOND);
-        worker.next_call_at =
-            now + slowdown_factor * worker.rng.between(millis_min * MILLISECOND, millis_max * MILLISECOND);
+        let think_time = worker.rng.between(think_millis_min * MILLISECOND, think_millis_max * MILLISECOND);
+        worker.next_call_at = now + slowdown_factor * think_time;
         if let Outcome::Done { .. } = outcome {
             let shape = &self.scenario.shape;
-            let minority_phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;
-            if minority_phase.contains(&now) && !self.network_faults.active().is_empty() {
+            let faulty_minority_phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;
+            if faulty_minority_phase.contains(&now) && !self.network_faults.active().is_empty() {
                 reachable!(self.coverage, ServedByQuorum);
             }
         }

@@ -1,13 +1,17 @@
-//! The host of all clients in the turmoil world: those of the application, and those of the programs.
+//! The host of all clients in the turmoil world.
+//!
+//! *Workers* send the calls of the application. *Programs* are the other tasks of the workload, such as producers and operators.
+//! Each has an [`Actor`], through which it opens clients and reports to the checkers.
 
 use core::time::Duration;
 use std::error::Error;
+use std::io;
 use std::sync::Arc;
 
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::Caller;
 use rivven_cluster::primitives::lock;
-use rivven_cluster::quic::{BoxFuture, Client, ClientConfig, JoinConfig, JoinError, Welcome};
+use rivven_cluster::quic::{BoxFuture, Client, ClientConfig, Environment, JoinConfig, JoinError, Welcome};
 use rivven_cluster::rng::Seed;
 use tokio::task::JoinSet;
 
@@ -29,10 +33,19 @@ use crate::kit::quic::tls::key_pair;
 /// Opens clients on the host of the clients.
 struct ClientHost {
     network: NetworkState,
+    /// Issues the certificates of the clients.
     renewals: Renewals,
     /// Addresses at which clients look for nodes.
     addresses: Vec<PeerName>,
+    /// Credentials of the nodes that have joined with a token, with which their hosts start them.
     enrolled_credentials: EnrolledCredentials,
+}
+
+impl ClientHost {
+    /// Binds a simulated socket on the host of the clients, which is never paused.
+    fn bind_socket(&self, seed: Seed) -> io::Result<Environment> {
+        self.network.environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default())
+    }
 }
 
 impl WorkloadEnvironment for ClientHost {
@@ -43,17 +56,12 @@ impl WorkloadEnvironment for ClientHost {
         timeout: Duration,
         seed: Seed,
     ) -> Client {
-        let quic_environment = self
-            .network
-            .environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default())
-            .expect("a port is free");
-        let config = ClientConfig {
-            addresses: match only_address {
-                Some(address) => vec![address],
-                None => self.addresses.clone(),
-            },
-            timeout,
+        let quic_environment = self.bind_socket(seed).expect("a port is free");
+        let addresses = match only_address {
+            Some(address) => vec![address],
+            None => self.addresses.clone(),
         };
+        let config = ClientConfig { addresses, timeout };
         let client = Client::open(&quic_environment, &self.renewals.credentials(holder), config)
             .expect("the credentials are valid");
         if self.renewals.is_enabled() {
@@ -63,19 +71,19 @@ impl WorkloadEnvironment for ClientHost {
     }
 
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
-        let quic_environment = self.network.environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default());
+        let quic_environment = self.bind_socket(seed);
         let enrolled_credentials = Arc::clone(&self.enrolled_credentials);
         Box::pin(async move {
             let (keys, private_key) = key_pair(seed)?;
             let welcome = config.enroll(&quic_environment?, &keys.serialize_pem()).await?;
-            lock(&enrolled_credentials)
-                .insert(welcome.node, welcome.credentials(cluster_name(), private_key.into()));
+            let credentials = welcome.credentials(cluster_name(), private_key.into());
+            lock(&enrolled_credentials).insert(welcome.node, credentials);
             Ok(welcome)
         })
     }
 }
 
-/// Returns the actor of the application in the process of a node. It uses only the client of that node.
+/// Returns the actor of the application in the process of a node. It uses only the client of that node, and so needs no addresses.
 pub(super) fn embedded_actor(shared: &Shared, node: u64, seed: Seed) -> Actor {
     let mut actor = shared.workload.actor(&new_client_host(shared, Vec::new()), seed);
     actor.node = Some(node);
@@ -96,6 +104,7 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     let moved_names = Names { have_moved: true, ..Names::default() };
     let addresses_of = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
     let mut addresses: Vec<_> = addresses_of(Names::default()).collect();
+    // If all nodes will move to new host names, the clients know both the old and the new ones.
     if has_relocation {
         addresses.extend(addresses_of(moved_names));
     }
@@ -103,27 +112,28 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     let mut tasks = JoinSet::new();
     tasks.spawn(Programs::of(&scenario, &app, &workload, &workload_environment).run());
     for number in 1..=shape.clients {
-        let seed = seed.child("client", number);
-        let short_timeout_client =
-            workload_environment.client(Caller::Client, Duration::from_millis(shape.patience), seed);
-        let long_timeout_client = workload_environment.client(
-            Caller::Client,
-            Duration::from_millis(shape.timeout_after_faults()),
-            seed.child("patient", 0),
-        );
-        let app = app.clone();
-        let history = Arc::clone(&history);
-        let trace = Arc::clone(&trace);
-        let actor = workload.actor(&workload_environment, seed);
-        tasks.spawn(
-            Worker { number, app, short_timeout_client, long_timeout_client, history, trace, actor }
-                .run(seed),
-        );
+        let worker_seed = seed.child("client", number);
+        let short_timeout = Duration::from_millis(shape.patience);
+        let long_timeout = Duration::from_millis(shape.timeout_after_faults());
+        let worker = Worker {
+            number,
+            app: app.clone(),
+            short_timeout_client: workload_environment.client(Caller::Client, short_timeout, worker_seed),
+            long_timeout_client: workload_environment.client(
+                Caller::Client,
+                long_timeout,
+                worker_seed.child("patient", 0),
+            ),
+            history: Arc::clone(&history),
+            trace: Arc::clone(&trace),
+            actor: workload.actor(&workload_environment, worker_seed),
+        };
+        tasks.spawn(worker.run(worker_seed));
     }
     if shape.has_noisy_neighbor {
         let actor = workload.actor(&workload_environment, seed);
-        tasks
-            .spawn(Neighbor { actor, network: shared.site.network.clone(), renewals: shared.renewals }.run());
+        let neighbor = Neighbor { actor, network: shared.site.network.clone(), renewals: shared.renewals };
+        tasks.spawn(neighbor.run());
     }
     while let Some(result) = tasks.join_next().await {
         result?;

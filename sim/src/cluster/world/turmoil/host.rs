@@ -1,6 +1,7 @@
 //! One simulated host: a [`RaftNode`] over the simulated socket, disk and clock.
 //!
-//! A supervisor restarts the process when it halts, as an operator's supervisor would.
+//! A supervisor restarts the process when it halts, as systemd would. The `site` holds what all hosts share, such as the
+//! network and the checkers, and the `roster` says what is installed on each host.
 
 use core::time::Duration;
 use std::error::Error;
@@ -45,11 +46,13 @@ enum Exit {
     Failed(String),
     /// It refuses to start on its disk.
     Refused(String),
+    /// Its node was removed from the cluster.
     Removed,
+    /// It has shut down gracefully.
     ShutDown,
 }
 
-/// Runs the processes of a node, one after the other, while the host is on.
+/// Runs the processes of a node, one after the other. Never returns: it runs until turmoil crashes the host.
 pub(super) async fn run_node(
     shared: Shared,
     host: u64,
@@ -60,12 +63,13 @@ pub(super) async fn run_node(
     tokio::time::sleep(Duration::from_millis(start_delay_millis)).await;
     let mut rng = shared.site.seed.stream("supervisor", host);
     while lock(&shared.roster).is_enabled(host) {
-        let disk_faults = lock(&hardware.disk).disk_faults();
-        let exit = hardware.pause_gate.wrap(run_process(shared.clone(), host, installation.clone())).await;
-        let disk_faults = disk_faults.or(lock(&hardware.disk).disk_faults());
-        let has_disk_fault = disk_faults.causes_errors();
+        let disk_faults_at_start = lock(&hardware.disk).disk_faults();
+        let process = run_process(shared.clone(), host, installation.clone());
         // It makes no difference here whether the process had started.
-        let (Ok(exit) | Err(exit)) = exit;
+        let (Ok(exit) | Err(exit)) = hardware.pause_gate.wrap(process).await;
+        // The union of the faults at the start and at the end of the process.
+        let disk_faults = disk_faults_at_start.or(lock(&hardware.disk).disk_faults());
+        let has_disk_fault = disk_faults.causes_errors();
         match exit {
             Exit::ShutDown => reachable!(lock(&shared.site.coverage), LeftGracefully),
             Exit::Removed => lock(&shared.roster).retire(host),
@@ -82,6 +86,7 @@ pub(super) async fn run_node(
             lock(&shared.site.node_faults).count_effect(host, FaultKind::ReadErrors);
         }
         let stream_key = process_key(host, *lock(&hardware.started));
+        // The disk treats the end of the process as a kill, which may interrupt its last writes.
         hardware.cut(Cut::Killed, shared.site.seed.stream("halt", stream_key));
         let restart_delay = Duration::from_millis(rng.between(100, 1000));
         tokio::time::sleep(restart_delay).await;
@@ -95,15 +100,11 @@ fn config_of(shared: &Shared, host: u64) -> Config {
     let names = *lock(&shared.site.network.names);
     let feature_level = roster.feature_level(host, sim_millis());
     lock(&shared.site.checkers).record_feature_level(roster.id(host), feature_level);
-    let mut config = roster.config(
-        host,
-        feature_level,
-        names,
-        SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT),
-    );
-    // Reconnecting takes longer here than in the pure world.
+    let gossip_address = SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT);
+    let mut config = roster.config(host, feature_level, names, gossip_address);
+    // A node listens for an existing cluster before it bootstraps one. Reconnecting takes longer here than in the pure world.
     config.limits.founding_delay = LISTENING_TIME;
-    // All hosts have the same DNS server, without caches of their own.
+    // It need not wait longer for DNS caches to expire: all hosts have the same DNS server, and no caches.
     config.limits.address_cache_time = LISTENING_TIME;
     config
 }
@@ -153,25 +154,28 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     lock(&hardware.disk).database.settle();
     let node = node.map_err(|error| check_and_classify_error(&shared, host, &hardware, error))?;
     let priority = shared.site.shape.priority(node_id);
-    if priority > 0 {
+    let is_default_priority = priority == 0;
+    if !is_default_priority {
         // This fails only if the node has stopped, which `serve` reports.
         node.set_priority(priority).await.ok();
     }
-    let watched = node.watched();
+    let watch_channels = node.watched();
+    // The installation gets only a weak reference, so the world can tell whether the process still runs.
     let stop = Arc::new(Notify::new());
     *lock(&stop_signal) = Arc::downgrade(&stop);
     let certificate_renewal =
         shared.renewals.keep_renewing(holder, node.certificate_reloader().clone(), seed);
-    // An embedder is an application in the process of the node. It needs the key-value store, which `coordinates`
-    // stands for.
+    // An embedder is an application in the process of the node. It needs the key-value store, which the application has if
+    // it `coordinates`.
     let has_embedder = shared.site.shape.has_embedder && shared.app.coordinates();
     let embedder = has_embedder.then(|| {
         Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, embedder_history)
     });
+    // Unless the run tests graceful procedures, some owners drop their node instead of shutting it down.
     let should_drop_node =
         shared.site.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
     let result = serve(node, embedder, &stop, certificate_renewal, should_drop_node).await;
-    check_stopped(&shared.site.checkers, host, watched).await;
+    check_stopped(&shared.site.checkers, host, watch_channels).await;
     Ok(match result {
         Some(Ok(())) => Exit::ShutDown,
         Some(Err(error)) => check_and_classify_error(&shared, host, &hardware, error),
@@ -222,11 +226,13 @@ fn open_state_machine(
     let opened = database.open(&shared.app, app_release);
     let node_id = lock(&shared.roster).id(host);
     let mut checkers = lock(&shared.site.checkers);
+    // The simulated operator has deleted the database if it was of another cluster.
     if opened.is_err() && database.image().is_empty() {
         checkers.on_database_replaced(node_id);
     }
     let state_machine = match opened {
         Ok(state_machine) => state_machine,
+        // A fault of the disk explains the error.
         Err(error) if database.may_fail => return Err(Exit::Failed(error)),
         Err(error) => return Err(Exit::Refused(error)),
     };
@@ -244,8 +250,9 @@ fn open_state_machine(
     Ok(state_machine)
 }
 
-/// Checks that a node without an owner stops, and no longer shows a fencing token.
+/// Checks that a node stops once its [`RaftNode`] is gone, and no longer shows a fencing token.
 async fn check_stopped(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadership, .. }: Watched) {
+    // The channel closes when the node stops.
     let node_stopped = async { while leadership.changed().await.is_ok() {} };
     let symptom = if tokio::time::timeout(STOP_TIMEOUT, node_stopped).await.is_err() {
         "still runs"
@@ -279,11 +286,16 @@ fn check_and_classify_error(shared: &Shared, host: u64, hardware: &Hardware, err
             _ => return Exit::Refused(message),
         },
         RaftNodeError::Driver(DriverError::Halted(Halt::Removed)) => return Exit::Removed,
-        // A halt is expected, unless the state machine or the database has failed without a fault.
         RaftNodeError::Driver(DriverError::Halted(halt))
-            if database_may_fail
-                || !matches!(halt, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. }) => {}
+            if database_may_fail || !is_application_failure(&halt) =>
+        {
+            // The supervisor restarts the node. Only an application failure without a fault is a violation.
+        }
         _ => checkers.record_violation(Rule::Invariant, format!("node {}: {message}", roster.id(host))),
     }
     Exit::Failed(message)
+}
+
+fn is_application_failure(halt: &Halt) -> bool {
+    matches!(halt, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. })
 }

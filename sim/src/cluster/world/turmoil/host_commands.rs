@@ -1,4 +1,6 @@
 //! Connects the programs of the turmoil world to its checkers, and carries out what an operator does to a host.
+//!
+//! A *program* is an async task of the workload, such as a producer or an operator. Turmoil's [`Sim::bounce`] restarts a host.
 
 use rivven_cluster::primitives::lock;
 use turmoil::Sim;
@@ -7,6 +9,7 @@ use super::run::Run;
 use super::shared::host_name;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::workload::actor::HostCommand;
+use crate::cluster::world::roster::VersionChange;
 use crate::kit::faults::Fault;
 use crate::kit::runtime::MILLISECOND;
 use crate::reachable;
@@ -14,15 +17,16 @@ use crate::reachable;
 impl Run {
     /// Handles the events that the programs have reported in the last tick, and publishes the current state to them.
     pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
+        // This world does not check the rule about the ages of records.
         lock(&self.shared.site.checkers).set_time_without_ages(self.now_millis * MILLISECOND);
         for event in self.shared.workload.take_events() {
             let effects = lock(&self.shared.site.node_faults).effects.clone();
-            let command = event.record(
+            let host_command = event.record(
                 &mut lock(&self.shared.site.checkers),
                 &mut lock(&effects),
                 &mut lock(&self.shared.site.coverage),
             );
-            if let Some((host, command)) = command {
+            if let Some((host, command)) = host_command {
                 self.run_host_command(sim, host, command);
             }
         }
@@ -36,7 +40,8 @@ impl Run {
         self.shared.workload.publish(self.now_millis * MILLISECOND, &lock(&self.shared.site.checkers), phase);
     }
 
-    /// Restarts the hosts that are to run another version from now on. One that is down gets it at its next start.
+    /// Restarts the hosts that are to run another version from now on. A host that is down gets the version at its
+    /// next start, and a paused host when its pause has ended.
     pub(super) fn change_versions(&mut self, sim: &mut Sim<'_>) {
         let now_millis = self.now_millis;
         let faults = &self.scenario.faults;
@@ -45,11 +50,9 @@ impl Run {
                 window.fault == Fault::Pause { node } && (window.begins..=window.ends).contains(&now_millis)
             })
         };
-        let due_changes: Vec<_> = self
-            .version_changes
-            .extract_if(.., |(at, host)| *at <= now_millis && !is_paused(*host))
-            .collect();
-        for (_, host) in due_changes {
+        let is_due = |change: &mut VersionChange| change.at_millis <= now_millis && !is_paused(change.host);
+        let due_changes: Vec<_> = self.version_changes.extract_if(.., is_due).collect();
+        for VersionChange { host, .. } in due_changes {
             if self.is_running(host) && self.stopping_host != Some(host) {
                 self.crash(sim, host, Cut::Killed);
                 sim.bounce(host_name(host));
@@ -57,7 +60,7 @@ impl Run {
         }
     }
 
-    /// Checks whether the process of a host runs. It holds its stop signal for as long as it does.
+    /// Checks whether the process of a host runs. Only a running process holds a strong reference to its stop signal.
     fn is_running(&self, host: u64) -> bool {
         lock(&self.installation(host).stop_signal).strong_count() > 0
     }
@@ -76,7 +79,8 @@ impl Run {
             }
             HostCommand::Start => {
                 lock(&roster).enable(host);
-                // A fault that keeps the host off starts it when it ends.
+                // The supervisor of a disabled node idles, so the host must restart. If a fault has crashed the host, it restarts
+                // at the end of the fault instead.
                 if sim.is_host_running(host_name(host)) {
                     self.crash(sim, host, Cut::Killed);
                     sim.bounce(host_name(host));

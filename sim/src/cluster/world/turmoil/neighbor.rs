@@ -1,12 +1,13 @@
 //! A noisy neighbor: one more host, whose clients exceed the connection limits of a node, or have the wrong certificates.
 //!
-//! It is no fault, so all rules about the other clients still hold.
+//! The neighbor does not count as a fault, so all rules about the other clients still hold.
 
 use core::time::Duration;
 use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::Bytes;
 use rivven_cluster::node::{Caller, Request};
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::quic::{Authority, Client, ClientConfig, ConnectionLimits, Credentials, Identity};
 use rivven_cluster::rng::{Seed, Stream};
 use tokio::task::JoinSet;
@@ -22,7 +23,7 @@ use crate::cluster::world::names::Names;
 /// The address of the neighbor on the simulated network.
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
-/// The limits of the nodes. A quarter of each is enough for the other clients.
+/// The limits of the nodes in a run with a neighbor. A quarter of each is enough for the other clients.
 pub(super) const LIMITS: ConnectionLimits = ConnectionLimits {
     connections_max: 400,
     client_connections_max: 200,
@@ -33,9 +34,29 @@ pub(super) const LIMITS: ConnectionLimits = ConnectionLimits {
     frame_timeout: Duration::from_secs(30),
 };
 
+/// Number of client connections that a node accepts from one host.
+const HOST_CONNECTIONS_MAX: usize = LIMITS.client_connections_max / 2;
+
+/// What the neighbor does in one round.
+#[derive(Clone, Copy)]
+enum Misbehavior {
+    TooManyConnections,
+    TooManyRequests,
+    TooManyBytes,
+    InvalidCertificates,
+}
+
+const MISBEHAVIORS: [Misbehavior; 4] = [
+    Misbehavior::TooManyConnections,
+    Misbehavior::TooManyRequests,
+    Misbehavior::TooManyBytes,
+    Misbehavior::InvalidCertificates,
+];
+
 pub(super) struct Neighbor {
     pub(super) actor: Actor,
     pub(super) network: NetworkState,
+    /// Issues the valid certificates.
     pub(super) renewals: Renewals,
 }
 
@@ -44,36 +65,36 @@ impl Neighbor {
         let actor = &self.actor;
         while !actor.is_work_over() {
             let valid_credentials = self.renewals.credentials(Caller::Client);
-            let query = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
+            let query_of_length = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
             // During the faults, a node may lose some connections, and then has capacity for others.
             let is_healed = actor.phase() == Phase::Healed;
-            let host_connections_max = LIMITS.client_connections_max / 2;
-            match actor.below(4) {
-                // More connections than one host may have.
-                0 => {
-                    let reply_count = self
-                        .send_burst(&valid_credentials, host_connections_max + 5, &[Request::Status])
-                        .await;
-                    if is_healed && reply_count > host_connections_max {
+            match MISBEHAVIORS[to_usize(actor.below(to_u64(MISBEHAVIORS.len())))] {
+                Misbehavior::TooManyConnections => {
+                    let client_count = HOST_CONNECTIONS_MAX + 5;
+                    let reply_count =
+                        self.send_burst(&valid_credentials, client_count, &[Request::Status]).await;
+                    if is_healed && reply_count > HOST_CONNECTIONS_MAX {
                         let description = format!(
-                            "one host has {reply_count} connections to a node, of at most {host_connections_max}"
+                            "one host has {reply_count} connections to a node, of at most {HOST_CONNECTIONS_MAX}"
                         );
                         actor.report(WorkloadEvent::Violated(Rule::Resources, description));
                     }
                 }
-                // Too many requests, from one client.
-                1 => _ = self.send_burst(&valid_credentials, 1, &vec![query(1); LIMITS.requests_max]).await,
-                // Too many bytes, from four clients.
-                2 => {
-                    _ = self
-                        .send_burst(&valid_credentials, 4, &[query(LIMITS.callers_bytes_max / 6), query(1)])
-                        .await
+                Misbehavior::TooManyRequests => {
+                    let client_count = 1;
+                    let requests = vec![query_of_length(1); LIMITS.requests_max];
+                    self.send_burst(&valid_credentials, client_count, &requests).await;
                 }
-                // Thirty clients with the wrong certificates.
-                _ => {
-                    let reply_count = self
-                        .send_burst(&self.invalid_credentials(&valid_credentials), 30, &[Request::Status])
-                        .await;
+                Misbehavior::TooManyBytes => {
+                    // Together, the large queries take two thirds of the memory that a node has for requests.
+                    let client_count = 4;
+                    let requests = [query_of_length(LIMITS.callers_bytes_max / 6), query_of_length(1)];
+                    self.send_burst(&valid_credentials, client_count, &requests).await;
+                }
+                Misbehavior::InvalidCertificates => {
+                    let client_count = 30;
+                    let credentials = self.invalid_credentials(&valid_credentials);
+                    let reply_count = self.send_burst(&credentials, client_count, &[Request::Status]).await;
                     if reply_count > 0 {
                         let description = "a node has answered a client of another CA or cluster".to_owned();
                         actor.report(WorkloadEvent::Violated(Rule::Access, description));
@@ -88,15 +109,19 @@ impl Neighbor {
     /// that it is the node that rejects the handshake.
     fn invalid_credentials(&self, valid_credentials: &Credentials) -> Credentials {
         let mut identity = Identity { caller: Caller::Client, cluster: cluster_name() };
-        let issued = if self.actor.one_in(3) {
+        let is_for_other_cluster = self.actor.one_in(3);
+        let issued = if is_for_other_cluster {
             identity.cluster = "other".parse().expect("a valid name");
-            let first_authority = 0;
-            authority(first_authority).issue(identity)
+            let first_authority_index = 0;
+            authority(first_authority_index).issue(identity)
         } else {
-            Authority::for_simulation("other", Seed::new(2)).and_then(|other| other.issue(identity))
+            // The authorities of the cluster have the seeds 0 and 1.
+            Authority::for_simulation("other", Seed::new(2))
+                .and_then(|other_authority| other_authority.issue(identity))
         };
-        let issued = issued.expect("a valid identity");
-        if self.actor.one_in(3) { issued } else { issued.trusting(valid_credentials) }
+        let credentials = issued.expect("a valid identity");
+        let trusts_only_its_issuer = self.actor.one_in(3);
+        if trusts_only_its_issuer { credentials } else { credentials.trusting(valid_credentials) }
     }
 
     /// Lets `client_count` new clients each send all these requests to one node at once. Returns the number of replies.
@@ -106,7 +131,8 @@ impl Neighbor {
         client_count: usize,
         requests: &[Request],
     ) -> usize {
-        let node_address = Names::default().own(1 + self.actor.below(self.actor.shape().nodes)).name();
+        let host = 1 + self.actor.below(self.actor.shape().nodes);
+        let node_address = Names::default().own(host).name();
         let config = ClientConfig {
             addresses: vec![node_address.clone()],
             timeout: self.actor.random_millis(20, 1000),
@@ -121,7 +147,7 @@ impl Neighbor {
             for request in requests.iter().cloned() {
                 let client = client.clone();
                 let node_address = node_address.clone();
-                // The result keeps the connection open until all calls have ended.
+                // The task returns its client, which keeps the connection open until all calls have ended.
                 calls.spawn(async move { client.request(&node_address, request).await.map(|_| client) });
             }
         }

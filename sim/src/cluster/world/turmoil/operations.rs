@@ -1,4 +1,8 @@
 //! Operator actions on the whole cluster in the turmoil world, which affect hosts and disks.
+//!
+//! An *operation* is a fault of the plan that an operator carries out, at the start and at the end of its [`Window`].
+//! A *founder* is an initial member. The *survivor* is the only member after a forced recovery or a restore.
+//! `node` is the number of a host.
 
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::primitives::{lock, to_usize};
@@ -35,6 +39,7 @@ impl Run {
                 self.operation.has_recovery_begun = true;
                 self.retire_all_except(sim, *node);
             }
+            // A restore begins with the backup that `end_operation` restores.
             Fault::Restore { node } if lock(&self.shared.site.checkers).is_member(*node) => {
                 self.crash(sim, *node, Cut::Killed);
                 let backup = lock(&self.hardware(*node).disk)
@@ -65,9 +70,9 @@ impl Run {
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_recovery_begun => {
                 self.crash(sim, *node, Cut::Killed);
-                if !lock(&self.hardware(*node).disk)
-                    .can_continue_alone(self.binary(*node), &store_owner(*node))
-                {
+                let has_state = lock(&self.hardware(*node).disk)
+                    .can_continue_alone(self.binary(*node), &store_owner(*node));
+                if !has_state {
                     return lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
                 }
                 let survivor_state =
@@ -118,6 +123,7 @@ impl Run {
         self.operation.initial_member_fault_index = None;
         self.crash(sim, node, Cut::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
+            // A quarantined store is what a node has after it has detected damage.
             lock(&self.shared.site.checkers).mark_damaged(node);
             let quarantine_result = lock(&self.hardware(node).disk).quarantine();
             if let Err(error) = quarantine_result {
@@ -128,7 +134,8 @@ impl Run {
             lock(&self.shared.site.checkers).on_disk_wiped(node);
         }
         lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
-        // This is the worst case: with a new key, the initial member cannot reset the connections that its peers still use.
+        // It also gets a new certificate, which is the worst case: with a new key, the initial member cannot reset the
+        // connections that its peers still use.
         *lock(&self.installation(node).certificate_number) += 1;
         // It restarts in the next tick, while those connections are still open.
         self.pending_restarts.insert(node, self.now_millis + 1);
@@ -142,16 +149,18 @@ impl Run {
         }
     }
 
-    /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
+    /// Stops all nodes but the survivor permanently. Its *successors*, which join it later, are not affected.
     fn retire_all_except(&mut self, sim: &mut Sim<'_>, survivor: u64) {
-        let shape = self.scenario.shape.clone();
-        for other in (1..=shape.nodes).filter(|other| *other != survivor && !shape.is_successor(*other)) {
-            self.crash(sim, other, Cut::Killed);
-            lock(&self.shared.roster).retire(other);
+        for node in 1..=self.scenario.shape.nodes {
+            if node == survivor || self.scenario.shape.is_successor(node) {
+                continue;
+            }
+            self.crash(sim, node, Cut::Killed);
+            lock(&self.shared.roster).retire(node);
         }
     }
 
-    /// Continues the cluster with one node, which starts on its recovered or restored disk.
+    /// Passes the result of a forced recovery or a restore to the checkers, and starts the survivor if it has succeeded.
     fn restart_survivor(
         &mut self,
         node: u64,
@@ -161,6 +170,7 @@ impl Run {
         let recovered = survivor_state.and_then(|survivor_state| {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
+            // `Some` if the database has contents that a replay of the log would not produce.
             let database_contents = disk.rows_not_from_log(binary, &survivor_state)?;
             let durable = disk.read_durable(&store_owner(node))?;
             Ok((database_contents, survivor_state, durable))

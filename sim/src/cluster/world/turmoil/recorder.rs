@@ -1,6 +1,7 @@
 //! Keeps what a run compares after its end: the flight recording of each process, and the final state of each node.
 //!
-//! A recording replays on a bare node, which shows that both worlds run the same state machine.
+//! A *flight recording* has the inputs and outputs of a node. It is replayed on a node without a driver, as in the pure world,
+//! which shows that the node behaves the same in both worlds.
 
 use rivven_cluster::driver::Observer;
 use rivven_cluster::flight::{Reason, Ring};
@@ -17,24 +18,22 @@ use crate::cluster::world::flights::RecorderSettings;
 pub(super) struct Recorder {
     node_id: u64,
     shared: Shared,
+    /// `None` if the run makes no flight recordings, or this recording has ended.
     flight_recorder: Option<Ring>,
 }
 
 impl Recorder {
     pub(super) fn new(node_id: u64, shared: Shared) -> Recorder {
-        let flight_recorder = shared
-            .site
-            .shape
-            .records_flights
-            .then(|| RecorderSettings::from_seed(shared.site.seed).new_ring());
+        let is_recording = shared.site.shape.records_flights;
+        let flight_recorder = is_recording.then(|| RecorderSettings::from_seed(shared.site.seed).new_ring());
         Recorder { node_id, shared, flight_recorder }
     }
 
+    /// Stops the flight recorder, and keeps its recording for the replay.
     fn end_recording(&mut self) {
-        if let Some(mut flight_recorder) = self.flight_recorder.take()
-            && let Some(tape) = flight_recorder.take(Reason::Asked)
-        {
-            lock(&self.shared.tapes).push(tape);
+        let Some(mut flight_recorder) = self.flight_recorder.take() else { return };
+        if let Some(recording) = flight_recorder.take(Reason::Asked) {
+            lock(&self.shared.tapes).push(recording);
         }
     }
 }
@@ -58,6 +57,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
         }
     }
 
+    /// Called when the node has no further output. Once the workload is over, it keeps the latest state of the node.
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
         if let Some(flight_recorder) = &mut self.flight_recorder {
             flight_recorder.settled(node);
@@ -66,13 +66,14 @@ impl<S: StateMachine> Observer<S> for Recorder {
             return;
         }
         self.end_recording();
-        // While a task is in progress, the state is ahead of the applied index.
+        // While a task of the state machine is in progress, the state may be ahead of the applied index.
         if node.pending_task().is_none()
             && let Some(indexes) = node.indexes()
         {
             let mut states = lock(&self.shared.final_states);
-            let is_recorded =
-                states.get(&self.node_id).is_some_and(|(applied, _)| *applied == indexes.applied);
+            let is_recorded = states
+                .get(&self.node_id)
+                .is_some_and(|(recorded_index, _state)| *recorded_index == indexes.applied);
             if !is_recorded {
                 states.insert(self.node_id, (indexes.applied, node.state_machine().snapshot()));
             }

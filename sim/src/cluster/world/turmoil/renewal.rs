@@ -18,23 +18,38 @@ use crate::cluster::world::identities::{Holder, authority, cluster_name, credent
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
 const RENEWAL_DELAY_MILLIS_MAX: u64 = 300;
 
-/// Numbers of the first [`authority`] of the cluster, and of the one that replaces it.
+/// Shortest time between two steps of a rotation that happens after the faults, in milliseconds.
+const GRACEFUL_STEP_MILLIS_MIN: u64 = 2000;
+const MILLIS_PER_SECOND: u64 = 1000;
+
+/// Indexes of the first [`authority`] of the cluster, and of the one that replaces it.
 const OLD_AUTHORITY: usize = 0;
 const NEW_AUTHORITY: usize = 1;
 
-/// The renewals of one run. Times are in milliseconds.
+/// The schedule by which the certificates of one run change. Times are in milliseconds since the start of the run.
+///
+/// A *holder* is a node or a client with a certificate.
 #[derive(Clone, Copy)]
 pub(super) struct Renewals {
-    /// Times of the three steps that replace the authority: all holders trust both authorities, then all get
-    /// certificates of the new one, and then none trusts the old one.
-    rotation_times: Option<[u64; 3]>,
+    rotation: Option<Rotation>,
     /// Time between two certificates of a holder, each of which lasts twice as long. `None` if certificates last for
     /// the whole run.
     renewal_period: Option<u64>,
     lapse: Option<Lapse>,
 }
 
-/// An interval in which the restricted programs have no valid certificates.
+/// The times of the three steps that replace the authority.
+#[derive(Clone, Copy)]
+struct Rotation {
+    /// All holders trust both authorities.
+    trust_both_at: u64,
+    /// All holders get certificates of the new authority.
+    reissue_at: u64,
+    /// No holder trusts the old authority any longer.
+    distrust_old_at: u64,
+}
+
+/// An interval in which the clients named [`PROGRAMS_CLIENT_NAME`] have no valid certificates.
 #[derive(Clone, Copy)]
 struct Lapse {
     expires_at: u64,
@@ -46,23 +61,30 @@ impl Renewals {
         // In a run with faults, the rotation happens during the faults, so that connections break before and after each
         // step. In a graceful run it begins at `faults_until`, from when each call must succeed, and its steps are at
         // least 2 s apart.
-        let start_millis = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
-        let step_interval = (shape.faults_until / 4).max(if start_millis > 0 { 2000 } else { 0 });
-        // Holders renew their certificates after half of the lifetime.
-        let period = u64::from(shape.certificate_seconds) / 2 * 1000;
-        Renewals {
-            rotation_times: shape
-                .renews_certificates
-                .then(|| [1, 2, 3].map(|step| start_millis + step * step_interval)),
-            renewal_period: (period > 0).then_some(period),
-            lapse: shape
-                .certificate_lapse()
-                .map(|lapse| Lapse { expires_at: lapse.start * 1000, renews_at: lapse.end * 1000 }),
+        let rotation_start = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
+        let mut step_interval = shape.faults_until / 4;
+        let is_after_faults = rotation_start > 0;
+        if is_after_faults {
+            step_interval = step_interval.max(GRACEFUL_STEP_MILLIS_MIN);
         }
+        let rotation = shape.renews_certificates.then(|| Rotation {
+            trust_both_at: rotation_start + step_interval,
+            reissue_at: rotation_start + 2 * step_interval,
+            distrust_old_at: rotation_start + 3 * step_interval,
+        });
+        // Holders renew their certificates after half of the lifetime. A lifetime of 0 means that certificates do not expire.
+        let half_lifetime = u64::from(shape.certificate_seconds) / 2 * MILLIS_PER_SECOND;
+        let renewal_period = (half_lifetime > 0).then_some(half_lifetime);
+        let lapse = shape.certificate_lapse().map(|seconds| Lapse {
+            expires_at: seconds.start * MILLIS_PER_SECOND,
+            renews_at: seconds.end * MILLIS_PER_SECOND,
+        });
+        Renewals { rotation, renewal_period, lapse }
     }
 
+    /// Checks whether any certificate changes during the run.
     pub(super) fn is_enabled(self) -> bool {
-        self.rotation_times.is_some() || self.renewal_period.is_some()
+        self.rotation.is_some() || self.renewal_period.is_some()
     }
 
     /// Returns the credentials that a node or client gets now.
@@ -72,28 +94,32 @@ impl Renewals {
         let issued_by = |issuer| match self.expiry(holder, now) {
             None => credentials(holder, issuer),
             Some(expiry_millis) => {
-                // The certificates of one principal differ in their expiry.
+                let run_start_unix_seconds = WALL_ORIGIN_UNIX + WALL_START_SECONDS;
+                // Adding the number of the certificate makes the certificates of one principal distinct.
                 let unix_seconds =
-                    WALL_ORIGIN_UNIX + WALL_START_SECONDS + expiry_millis / 1000 + holder.certificate;
+                    run_start_unix_seconds + expiry_millis / MILLIS_PER_SECOND + holder.certificate;
                 let expiry = UNIX_EPOCH + Duration::from_secs(unix_seconds);
                 authority(issuer)
                     .issue_named(holder.principal, cluster_name(), expiry)
                     .expect("a valid identity")
             }
         };
-        let steps_done = self.rotation_times.map_or(0, |times| times.iter().filter(|at| **at <= now).count());
-        match steps_done {
-            0 => issued_by(OLD_AUTHORITY),
-            1 => issued_by(OLD_AUTHORITY).trusting(&credentials(holder, NEW_AUTHORITY)),
-            2 => issued_by(NEW_AUTHORITY).trusting(&credentials(holder, OLD_AUTHORITY)),
-            _ => issued_by(NEW_AUTHORITY),
+        let Some(rotation) = self.rotation else { return issued_by(OLD_AUTHORITY) };
+        if now < rotation.trust_both_at {
+            issued_by(OLD_AUTHORITY)
+        } else if now < rotation.reissue_at {
+            issued_by(OLD_AUTHORITY).trusting(&credentials(holder, NEW_AUTHORITY))
+        } else if now < rotation.distrust_old_at {
+            issued_by(NEW_AUTHORITY).trusting(&credentials(holder, OLD_AUTHORITY))
+        } else {
+            issued_by(NEW_AUTHORITY)
         }
     }
 
     /// Returns when a certificate that is issued at `now` expires, unless certificates last for the whole run.
     fn expiry(self, holder: Holder, now: u64) -> Option<u64> {
         let period = self.renewal_period?;
-        // Two periods after the start of the present one.
+        // Two periods after the start of the current period.
         let regular_expiry = (now / period + 2) * period;
         if let Some(lapse) = self.lapse
             && now < lapse.renews_at
@@ -107,14 +133,15 @@ impl Renewals {
     /// Returns the first time after `now` at which any credentials change.
     fn next_change_after(self, now: u64) -> Option<u64> {
         let mut times = Vec::new();
-        if let Some(step_times) = self.rotation_times {
-            times.extend(step_times);
+        if let Some(rotation) = self.rotation {
+            times.extend([rotation.trust_both_at, rotation.reissue_at, rotation.distrust_old_at]);
         }
         if let Some(lapse) = self.lapse {
             times.extend([lapse.expires_at, lapse.renews_at]);
         }
         if let Some(period) = self.renewal_period {
-            times.push((now / period + 1) * period);
+            let next_period_start = (now / period + 1) * period;
+            times.push(next_period_start);
         }
         times.into_iter().filter(|at| *at > now).min()
     }
@@ -128,7 +155,9 @@ impl Renewals {
             };
             tokio::time::sleep(Duration::from_millis(next_change_at + delay_millis - sim_millis())).await;
             // During a lapse, the new certificate would have expired already.
-            if self.expiry(holder, sim_millis()).is_none_or(|expiry| expiry > sim_millis()) {
+            let now = sim_millis();
+            let is_expired = self.expiry(holder, now).is_some_and(|expiry| expiry <= now);
+            if !is_expired {
                 reloader.renew(&self.credentials(holder)).expect("they are sound");
             }
         }

@@ -1,4 +1,7 @@
 //! One run of the turmoil world: advances the hosts, the clients and the plan of faults tick by tick.
+//!
+//! `node` is the number of the host on which a node runs. Turmoil's [`Sim::bounce`] restarts a host. The `site` holds what all
+//! hosts share, such as the network and the checkers.
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -13,7 +16,7 @@ use super::super::{Options, Report};
 use super::clients::run_clients;
 use super::host::run_node;
 use super::renewal::Renewals;
-use super::shared::{Installation, Shared, host_name};
+use super::shared::{CLIENTS_HOST_NAME, Installation, Shared, host_name};
 use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::scenario::Scenario;
@@ -27,7 +30,7 @@ use crate::cluster::world::flights::RecorderSettings;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::{RunCounts, Site};
 use crate::cluster::world::phases::Phases;
-use crate::cluster::world::roster::{Roster, process_key};
+use crate::cluster::world::roster::{Roster, VersionChange, process_key};
 use crate::cluster::world::stored::{Image, InterruptedWrite};
 use crate::kit::faults::{Fault, FaultKind, Host, Window};
 use crate::kit::quic::entropy;
@@ -44,7 +47,7 @@ const OVERRUN_FACTOR_MAX: u64 = 10;
 /// Largest number of blocks by which a misdirected write misses its place.
 const MISDIRECTION_BLOCKS_MAX: u64 = 64;
 
-/// Runs a scenario with a tick of one millisecond.
+/// Runs a scenario with a tick of one millisecond, and writes the result to `report`.
 pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
     let _knobs = scenario.shape.knobs().enter();
     let mut run = Run::new(scenario, options);
@@ -75,7 +78,7 @@ struct PendingCrash {
     waiting_since: u64,
 }
 
-/// Progress of the operator's action.
+/// Progress of an *operation*: a fault that an operator carries out, such as a forced recovery.
 #[derive(Default)]
 pub(super) struct OperationProgress {
     /// Whether the forced recovery has started. It does only if the survivor is a member.
@@ -90,8 +93,9 @@ pub(super) struct OperationProgress {
 pub(super) struct Run {
     pub(super) scenario: Scenario,
     pub(super) shared: Shared,
+    /// The hosts in the order of their numbers. The last one is the spare host.
     installations: Vec<Installation>,
-    /// Steps of the plan that are still due, in reverse order.
+    /// Steps of the plan that are still to come, the earliest last.
     fault_steps: Vec<FaultStep>,
     /// Nodes that are about to lose power.
     pending_crashes: SortedMap<u64, PendingCrash>,
@@ -101,8 +105,8 @@ pub(super) struct Run {
     old_disk_images: SortedMap<usize, Image>,
     pub(super) operation: OperationProgress,
     pub(super) phases: Phases,
-    /// Restarts with another version that are still to come, each with its time and its host.
-    pub(super) version_changes: Vec<(u64, u64)>,
+    /// Restarts with another version that are still to come.
+    pub(super) version_changes: Vec<VersionChange>,
     /// Host whose node is shutting down on an operator's command.
     pub(super) stopping_host: Option<u64>,
     pub(super) now_millis: u64,
@@ -118,10 +122,10 @@ impl Run {
         let trace = Trace::new(options.trace, options.picture).disabled_if(options.is_untraced);
         let checkers = Checkers::of(scenario, &app, options.ignored);
         let renewals = Renewals::from_shape(&shape);
-        // A disk of atomic batches would not test the production store.
+        // `Store::Batches` is an in-memory model, which would not test the production store.
         let store = if shape.store == Store::Batches { Store::Segments } else { shape.store };
-        // The last one is the spare host.
-        let installations = (1..=shape.nodes + 1).map(|_| Installation {
+        let spare_host = shape.nodes + 1;
+        let installations = (1..=spare_host).map(|_| Installation {
             hardware: Hardware::new(store),
             certificate_number: Arc::default(),
             stop_signal: Arc::default(),
@@ -133,6 +137,7 @@ impl Run {
         let has_state_on_disk = has_state_on_disk(&app);
         let workload = WorldHandle::new(&shape, &scenario.faults);
         let trace = Arc::new(Mutex::new(trace));
+        // A state machine that blocks on a disk must run off the node's task.
         let shape = Shape { offloads: shape.offloads || has_state_on_disk, ..shape };
         let shared = Shared {
             site: Site::new(seed, shape, checkers, trace, |host| turmoil::lookup(host_name(host))),
@@ -164,6 +169,7 @@ impl Run {
     }
 
     fn run_to_end(&mut self) {
+        // Seed the randomness of TLS.
         entropy::begin(self.shared.site.seed);
         let mut sim = turmoil::Builder::new()
             .rng_seed(self.shared.site.seed.stream("turmoil", 0).draw())
@@ -172,7 +178,7 @@ impl Run {
             .tick_duration(Duration::from_millis(1))
             .build();
         self.add_hosts(&mut sim);
-        while !self.is_over(&mut sim) {
+        while !self.try_end(&mut sim) {
             self.now_millis = saturating_u64(sim.elapsed().as_millis());
             self.end_phase_if_done();
             self.apply_due_faults(&mut sim);
@@ -196,10 +202,11 @@ impl Run {
             sim.host(host_name(host), move || run_node(shared.clone(), host, installation.clone()));
             self.shared.site.network.register_host(sim.lookup(host_name(host)), Host(host));
         }
-        sim.client("clients", run_clients(self.shared.clone(), self.scenario.clone()));
-        self.shared.site.network.register_host(sim.lookup("clients"), Host::CLIENTS);
+        sim.client(CLIENTS_HOST_NAME, run_clients(self.shared.clone(), self.scenario.clone()));
+        self.shared.site.network.register_host(sim.lookup(CLIENTS_HOST_NAME), Host::CLIENTS);
     }
 
+    /// Runs the final checks: the replay of the flight recordings, linearizability, and the equality of the final states.
     fn finish(&mut self) {
         let remaining_nodes = self.remaining_nodes();
         let history = lock(&self.shared.history);
@@ -208,17 +215,14 @@ impl Run {
             return;
         }
         let coverage = &self.shared.site.coverage;
-        for tape in lock(&self.shared.tapes).drain(..) {
-            RecorderSettings::from_seed(self.shared.site.seed).check(
-                tape,
-                &mut checkers,
-                &mut lock(coverage),
-            );
+        for recording in lock(&self.shared.tapes).drain(..) {
+            let settings = RecorderSettings::from_seed(self.shared.site.seed);
+            settings.check(recording, &mut checkers, &mut lock(coverage));
         }
         let linearizability_result =
             checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(coverage));
         self.is_linearizability_undecided = linearizability_result.is_err();
-        lock(&self.shared.final_states).retain(|node, _| remaining_nodes.contains(node));
+        lock(&self.shared.final_states).retain(|node_id, _| remaining_nodes.contains(node_id));
         checkers.compare_states(&lock(&self.shared.final_states));
     }
 
@@ -246,6 +250,7 @@ impl Run {
                 continue;
             }
             let begins = step_kind == StepKind::Begin;
+            // This alone begins or ends a fault of the network or a slow sync.
             self.shared.site.switch(self.now_millis, &window, begins);
             if begins { self.begin_fault(sim, fault_index, &window) } else { self.end_fault(sim, &window) }
         }
@@ -316,12 +321,8 @@ impl Run {
                 self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
-                let shift_blocks = self
-                    .shared
-                    .site
-                    .seed
-                    .stream("misdirection", window.id)
-                    .between(1, MISDIRECTION_BLOCKS_MAX + 1);
+                let mut rng = self.shared.site.seed.stream("misdirection", window.id);
+                let shift_blocks = rng.between(1, MISDIRECTION_BLOCKS_MAX + 1);
                 lock(&self.hardware(*node).disk)
                     .change_faults(|faults| faults.misdirects_by = Some(shift_blocks));
             }
@@ -350,7 +351,8 @@ impl Run {
             | Fault::BitRot { node } => sim.bounce(host_name(*node)),
             Fault::Pause { node } => self.hardware(*node).pause_gate.open(),
             Fault::ClockDrift { node, .. } => {
-                self.hardware(*node).clock.drift(self.now_millis * MILLISECOND, 0)
+                let drift_ppm = 0;
+                self.hardware(*node).clock.drift(self.now_millis * MILLISECOND, drift_ppm)
             }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let begins = false;
@@ -372,21 +374,21 @@ impl Run {
         lock(&self.shared.site.node_faults).count_effect(node, kind);
     }
 
-    /// Cuts the power of each node with a pending crash that is writing, where a power loss does the most harm, or that has
-    /// not written for [`WRITE_WAIT_MILLIS_MAX`].
+    /// Carries out each pending crash whose node is writing, because a power loss then does the most harm, or that has waited for
+    /// [`WRITE_WAIT_MILLIS_MAX`].
     fn crash_due_hosts(&mut self, sim: &mut Sim<'_>) {
-        let is_due = |node: u64, waiting_since: u64| {
-            lock(&self.hardware(node).disk).is_writing()
-                || self.now_millis >= waiting_since + WRITE_WAIT_MILLIS_MAX
-        };
-        let pending_crashes = self.pending_crashes.iter();
-        let due_crashes: Vec<(u64, usize)> = pending_crashes
-            .filter(|(node, crash)| is_due(**node, crash.waiting_since))
-            .map(|(node, crash)| (*node, crash.fault_index))
-            .collect();
+        let mut due_crashes = Vec::new();
+        for (&node, crash) in self.pending_crashes.iter() {
+            let is_writing = lock(&self.hardware(node).disk).is_writing();
+            if is_writing || self.now_millis >= crash.waiting_since + WRITE_WAIT_MILLIS_MAX {
+                due_crashes.push((node, crash.fault_index));
+            }
+        }
         for (node, fault_index) in due_crashes {
             let fault = self.scenario.faults[fault_index].fault.clone();
-            if let InterruptedWrite::Lost { is_typical: true } = self.crash(sim, node, fault.power_cut()) {
+            let interrupted_write = self.crash(sim, node, fault.power_cut());
+            // The fault counts only if it had its distinctive effect, such as a torn write.
+            if let InterruptedWrite::Lost { is_typical: true } = interrupted_write {
                 self.count_effect(node, fault.kind());
             }
         }
@@ -401,7 +403,7 @@ impl Run {
         let mut rng = self.shared.site.seed.stream("power loss", stream_key);
         // Cut the disk first: writes that a process makes while it ends must not be saved.
         let interrupted_write = lock(&hardware.disk).cut(crash_mode, &mut rng);
-        // The coverage forgets what it has seen of this process.
+        // Announce the next process already, so that the coverage forgets what it has seen of this one.
         lock(&self.shared.site.coverage).started(node);
         hardware.pause_gate.open();
         sim.crash(host_name(node));
@@ -431,6 +433,7 @@ impl Run {
             tally: checkers.tally().clone(),
             history: lock(&self.shared.history).clone(),
             simulated: Duration::from_millis(self.now_millis),
+            // This world does not count events.
             events: 0,
             elections,
             restarts,
@@ -443,7 +446,7 @@ impl Run {
     }
 }
 
-/// Returns all steps of the plan, in reverse order.
+/// Returns all steps of the plan, the earliest last.
 fn fault_steps(faults: &[Window]) -> Vec<FaultStep> {
     let mut fault_steps = Vec::new();
     for (fault_index, window) in faults.iter().enumerate() {

@@ -18,6 +18,9 @@ use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::roster::Roster;
 
+/// Name of the host on which all remote clients run.
+pub(super) const CLIENTS_HOST_NAME: &str = "clients";
+
 /// State that all hosts of a run share.
 #[derive(Clone)]
 pub(super) struct Shared {
