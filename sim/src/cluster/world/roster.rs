@@ -1,7 +1,8 @@
 //! What is installed on each host: a node ID, a configuration, and versions of the library and of the application.
 //!
-//! Faults, addresses and traces refer to hosts. Messages and checkers refer to node IDs. The two are equal until an operator
-//! joins a host with a token. Hosts are numbered from 1 to `shape.nodes`, followed by one spare host for a clone or a new node.
+//! Faults, addresses and traces refer to hosts. Messages and checkers refer to node IDs. The two are equal until an
+//! operator joins a host with a token. Hosts are numbered from 1 to `shape.nodes`, followed by one spare host for a
+//! clone or a new node.
 
 use core::net::SocketAddr;
 use core::ops::RangeInclusive;
@@ -218,8 +219,8 @@ impl Roster {
         }
     }
 
-    /// Returns the IDs of the nodes that must catch up in the end. The others never serve again under their IDs: they were removed or
-    /// refused to start, or their disks were emptied or rolled back.
+    /// Returns the IDs of the nodes that must catch up in the end. The others never serve again under their IDs: they
+    /// were removed or refused to start, or their disks were emptied or rolled back.
     pub(super) fn remaining_nodes(
         &self,
         scenario: &Scenario,

@@ -17,7 +17,8 @@ pub(super) struct SnapshotDamage {
     damaged_files: SortedMap<Position, DamagedFile>,
     /// The snapshot whose new file the store has written, while the node still waits for the completion of the save.
     unreported_save: Option<Position>,
-    /// The snapshot whose new file was damaged before the node saw its save complete. That save does not repair this damage.
+    /// The snapshot whose new file was damaged before the node saw its save complete. That save does not repair this
+    /// damage.
     damaged_after_save: Option<Position>,
 }
 
@@ -71,8 +72,8 @@ impl SnapshotDamage {
         folder.content(&file_name(position)).is_some_and(|content| content == file.content)
     }
 
-    /// Forgets the damage to the snapshot at `repaired_index`, which the node has reported as repaired. It is then no longer undone,
-    /// so a restart finds it if the report was false. Damage to the new file is kept.
+    /// Forgets the damage to the snapshot at `repaired_index`, which the node has reported as repaired. It is then no
+    /// longer undone, so a restart finds it if the report was false. Damage to the new file is kept.
     pub(super) fn on_repaired(&mut self, repaired_index: LogIndex) {
         let damaged_after_save = self.damaged_after_save.take();
         self.damaged_files.retain(|position, _| {

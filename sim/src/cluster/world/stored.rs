@@ -66,8 +66,8 @@ pub(super) enum InterruptedWrite {
     Idle,
     /// The write is durable, but the node was not notified.
     Kept,
-    /// The write is lost, whole or in part. `is_typical` is set if the crash mode had its distinctive effect, such as a torn write
-    /// (see [`Loss::is_typical_of`](crate::cluster::storage::block_device::Loss::is_typical_of)).
+    /// The write is lost, whole or in part. `is_typical` is set if the crash mode had its distinctive effect, such as a
+    /// torn write (see [`Loss::is_typical_of`](crate::cluster::storage::block_device::Loss::is_typical_of)).
     Lost { is_typical: bool },
 }
 
@@ -158,7 +158,8 @@ impl ProductionDisk {
 
     /// Records the result of an *upkeep* task, a scrub or a repair, if the store has decayed.
     ///
-    /// After a whole pass of the scrub, checks whether the store is intact again, unless an operation of the store has failed.
+    /// After a whole pass of the scrub, checks whether the store is intact again, unless an operation of the store has
+    /// failed.
     pub(super) fn record_upkeep(
         &mut self,
         owner: &Owner,
@@ -336,8 +337,8 @@ impl Medium for SimFolder {
         if inventory.has_decayed() && !starts_after_quarantine(&resumed) {
             return Ok((Box::new(store), inventory.add_batches(resumed)));
         }
-        // Each start but the first rewrites the last record. If that write is misdirected, only the earlier copy of the folder still
-        // matches `resumed`.
+        // Each start but the first rewrites the last record. If that write is misdirected, only the earlier copy of the
+        // folder still matches `resumed`.
         let has_booted_before = resumed.boot != BootId::default();
         let folder_to_read = match folder_before_start {
             Some(folder_before_start) if has_booted_before => folder_before_start,

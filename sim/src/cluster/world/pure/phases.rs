@@ -1,7 +1,8 @@
 //! Ends the phases after the faults, and then the run, in the pure world.
 //!
-//! In the first *quiet* phase, from `faults_until` to `quorum_until`, only a minority of the nodes has faults. In the second,
-//! until `work_until`, none has. These times are in milliseconds. See [`phases`](crate::cluster::world::phases).
+//! In the first *quiet* phase, from `faults_until` to `quorum_until`, only a minority of the nodes has faults. In the
+//! second, until `work_until`, none has. These times are in milliseconds. See
+//! [`phases`](crate::cluster::world::phases).
 
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine as _;
@@ -17,7 +18,8 @@ use crate::cluster::world::phases::CHECK_INTERVAL_MILLIS;
 use crate::kit::runtime::MILLISECOND;
 
 impl<A: Application> World<A> {
-    /// Ends the current quiet phase early if the cluster has served its clients for long enough, and schedules the next check.
+    /// Ends the current quiet phase early if the cluster has served its clients for long enough, and schedules the next
+    /// check.
     pub(super) fn end_phase_if_done(&mut self) {
         self.handle_awaited_state_transfer();
         self.unblock_bootstrap();

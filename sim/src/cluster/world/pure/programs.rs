@@ -1,4 +1,5 @@
-//! Runs the [programs](crate::cluster::workload) in the pure world: the production async client, on a runtime whose clock is paused.
+//! Runs the [programs](crate::cluster::workload) in the pure world: the production async client, on a runtime whose
+//! clock is paused.
 //!
 //! ```text
 //!   Event::RunPrograms ─► set the clock ─► pass the replies on ─► run all tasks until they wait ─► requests, events
@@ -73,8 +74,8 @@ impl<A: Application> World<A> {
     /// Polls the programs, handles the events that they report, and sends their requests.
     pub(super) fn run_programs(&mut self) {
         let now_millis = self.now / MILLISECOND;
-        // The event is stale if its poll was moved to another time. Otherwise the programs are moved out of `self` during the
-        // poll, and put back unless all have ended.
+        // The event is stale if its poll was moved to another time. Otherwise the programs are moved out of `self`
+        // during the poll, and put back unless all have ended.
         let is_poll_due = |programs: &mut RunningPrograms| programs.next_poll_millis == now_millis;
         let Some(mut programs) = self.programs.take_if(is_poll_due) else { return };
         let phase = self.phases.phase_at(&self.scenario.shape, now_millis);

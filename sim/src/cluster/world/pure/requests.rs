@@ -163,7 +163,8 @@ impl<A: Application> World<A> {
         process
             .claims
             .record_request(request_id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
-        // The node attributes a request to the last sender that was announced to it, or else to the bare role of the caller.
+        // The node attributes a request to the last sender that was announced to it, or else to the bare role of the
+        // caller.
         let is_sender_announced = process.announced_sender.unwrap_or_else(|| caller.into()) == attempt.sender;
         if !is_sender_announced {
             process.announced_sender = Some(attempt.sender);

@@ -1,7 +1,8 @@
 //! Injects targeted faults ([`Fault::Strike`]) in the pure world.
 //!
-//! A [`Transition`] is a procedure with several steps, such as a join or a snapshot transfer. Once a targeted fault is *armed*,
-//! it lets a planned number of these steps pass. At the next one, a host briefly loses power or a message is lost.
+//! A [`Transition`] is a procedure with several steps, such as a join or a snapshot transfer. Once a targeted fault is
+//! *armed*, it lets a planned number of these steps pass. At the next one, a host briefly loses power or a message is
+//! lost.
 
 use core::ops::Range;
 

@@ -47,8 +47,8 @@ impl<A: Application> World<A> {
         host.clock.restart(now);
         host.feature_level = release.feature_level;
         let local_now = host.clock.local(now);
-        // The child process gets only the durable files, as after a reboot. Drop the unsynced data from the disk, too: if the child
-        // refuses to start, the next process must not find more than it did.
+        // The child process gets only the durable files, as after a reboot. Drop the unsynced data from the disk, too:
+        // if the child refuses to start, the next process must not find more than it did.
         let durable_files = host.disk.files();
         host.disk.replace_files(durable_files.clone());
         // This build must be able to read whatever the earlier release has written.
@@ -79,8 +79,8 @@ impl<A: Application> World<A> {
         self.checkers.on_outdated(self.roster.id(node));
     }
 
-    /// Restarts a node on the same disk, so that it runs the version that the roster now has for it. A node that an operator or a
-    /// fault keeps down gets that version at its next start.
+    /// Restarts a node on the same disk, so that it runs the version that the roster now has for it. A node that an
+    /// operator or a fault keeps down gets that version at its next start.
     pub(super) fn change_version(&mut self, node: u64) {
         if self.roster.is_enabled(node) && !self.host(node).is_kept_down {
             self.kill_process(node);

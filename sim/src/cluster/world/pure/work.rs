@@ -47,8 +47,8 @@ impl<A: Application> World<A> {
         if are_stalls_enabled && self.choices.stream(Draw::Stall, node).chance(1, STALL_ONE_IN) {
             busy_time += self.choices.draw_below(Draw::Stall, node, stall_time_max);
         }
-        // During the faults, a follower with entries to apply always stalls, and for up to twice as long. This lets other inputs
-        // overtake those entries.
+        // During the faults, a follower with entries to apply always stalls, and for up to twice as long. This lets
+        // other inputs overtake those entries.
         let indexes = self.host(node).process.as_ref().and_then(Process::indexes);
         let has_unapplied_entries =
             indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));

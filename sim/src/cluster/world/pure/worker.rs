@@ -69,19 +69,20 @@ impl<M> Worker<M> {
         self.ticket.client.is_multiple_of(2)
     }
 
-    /// Checks whether the sessions that the worker opens during the faults are brief. That holds for half of the workers that use
-    /// sessions.
+    /// Checks whether the sessions that the worker opens during the faults are brief. That holds for half of the
+    /// workers that use sessions.
     fn uses_brief_sessions(&self) -> bool {
         self.ticket.client.is_multiple_of(4)
     }
 
-    /// Checks whether the worker pauses only briefly between its calls. Such a worker notices a deposed leader that still answers.
+    /// Checks whether the worker pauses only briefly between its calls. Such a worker notices a deposed leader that
+    /// still answers.
     fn has_short_think_time(&self) -> bool {
         self.ticket.client.is_multiple_of(3)
     }
 
-    /// Returns the request that sends the pending command, or that first opens or renews a session for it. Records in the pending
-    /// call which of the two it is.
+    /// Returns the request that sends the pending command, or that first opens or renews a session for it. Records in
+    /// the pending call which of the two it is.
     fn prepare_command_request(&mut self, may_reuse_session: bool, is_fault_phase: bool) -> ClientInput {
         let should_renew = is_fault_phase && self.rng.chance(1, RENEWAL_ONE_IN);
         let uses_sessions = self.uses_sessions();

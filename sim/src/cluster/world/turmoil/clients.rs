@@ -1,7 +1,7 @@
 //! The host of all clients in the turmoil world.
 //!
-//! *Workers* send the calls of the application. *Programs* are the other tasks of the workload, such as producers and operators.
-//! Each has an [`Actor`], through which it opens clients and reports to the checkers.
+//! *Workers* send the calls of the application. *Programs* are the other tasks of the workload, such as producers and
+//! operators. Each has an [`Actor`], through which it opens clients and reports to the checkers.
 
 use core::time::Duration;
 use std::error::Error;
@@ -83,7 +83,8 @@ impl WorkloadEnvironment for ClientHost {
     }
 }
 
-/// Returns the actor of the application in the process of a node. It uses only the client of that node, and so needs no addresses.
+/// Returns the actor of the application in the process of a node. It uses only the client of that node, and so needs no
+/// addresses.
 pub(super) fn embedded_actor(shared: &Shared, node: u64, seed: Seed) -> Actor {
     let mut actor = shared.workload.actor(&new_client_host(shared, Vec::new()), seed);
     actor.node = Some(node);

@@ -102,7 +102,8 @@ fn config_of(shared: &Shared, host: u64) -> Config {
     lock(&shared.site.checkers).record_feature_level(roster.id(host), feature_level);
     let gossip_address = SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT);
     let mut config = roster.config(host, feature_level, names, gossip_address);
-    // A node listens for an existing cluster before it bootstraps one. Reconnecting takes longer here than in the pure world.
+    // A node listens for an existing cluster before it bootstraps one. Reconnecting takes longer here than in the pure
+    // world.
     config.limits.founding_delay = LISTENING_TIME;
     // It need not wait longer for DNS caches to expire: all hosts have the same DNS server, and no caches.
     config.limits.address_cache_time = LISTENING_TIME;
@@ -185,7 +186,8 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
 
 /// Runs the application of a process until its node ends.
 ///
-/// At `stop_signal`, it shuts the node down gracefully. If `should_drop_node`, it drops the node instead, and returns `None`.
+/// At `stop_signal`, it shuts the node down gracefully. If `should_drop_node`, it drops the node instead, and returns
+/// `None`.
 async fn serve(
     node: RaftNode,
     mut embedder: Option<Embedder>,

@@ -1,6 +1,7 @@
 //! Connects the programs of the turmoil world to its checkers, and carries out what an operator does to a host.
 //!
-//! A *program* is an async task of the workload, such as a producer or an operator. Turmoil's [`Sim::bounce`] restarts a host.
+//! A *program* is an async task of the workload, such as a producer or an operator. Turmoil's [`Sim::bounce`] restarts
+//! a host.
 
 use rivven_cluster::primitives::lock;
 use turmoil::Sim;
@@ -79,8 +80,8 @@ impl Run {
             }
             HostCommand::Start => {
                 lock(&roster).enable(host);
-                // The supervisor of a disabled node idles, so the host must restart. If a fault has crashed the host, it restarts
-                // at the end of the fault instead.
+                // The supervisor of a disabled node idles, so the host must restart. If a fault has crashed the host,
+                // it restarts at the end of the fault instead.
                 if sim.is_host_running(host_name(host)) {
                     self.crash(sim, host, Cut::Killed);
                     sim.bounce(host_name(host));

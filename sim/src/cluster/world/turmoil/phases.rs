@@ -1,7 +1,8 @@
 //! Ends the phases after the faults, and then the run, in the turmoil world.
 //!
-//! In the first *quiet* phase, from `faults_until` to `quorum_until`, only a minority of the nodes has faults. In the second,
-//! until `work_until`, none has. These times are in milliseconds. See [`phases`](crate::cluster::world::phases).
+//! In the first *quiet* phase, from `faults_until` to `quorum_until`, only a minority of the nodes has faults. In the
+//! second, until `work_until`, none has. These times are in milliseconds. See
+//! [`phases`](crate::cluster::world::phases).
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Keeps what a run compares after its end: the flight recording of each process, and the final state of each node.
 //!
-//! A *flight recording* has the inputs and outputs of a node. It is replayed on a node without a driver, as in the pure world,
-//! which shows that the node behaves the same in both worlds.
+//! A *flight recording* has the inputs and outputs of a node. It is replayed on a node without a driver, as in the pure
+//! world, which shows that the node behaves the same in both worlds.
 
 use rivven_cluster::driver::Observer;
 use rivven_cluster::flight::{Reason, Ring};

@@ -72,7 +72,8 @@ impl Renewals {
             reissue_at: rotation_start + 2 * step_interval,
             distrust_old_at: rotation_start + 3 * step_interval,
         });
-        // Holders renew their certificates after half of the lifetime. A lifetime of 0 means that certificates do not expire.
+        // Holders renew their certificates after half of the lifetime. A lifetime of 0 means that certificates do not
+        // expire.
         let half_lifetime = u64::from(shape.certificate_seconds) / 2 * MILLIS_PER_SECOND;
         let renewal_period = (half_lifetime > 0).then_some(half_lifetime);
         let lapse = shape.certificate_lapse().map(|seconds| Lapse {

@@ -1,7 +1,7 @@
 //! One run of the turmoil world: advances the hosts, the clients and the plan of faults tick by tick.
 //!
-//! `node` is the number of the host on which a node runs. Turmoil's [`Sim::bounce`] restarts a host. The `site` holds what all
-//! hosts share, such as the network and the checkers.
+//! `node` is the number of the host on which a node runs. Turmoil's [`Sim::bounce`] restarts a host. The `site` holds
+//! what all hosts share, such as the network and the checkers.
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -374,8 +374,8 @@ impl Run {
         lock(&self.shared.site.node_faults).count_effect(node, kind);
     }
 
-    /// Carries out each pending crash whose node is writing, because a power loss then does the most harm, or that has waited for
-    /// [`WRITE_WAIT_MILLIS_MAX`].
+    /// Carries out each pending crash whose node is writing, because a power loss then does the most harm, or that has
+    /// waited for [`WRITE_WAIT_MILLIS_MAX`].
     fn crash_due_hosts(&mut self, sim: &mut Sim<'_>) {
         let mut due_crashes = Vec::new();
         for (&node, crash) in self.pending_crashes.iter() {
