@@ -3,11 +3,11 @@
 //! The planner knows nothing about topics or sessions. This module converts each node record into a [`PlanNode`], and
 //! each partition into a [`Placement`]. The caller decides which nodes to evacuate.
 //!
-//! | State of the node | Role in the plan |
-//! |---|---|
-//! | active | gets its share of the replicas |
-//! | fenced or shutting down | keeps its replicas but gets no new ones, because it is expected to return |
-//! | draining or being evacuated | loses all its replicas |
+//! | State of the node | [`PlanNodeState`] | Role in the plan |
+//! |---|---|---|
+//! | active | `Takes` | gets its share of the replicas |
+//! | fenced or shutting down | `Keeps` | keeps its replicas but gets no new ones, because it is expected to return |
+//! | draining or being evacuated | `Leaves` | loses all its replicas |
 
 use core::cmp::Reverse;
 
@@ -46,17 +46,18 @@ pub enum AssignError {
 /// Nodes that are draining, or for which `should_evacuate` returns `true`, are marked for evacuation.
 #[must_use]
 pub fn nodes(metadata: &Metadata, should_evacuate: impl Fn(NodeId) -> bool) -> Vec<PlanNode> {
-    let nodes = metadata.nodes().map(|(id, record)| PlanNode {
-        weight: record.weight,
-        rack: record.rack.clone(),
-        standing: match record.state {
-            _ if record.is_draining || should_evacuate(id) => PlanNodeState::Leaves,
-            NodeState::Active => PlanNodeState::Takes,
-            NodeState::Fenced | NodeState::ShuttingDown => PlanNodeState::Keeps,
-        },
-        ..PlanNode::new(id)
+    let plan_nodes = metadata.nodes().map(|(id, record)| {
+        let state = if record.is_draining || should_evacuate(id) {
+            PlanNodeState::Leaves
+        } else {
+            match record.state {
+                NodeState::Active => PlanNodeState::Takes,
+                NodeState::Fenced | NodeState::ShuttingDown => PlanNodeState::Keeps,
+            }
+        };
+        PlanNode { weight: record.weight, rack: record.rack.clone(), standing: state, ..PlanNode::new(id) }
     });
-    nodes.collect()
+    plan_nodes.collect()
 }
 
 /// Returns all partitions as planner input.
@@ -64,7 +65,8 @@ pub fn nodes(metadata: &Metadata, should_evacuate: impl Fn(NodeId) -> bool) -> V
 /// A partition that is being reassigned is listed with its target replicas.
 #[must_use]
 pub fn placements(metadata: &Metadata) -> Vec<Placement> {
-    let mut placements = Vec::with_capacity(metadata.partitions());
+    let partition_count = metadata.partitions();
+    let mut placements = Vec::with_capacity(partition_count);
     for (topic, topic_record) in metadata.topics() {
         for (number, partition) in (0..).zip(&topic_record.partitions) {
             placements.push(Placement {
@@ -81,8 +83,8 @@ pub fn placements(metadata: &Metadata) -> Vec<Placement> {
 /// Plans a rebalance of all partitions over `nodes`.
 ///
 /// The plan omits any change that would leave a partition with fewer replicas than the topic's minimum ISR size. It
-/// also omits changes that would reduce the number of replicas to less than the replication factor, or that would crowd
-/// the replicas of a well-spread partition into a rack.
+/// also omits changes that would reduce the number of replicas to less than the replication factor, or that would put
+/// more replicas into one rack than necessary, unless the partition already has such a rack.
 ///
 /// # Errors
 ///
@@ -92,18 +94,25 @@ pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanEr
     let racks = Racks::of(metadata);
     plan.changes.retain(|change| {
         let Some(topic) = metadata.topic(change.partition.topic) else { return false };
-        let replicas_min = change.from.len().min(usize::from(topic.spec.replicas));
-        let crowds_a_rack = racks.crowding(&change.to).is_some() && racks.crowding(&change.from).is_none();
-        change.to.len() >= replicas_min.max(usize::from(topic.spec.min_in_sync)) && !crowds_a_rack
+        let replication_factor = usize::from(topic.spec.replicas);
+        let new_replica_count = change.to.len();
+        let is_below_min_isr = new_replica_count < usize::from(topic.spec.min_in_sync);
+        let shrinks_below_factor =
+            new_replica_count < change.from.len() && new_replica_count < replication_factor;
+        let worsens_rack_spread =
+            racks.crowding(&change.to).is_some() && racks.crowding(&change.from).is_none();
+        !is_below_min_isr && !shrinks_below_factor && !worsens_rack_spread
     });
     Ok(plan)
 }
 
 /// Assigns replicas to `new_count` new partitions of a topic, starting at partition number `first_number`.
 ///
+/// Returns the replicas of each new partition, the preferred leader first.
+///
 /// The topic may be new or existing. The replicas and the preferred leaders are spread over all active nodes that are not
-/// draining, and less loaded nodes are preferred. If those nodes are too few, a minority of the replicas goes to the nodes that were
-/// active last. That needs feature level 7.
+/// draining, and less loaded nodes are preferred. If those nodes are too few and the cluster has feature level 7, a minority
+/// of the replicas goes to the inactive nodes that were active most recently.
 ///
 /// # Errors
 ///
@@ -115,11 +124,14 @@ pub fn assign(
     replication_factor: u16,
 ) -> Result<Vec<Vec<NodeId>>, AssignError> {
     let total_count = to_u64(metadata.partitions()).saturating_add(u64::from(new_count));
-    if usize::try_from(total_count).is_ok_and(|total_count| total_count > PARTITIONS_MAX) {
+    if let Ok(count) = usize::try_from(total_count)
+        && count > PARTITIONS_MAX
+    {
         return Err(AssignError::TooMany(total_count));
     }
     let mut nodes = recipient_nodes(metadata, replication_factor)?;
     for node in &mut nodes {
+        // The existing replicas are not part of this plan, so they count as external load.
         node.burden = to_u64(metadata.replica_count(node.id));
     }
     let mut leadership_counts = SortedMap::new();
@@ -136,22 +148,26 @@ pub fn assign(
     };
     let new_placements: Vec<Placement> =
         (first_number..first_number.saturating_add(new_count)).map(placement_of).collect();
-    Ok(place(&nodes, &new_placements, &leadership_counts)?.into_iter().map(|change| change.to).collect())
+    let changes = place(&nodes, &new_placements, &leadership_counts)?;
+    Ok(changes.into_iter().map(|change| change.to).collect())
 }
 
-/// Returns the nodes that get the replicas of new partitions.
+/// Returns the nodes that get the replicas of new partitions: the active ones, and inactive ones if those are too few.
 fn recipient_nodes(metadata: &Metadata, replication_factor: u16) -> Result<Vec<PlanNode>, AssignError> {
-    let should_evacuate = |_| false;
-    let mut recipients = nodes(metadata, should_evacuate);
+    let evacuate_none = |_| false;
+    let mut recipients = nodes(metadata, evacuate_none);
     recipients.retain(|node| node.standing != PlanNodeState::Leaves);
     let mut inactive_nodes: Vec<PlanNode> =
         recipients.extract_if(.., |node| node.standing == PlanNodeState::Keeps).collect();
     let missing_count = usize::from(replication_factor).saturating_sub(recipients.len());
-    if missing_count > inactive_nodes.len().min(metadata.inactive_replicas_max(replication_factor)) {
+    if missing_count > inactive_nodes.len()
+        || missing_count > metadata.inactive_replicas_max(replication_factor)
+    {
         return Err(AssignError::TooFewNodes { replicas: replication_factor, nodes: recipients.len() });
     }
     // The nodes whose records changed last were active most recently, and are the most likely to return.
-    inactive_nodes.sort_by_key(|node| Reverse(metadata.node(node.id).map(|record| record.changed)));
+    let last_change_index = |node: &PlanNode| metadata.node(node.id).map(|record| record.changed);
+    inactive_nodes.sort_by_key(|node| Reverse(last_change_index(node)));
     let recently_active_nodes = inactive_nodes.into_iter().take(missing_count);
     recipients.extend(recently_active_nodes.map(|node| PlanNode { standing: PlanNodeState::Takes, ..node }));
     Ok(recipients)

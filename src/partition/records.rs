@@ -2,14 +2,16 @@
 //!
 //! Producers encode records and consumers decode them. Replicas validate the bytes without decoding them.
 //!
-//! ```text
-//!   XXH3-64 of the rest 8 │ record │ record …
-//!   record:  length of the key + 1, or 0 if it has none 4 │ key │ length of the value 4 │ value
+//! A batch has one of two layouts. The numbers in parentheses are sizes in bytes.
 //!
-//!   XXH3-64 of the rest 8 │ FF FF FF FF │ format 1 │ count 4 │ bytes of the application
+//! ```text
+//!   batch of records:  XXH3-64 of the rest (8) │ record │ record …
+//!   record:            key length + 1, or 0 without a key (4) │ key │ value length (4) │ value
+//!
+//!   opaque batch:      XXH3-64 of the rest (8) │ marker FF FF FF FF │ format (1) │ record count (4) │ application bytes
 //! ```
 //!
-//! The second form is an [`OpaqueBatch`]. No record begins with its mark, because no key is that long.
+//! No record begins with the marker of an [`OpaqueBatch`], because no key is that long.
 //!
 //! All numbers are little-endian. The producer computes the checksum, and it is stored and replicated with the records,
 //! so every reader can verify their integrity end to end.
@@ -28,7 +30,7 @@ pub struct Record {
 
 /// A batch in a format of the application, such as the compressed batch of a Kafka client.
 ///
-/// Replicas store and copy it unchanged. It takes `count` offsets.
+/// Replicas store and copy it unchanged. It occupies `count` offsets in the log.
 ///
 /// | To | Call |
 /// |---|---|
@@ -39,7 +41,7 @@ pub struct Record {
 /// | delete the batches before a position | `PartitionManager::delete_records` |
 /// | delete the batches before an offset | `Consumer::delete_before`, or `topic trim` |
 ///
-/// `consume` fails at an opaque batch. `salvage` prints it as one line, which `produce --base64` accepts.
+/// On the command line, `consume` fails at an opaque batch. `salvage` prints it as one line, which `produce --base64` accepts.
 ///
 /// # Example
 ///
@@ -73,7 +75,7 @@ pub struct OpaqueBatch {
     pub format: u8,
     /// Number of records, at least 1.
     pub count: u32,
-    /// The records, in that format.
+    /// The records, encoded in `format`.
     pub bytes: Bytes,
 }
 
@@ -85,7 +87,7 @@ const LENGTH_BYTES: usize = 4;
 
 /// First bytes of an opaque batch after the checksum.
 const OPAQUE_MARKER: [u8; 4] = [u8::MAX; 4];
-/// Length of everything before the bytes of an opaque batch.
+/// Size of the header of an opaque batch: checksum, marker, format and record count.
 const OPAQUE_HEADER_BYTES: usize = CHECKSUM_BYTES + OPAQUE_MARKER.len() + size_of::<u8>() + size_of::<u32>();
 
 /// Stands in for the checksum until [`write_checksum`] computes it.
@@ -119,18 +121,23 @@ impl OpaqueBatch {
         if !is_sound(bytes) {
             return Err(RecordsError::Checksum);
         }
-        let to_batch =
-            |(format, count)| OpaqueBatch { format, count, bytes: bytes.slice(OPAQUE_HEADER_BYTES..) };
-        Ok(opaque_header(bytes).map(to_batch))
+        let Some(OpaqueHeader { format, count }) = opaque_header(bytes) else { return Ok(None) };
+        Ok(Some(OpaqueBatch { format, count, bytes: bytes.slice(OPAQUE_HEADER_BYTES..) }))
     }
 }
 
-/// Returns the format and the count of an opaque batch.
-pub(crate) fn opaque_header(bytes: &[u8]) -> Option<(u8, u32)> {
+/// The fields of an [`OpaqueBatch`] that precede the application's bytes.
+pub(crate) struct OpaqueHeader {
+    format: u8,
+    count: u32,
+}
+
+/// Parses the header of an opaque batch. Returns `None` for any other batch.
+pub(crate) fn opaque_header(bytes: &[u8]) -> Option<OpaqueHeader> {
     let after_marker = bytes.get(CHECKSUM_BYTES..)?.strip_prefix(&OPAQUE_MARKER)?;
     let (format, after_format) = after_marker.split_first()?;
     let count = u32::from_le_bytes(*after_format.first_chunk()?);
-    Some((*format, count))
+    Some(OpaqueHeader { format: *format, count })
 }
 
 /// Error for bytes that are not valid records.
@@ -153,7 +160,8 @@ pub enum RecordsError {
 /// Returns the encoded size of a record in bytes.
 #[must_use]
 pub fn length(record: &Record) -> usize {
-    2 * LENGTH_BYTES + record.key.as_ref().map_or(0, Bytes::len) + record.value.len()
+    let key_length = record.key.as_ref().map_or(0, Bytes::len);
+    LENGTH_BYTES + key_length + LENGTH_BYTES + record.value.len()
 }
 
 /// Encodes records.
@@ -165,10 +173,16 @@ pub fn length(record: &Record) -> usize {
 pub fn encode(records: &[Record]) -> Bytes {
     let mut batch = BytesMut::with_capacity(CHECKSUM_BYTES + records.iter().map(length).sum::<usize>());
     batch.put_u64_le(CHECKSUM_PLACEHOLDER);
-    let length_of = |batch: &Bytes| u32::try_from(batch.len()).expect("a record is shorter than 4 GiB");
+    let length_of = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
     for record in records {
-        batch.put_u32_le(record.key.as_ref().map_or(0, |key| length_of(key) + 1));
-        batch.put_slice(record.key.as_deref().unwrap_or_default());
+        match &record.key {
+            Some(key) => {
+                batch.put_u32_le(length_of(key) + 1);
+                batch.put_slice(key);
+            }
+            // A length field of 0 means that there is no key.
+            None => batch.put_u32_le(0),
+        }
         batch.put_u32_le(length_of(&record.value));
         batch.put_slice(&record.value);
     }
@@ -188,9 +202,10 @@ pub fn checksum(checksummed_bytes: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(checksummed_bytes)
 }
 
-/// Returns the key and the value of each record, alternating, or `None` if the bytes are not valid records.
+/// Returns the *parts* of a batch: the key and the value of each record, alternating.
 ///
-/// A record without a key yields an empty key. An opaque batch has one part.
+/// A record without a key yields an empty key. The only part of an opaque batch is the application's bytes. Returns `None` if
+/// the bytes are not valid records.
 #[must_use]
 pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     if !is_sound(bytes) {
@@ -209,12 +224,12 @@ pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     Some(parts)
 }
 
-/// Splits the next key or value off `rest`.
+/// Splits the next key or value off `rest`. Returns `None` if `rest` is too short.
 fn take_part<'a>(rest: &mut &'a [u8], is_key: bool) -> Option<&'a [u8]> {
-    let (length, after_length) = rest.split_first_chunk()?;
-    let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+    let (length_field, after_length) = rest.split_first_chunk()?;
+    let stored_length = usize::try_from(u32::from_le_bytes(*length_field)).ok()?;
     // The length of a key is stored plus one, because 0 means that there is no key.
-    let length = if is_key { length.saturating_sub(1) } else { length };
+    let length = if is_key { stored_length.saturating_sub(1) } else { stored_length };
     let (part, after_part) = after_length.split_at_checked(length)?;
     *rest = after_part;
     Some(part)
@@ -233,13 +248,15 @@ pub fn rewrite(bytes: &[u8], replacement_for: impl Fn(&[u8]) -> Bytes) -> Option
     let mut part_start =
         if opaque_header(bytes).is_some() { OPAQUE_HEADER_BYTES } else { CHECKSUM_BYTES + LENGTH_BYTES };
     for old_part in parts(bytes)? {
-        rewritten[part_start..][..old_part.len()].copy_from_slice(&replacement_for(old_part));
-        part_start += old_part.len() + LENGTH_BYTES;
+        let part_end = part_start + old_part.len();
+        rewritten[part_start..part_end].copy_from_slice(&replacement_for(old_part));
+        // Skip the length field of the next part.
+        part_start = part_end + LENGTH_BYTES;
     }
     Some(write_checksum(rewritten))
 }
 
-/// Returns whether the checksum matches.
+/// Returns whether a batch is intact: whether its stored checksum matches its contents.
 #[must_use]
 pub fn is_sound(bytes: &[u8]) -> bool {
     bytes.split_first_chunk().is_some_and(|(stored_checksum, checksummed_bytes)| {
@@ -259,8 +276,8 @@ pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, RecordsError> {
     if !is_sound(bytes) {
         return Err(RecordsError::Checksum);
     }
-    if let Some((format, _)) = opaque_header(bytes) {
-        return Err(RecordsError::Opaque(format));
+    if let Some(header) = opaque_header(bytes) {
+        return Err(RecordsError::Opaque(header.format));
     }
     let mut rest = bytes.slice(CHECKSUM_BYTES..);
     let mut records = Vec::new();
@@ -269,8 +286,8 @@ pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, RecordsError> {
             0 => None,
             length_plus_one => Some(take_bytes(&mut rest, length_plus_one - 1)?),
         };
-        let length = take_length(&mut rest)?;
-        records.push(Record { key, value: take_bytes(&mut rest, length)? });
+        let value_length = take_length(&mut rest)?;
+        records.push(Record { key, value: take_bytes(&mut rest, value_length)? });
     }
     Ok(records)
 }
@@ -280,11 +297,12 @@ pub(super) fn check_count(bytes: &Bytes, count: u32) -> Result<(), RecordsError>
     if !is_sound(bytes) {
         return Err(RecordsError::Checksum);
     }
-    if let Some((_, stated_count)) = opaque_header(bytes) {
-        return if stated_count == count { Ok(()) } else { Err(RecordsError::Count) };
+    if let Some(header) = opaque_header(bytes) {
+        return if header.count == count { Ok(()) } else { Err(RecordsError::Count) };
     }
     let mut rest = &bytes[CHECKSUM_BYTES..];
     for _ in 0..count {
+        // Each record has two parts: its key, and then its value.
         for is_key in [true, false] {
             take_part(&mut rest, is_key).ok_or(RecordsError::Count)?;
         }

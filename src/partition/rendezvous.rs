@@ -4,9 +4,9 @@
 //! evenly as by a uniformly random assignment, a node's expected share is proportional to its weight, and the node with
 //! the second-highest score is the natural choice for the next replica.
 //!
-//! A node of weight w must win as often as w nodes of weight 1 together. The smallest of w random draws of `-log(u)`
-//! has the same distribution as one draw divided by w. So nodes are compared by `-log(u) / w`, in integers, by
-//! cross-multiplication.
+//! A node of weight `w` must win as often as `w` nodes of weight 1 together. Read a score as a uniformly random fraction `u`
+//! between 0 and 1, and call `-log2(u)` its *cost*. The smallest of `w` such costs has the same distribution as one cost
+//! divided by `w`. So the node with the lowest cost per weight wins, which among equal weights is the highest score.
 
 use core::cmp::Ordering;
 
@@ -28,7 +28,7 @@ pub struct Rendezvous {
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct HashedNode {
     node: RingNode,
-    /// Hash of its ID.
+    /// Hash of the node's ID.
     id_hash: u64,
 }
 
@@ -36,18 +36,21 @@ struct HashedNode {
 #[derive(Clone, Copy)]
 struct Candidate<'a> {
     node: &'a RingNode,
+    /// Hash of the key and the node's ID.
     score: u64,
-    /// `-log2` of the score. The node with the lowest cost per weight wins.
+    /// `-log2(score / 2^64)`, in fixed point.
     cost: u64,
 }
 
 impl Candidate<'_> {
-    /// Compares two candidates: the better one is greater. A tie goes to the smaller ID.
+    /// Compares two candidates. The greater one has the lower cost per weight, then the higher score, then the smaller ID.
     fn compare(&self, other: &Candidate<'_>) -> Ordering {
+        // Cross-multiplication compares `cost / weight` without a division.
         let scaled_cost = u128::from(self.cost) * u128::from(other.node.weight);
         let other_scaled_cost = u128::from(other.cost) * u128::from(self.node.weight);
-        let by_cost = other_scaled_cost.cmp(&scaled_cost);
-        by_cost.then(self.score.cmp(&other.score)).then_with(|| other.node.id.cmp(&self.node.id))
+        let by_cost = scaled_cost.cmp(&other_scaled_cost).reverse();
+        let by_score = self.score.cmp(&other.score);
+        by_cost.then(by_score).then_with(|| self.node.id.cmp(&other.node.id).reverse())
     }
 }
 
@@ -101,7 +104,7 @@ impl Rendezvous {
     ///
     /// # Errors
     ///
-    /// [`RingError::Empty`] if there are no nodes.
+    /// Returns [`RingError::Empty`] if there are no nodes.
     pub fn get_partition_owner(&self, topic: &str, partition: u32) -> Result<&str, RingError> {
         self.owner(hash::key(topic, partition)).ok_or(RingError::Empty)
     }
@@ -114,11 +117,12 @@ impl Rendezvous {
 
     /// Returns `count` distinct nodes for the replicas of a [key](hash::key).
     ///
-    /// The owner comes first, followed by the highest-scoring nodes that `policy` allows. If the set has fewer than
-    /// `count` nodes, all of them are returned.
+    /// The owner comes first, followed by the highest-scoring nodes. With [`RackPolicy::Spread`], nodes that share a rack with
+    /// a better one come last. If the set has fewer than `count` nodes, all of them are returned.
     #[must_use]
     pub fn replicas(&self, key: u64, count: usize, policy: RackPolicy) -> Vec<&str> {
         let mut candidates: Vec<Candidate<'_>> = self.candidates(key).collect();
+        // The best candidate comes first.
         candidates.sort_unstable_by(|a, b| b.compare(a));
         let mut chosen: Vec<Candidate<'_>> = Vec::new();
         let mut rack_conflicts: Vec<Candidate<'_>> = Vec::new();
@@ -134,12 +138,9 @@ impl Rendezvous {
                 chosen.push(candidate);
             }
         }
-        chosen
-            .into_iter()
-            .chain(rack_conflicts)
-            .take(count)
-            .map(|candidate| candidate.node.id.as_str())
-            .collect()
+        // If there are too few racks, some nodes have to share one.
+        let nodes_in_order = chosen.into_iter().chain(rack_conflicts).map(|candidate| candidate.node);
+        nodes_in_order.take(count).map(|node| node.id.as_str()).collect()
     }
 
     fn candidates(&self, key: u64) -> impl Iterator<Item = Candidate<'_>> {

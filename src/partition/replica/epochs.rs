@@ -16,32 +16,37 @@ pub struct Epochs {
 }
 
 impl Epochs {
-    /// Starts `epoch` at offset `log_end`, which is the end of the log.
+    /// Starts `epoch` at the end of the log, unless it is already the last epoch.
     ///
-    /// A new leader calls this once, and a follower calls it for each batch. An earlier epoch that also starts at `log_end`
-    /// has no records, and is removed.
+    /// A new leader calls this once, and a follower calls it for each batch. It removes all epochs after `epoch`, and any that
+    /// has no records because it also starts at `log_end`.
     pub fn begin(&mut self, epoch: LeaderEpoch, log_end: Offset) {
         let kept_count = self
             .starts
             .partition_point(|(known_epoch, epoch_start)| *known_epoch <= epoch && *epoch_start < log_end);
         self.starts.truncate(kept_count);
-        if self.starts.last().is_none_or(|(last_epoch, _)| *last_epoch != epoch) {
+        let has_begun = self.starts.last().is_some_and(|(last_epoch, _)| *last_epoch == epoch);
+        if !has_begun {
             self.starts.push((epoch, log_end));
         }
     }
 
     /// Removes the epochs that begin at `log_end` or later, after the log was truncated to `log_end`.
     pub fn truncate(&mut self, log_end: Offset) {
-        self.starts.truncate(self.starts.partition_point(|(_, epoch_start)| *epoch_start < log_end));
+        let kept_count = self.starts.partition_point(|(_, epoch_start)| *epoch_start < log_end);
+        self.starts.truncate(kept_count);
     }
 
     /// Removes the epochs that end at `log_start` or earlier, after the log was trimmed to `log_start`.
     pub fn trim(&mut self, log_start: Offset) {
         let begun_count = self.starts.partition_point(|(_, epoch_start)| *epoch_start <= log_start);
         // The last epoch that begins at or before `log_start` contains it, and stays.
-        self.starts.drain(..begun_count.saturating_sub(1));
-        if let Some((_, epoch_start)) = self.starts.first_mut() {
-            *epoch_start = log_start.max(*epoch_start);
+        let ended_count = begun_count.saturating_sub(1);
+        self.starts.drain(..ended_count);
+        if let Some((_, epoch_start)) = self.starts.first_mut()
+            && *epoch_start < log_start
+        {
+            *epoch_start = log_start;
         }
     }
 
@@ -55,10 +60,12 @@ impl Epochs {
     /// If all known epochs are later, returns `None` and the start offset of the first of them.
     #[must_use]
     pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> (Option<LeaderEpoch>, Offset) {
-        let next_position = self.starts.partition_point(|(known_epoch, _)| *known_epoch <= epoch);
-        let epoch_end = self.starts.get(next_position).map_or(log_end, |(_, epoch_start)| *epoch_start);
-        let matching_entry = next_position.checked_sub(1).and_then(|position| self.starts.get(position));
-        (matching_entry.map(|(known_epoch, _)| *known_epoch), epoch_end)
+        let split_position = self.starts.partition_point(|(known_epoch, _)| *known_epoch <= epoch);
+        let (epochs_not_after, later_epochs) = self.starts.split_at(split_position);
+        let found_epoch = epochs_not_after.last().map(|(known_epoch, _)| *known_epoch);
+        // An epoch ends where the next one starts, and the last epoch ends with the log.
+        let epoch_end = later_epochs.first().map_or(log_end, |(_, next_start)| *next_start);
+        (found_epoch, epoch_end)
     }
 
     /// Returns the epoch of the last record of a log that ends at `log_end`.

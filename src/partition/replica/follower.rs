@@ -5,14 +5,15 @@ use super::{Replica, Role};
 use crate::base::id::{LeaderEpoch, NodeId, Offset};
 
 impl Replica {
-    /// Makes this replica a follower of the leader in its view, or lets it continue.
+    /// Makes this replica a follower of `leader`, unless it already follows in the current leader epoch.
     pub(super) fn follow(&mut self, leader: NodeId) {
         let partition = &self.view.partition;
         let epoch = partition.leader_epoch;
         if matches!(self.role, Role::Follower { epoch: followed_epoch, .. } if followed_epoch == epoch) {
             return;
         }
-        // An unclean election leaves no other replica in sync or eligible.
+        // A replica that is in the ISR or eligible for election (KIP-966) has the same committed records as the leader. After an
+        // unclean election, no follower is either.
         let shares_history = partition.in_sync.contains(&self.own) || partition.eligible.contains(&self.own);
         self.step_down();
         self.role = Role::Follower { leader, epoch, shares_history };
@@ -23,6 +24,7 @@ impl Replica {
         matches!(self.role, Role::Follower { shares_history: false, .. })
     }
 
+    /// Records that this follower's deleted records are known not to differ from the leader's.
     fn mark_history_shared(&mut self) {
         if let Role::Follower { shares_history, .. } = &mut self.role {
             *shares_history = true;
@@ -36,7 +38,10 @@ impl Replica {
     #[must_use]
     pub fn fetch(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch, .. } = self.role else { return None };
-        self.log.is_durable().then(|| (leader, self.build_fetch(epoch)))
+        if !self.log.is_durable() {
+            return None;
+        }
+        Some((leader, self.build_fetch(epoch)))
     }
 
     /// Returns the leader, and the fetch that its next response must answer. The log need not be durable.
@@ -48,9 +53,9 @@ impl Replica {
     fn build_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
         let fetch_offset = self.log.end;
         let last_epoch = self.epochs.of_last_record(self.log.end);
-        let has_deleted_all_records = last_epoch.is_none() && fetch_offset > Offset::default();
+        let has_deleted_all_records = last_epoch.is_none() && fetch_offset > Offset::new(0);
         if has_deleted_all_records && self.may_have_diverged() {
-            // The leader would count the records before the fetch offset as copied, and could not compare them.
+            // Without a last epoch, the leader cannot detect a divergence. It would count all earlier records as replicated.
             return self.build_log_start_query(leader_epoch);
         }
         Fetch {
@@ -65,16 +70,17 @@ impl Replica {
     /// Returns the leader and a fetch that only asks where the leader's log starts.
     ///
     /// Its offset is beyond the end of any log. So the leader answers [`Answer::OutOfRange`] with its start, sends no
-    /// records, and stores only the follower's start.
+    /// records, and notes only the start of the follower's log.
     pub(crate) fn log_start_query(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch, .. } = self.role else { return None };
         Some((leader, self.build_log_start_query(epoch)))
     }
 
     fn build_log_start_query(&self, leader_epoch: LeaderEpoch) -> Fetch {
-        // The leader ignores the high watermark of this fetch. A log start of 0 reports no deletion as done.
-        let high_watermark = Offset::default();
-        let log_start = if self.may_have_diverged() { Offset::default() } else { self.log.durable_start };
+        // The leader ignores the high watermark of this fetch.
+        let high_watermark = Offset::new(0);
+        // A follower that may have diverged reports a log start of 0, so that none of its deletions count as replicated.
+        let log_start = if self.may_have_diverged() { Offset::new(0) } else { self.log.durable_start };
         Fetch {
             session: self.session,
             leader_epoch,
@@ -86,7 +92,7 @@ impl Replica {
 
     /// Handles the answer to [`log_start_query`](Replica::log_start_query): deletes what the leader no longer keeps.
     ///
-    /// The logs were not compared. So uncommitted records stay for a later truncation, unless the whole log is deleted.
+    /// The query does not compare the logs. So uncommitted records stay for a later truncation, unless the whole log is deleted.
     pub(crate) fn handle_leader_log_start(&mut self, leader_start: Offset) {
         let deletes_whole_log = leader_start >= self.log.end;
         let can_trim = leader_start <= self.high_watermark && !self.may_have_diverged();
@@ -101,15 +107,16 @@ impl Replica {
     ///
     /// Returns `false` if the response was ignored, for example because it is delayed or duplicated.
     pub fn fetched(&mut self, fetched: &Fetched, batches: Vec<Batch>) -> bool {
-        let Role::Follower { epoch, .. } = self.role else { return false };
-        // Within one leader epoch, logs with the same end and the same last epoch are equal.
-        if fetched.fetch != self.build_fetch(epoch) {
+        let Role::Follower { epoch: leader_epoch, .. } = self.role else { return false };
+        // A response applies only to the log that its fetch describes. Comparing the fetches is enough: within one leader epoch,
+        // logs with the same end and the same last epoch are equal.
+        if fetched.fetch != self.build_fetch(leader_epoch) {
             self.stats.answers_stale += 1;
             return false;
         }
         match fetched.answer {
             Answer::Matches { high_watermark, start } => {
-                self.append_batches(epoch, batches, high_watermark, start)
+                self.append_batches(leader_epoch, batches, high_watermark, start)
             }
             Answer::Diverges { epoch, end } => return self.truncate_diverged(epoch, end),
             Answer::OutOfRange { start } => self.restart_log(start),
@@ -118,6 +125,7 @@ impl Replica {
         true
     }
 
+    /// Appends the batches of a matching response, and adopts the leader's high watermark and log start.
     fn append_batches(
         &mut self,
         leader_epoch: LeaderEpoch,
@@ -143,27 +151,26 @@ impl Replica {
     /// Returns whether a batch from the leader of `leader_epoch` continues the log.
     fn continues_log(&self, leader_epoch: LeaderEpoch, batch: &Batch) -> bool {
         let last_epoch = self.epochs.of_last_record(self.log.end);
-        let is_contiguous = batch.first == self.log.end && batch.count > 0;
-        let fits_offset_range = batch.first.value().checked_add(batch.count.into()).is_some();
+        let is_contiguous = batch.first == self.log.end;
+        let overflows_offsets = batch.first.value().checked_add(batch.count.into()).is_none();
         let is_epoch_valid =
             batch.epoch <= leader_epoch && last_epoch.is_none_or(|last_epoch| last_epoch <= batch.epoch);
-        is_contiguous && fits_offset_range && is_epoch_valid
+        is_contiguous && batch.count > 0 && !overflows_offsets && is_epoch_valid
     }
 
-    /// Truncates the log to the point where it agrees with the leader's. In the leader's log, `common_epoch` ends at `leader_epoch_end`, and none of the
-    /// later epochs in this log exist (KIP-101, KIP-279). Returns whether anything was removed. An answer that removes
-    /// nothing changes nothing.
-    fn truncate_diverged(&mut self, common_epoch: LeaderEpoch, leader_epoch_end: Offset) -> bool {
-        let new_end = match self.epochs.end_of(common_epoch, self.log.end) {
-            (Some(local_epoch), local_epoch_end) if local_epoch == common_epoch => {
-                local_epoch_end.min(leader_epoch_end)
-            }
-            // This log has no records of that epoch: all of its later epochs are removed.
-            (Some(_), local_epoch_end) => local_epoch_end,
-            // All epochs in this log are later, and the leader has none of them: nothing is left.
-            (None, _) => self.log.start,
+    /// Truncates the log to the point where it agrees with the leader's (KIP-101, KIP-279). Returns whether anything was removed.
+    ///
+    /// In the leader's log, `epoch` ends at `leader_end`. The leader has none of the later epochs of this log.
+    fn truncate_diverged(&mut self, epoch: LeaderEpoch, leader_end: Offset) -> bool {
+        let (local_epoch, local_end) = self.epochs.end_of(epoch, self.log.end);
+        let divergence_offset = match local_epoch {
+            Some(local_epoch) if local_epoch == epoch => local_end.min(leader_end),
+            // This log has no records of `epoch`, so all of its later epochs are removed.
+            Some(_) => local_end,
+            // All epochs in this log are later, so nothing is left.
+            None => self.log.start,
         };
-        let new_end = new_end.clamp(self.log.start, self.log.end);
+        let new_end = divergence_offset.clamp(self.log.start, self.log.end);
         if new_end == self.log.end {
             self.stats.answers_malformed += 1;
             return false;
@@ -178,7 +185,7 @@ impl Replica {
         true
     }
 
-    /// Starts an empty log, since the leader has nothing to compare this one with (KAFKA-9491).
+    /// Discards the log and starts an empty one at `start`, because the leader has no records to compare it with (KAFKA-9491).
     fn restart_log(&mut self, start: Offset) {
         self.mark_history_shared();
         let is_already_empty_at_start = self.log.start == start && self.log.end == start;

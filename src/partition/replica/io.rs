@@ -51,7 +51,7 @@ impl Batch {
 /// The request also reports the follower's progress: all records before `at` are durable on the follower.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Fetch {
-    /// Session of the follower. Records that it reported in an earlier session may have been lost.
+    /// Session of the follower: the node epoch of its process. Records that it reported in an earlier session may have been lost.
     pub session: NodeEpoch,
     /// Leader epoch that the follower knows.
     pub leader_epoch: LeaderEpoch,
@@ -59,26 +59,26 @@ pub struct Fetch {
     pub at: Offset,
     /// Leader epoch of the follower's last record, if it has one.
     pub last_epoch: Option<LeaderEpoch>,
-    /// High watermark known to the follower, and the durable start of its log. The leader can respond without records
-    /// if its own values are higher (KIP-1166).
+    /// The follower's `(high_watermark, log_start)`, of which the log start is the durable one. If either is behind the leader's,
+    /// the leader can respond even without new records (KIP-1166).
     pub knows: (Offset, Offset),
 }
 
 impl Fetch {
+    /// The fetch offset of a request that asks only for the start of the leader's log. It is beyond the end of any log.
+    pub(crate) const LOG_START_QUERY_OFFSET: Offset = Offset::new(u64::MAX);
+
     /// Returns the durable start of the follower's log.
     pub(crate) fn log_start(&self) -> Offset {
-        let (_, start) = self.knows;
-        start
+        let (_high_watermark, log_start) = self.knows;
+        log_start
     }
-
-    /// The fetch offset of a request that asks only for the start of the leader's log.
-    pub(crate) const LOG_START_QUERY_OFFSET: Offset = Offset::new(u64::MAX);
 }
 
 /// A leader's response to a fetch.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Fetched {
-    /// The request. The response is valid only while the follower would still send the same request.
+    /// The fetch that this responds to. The response is valid only while the follower would still send the same fetch.
     pub fetch: Fetch,
     /// The result of the fetch.
     pub answer: Answer,
@@ -98,7 +98,7 @@ pub enum Answer {
     Diverges {
         /// Last epoch in the leader's log that is not after the follower's last epoch.
         epoch: LeaderEpoch,
-        /// End of that epoch in the leader's log.
+        /// Offset after the last record of `epoch` in the leader's log.
         end: Offset,
     },
     /// The fetch offset is outside the leader's log, or the follower's last epoch precedes all epochs in it. The
@@ -208,8 +208,8 @@ pub enum Effect {
     Trim(Offset),
     /// Discard the whole log, and start an empty one at this offset.
     Restart(Offset),
-    /// Send an ISR change to the controller. The replica learns the outcome from the metadata, or from
-    /// [`Replica::refused`].
+    /// Propose an ISR change to the controller, like Kafka's `AlterPartition`. The replica learns the outcome from the
+    /// metadata, or from [`Replica::refused`].
     ///
     /// [`Replica::refused`]: super::Replica::refused
     Propose(Alteration),

@@ -1,8 +1,11 @@
 //! The leader of a partition: it appends records, serves fetches, commits, and proposes ISR changes.
 //!
-//! A follower's lag timeout restarts with each leader epoch, so repeated elections could keep a silent follower in the ISR. A
-//! replica that is elected again therefore shortens the timeout by the length of its last epochs in which that follower never
-//! fetched. The timeout is never shorter than a quarter of `lag_max`.
+//! A *session* is a node epoch, which identifies one process of a node. A *joiner* is a follower outside the ISR that is
+//! catching up in order to enter it. An *alteration* is the ISR change that a proposal carries.
+//!
+//! A follower's lag timeout restarts with each leader epoch, so repeated elections could keep a follower in the ISR that never
+//! fetches. A replica therefore tracks each follower's *silent time*: the total length of the last epochs that the replica led
+//! without a fetch from that follower. The silent time shortens the lag timeout, down to a quarter of `lag_max`.
 
 use std::collections::VecDeque;
 
@@ -15,11 +18,12 @@ use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, Re
 use crate::base::time::Instant;
 use crate::partition::metadata::{Alteration, Refusal};
 
-/// What an ISR proposal does to earlier ones that may still be in flight, even if it leaves the ISR as it is.
+/// What an ISR proposal does to earlier ones that may still be in flight.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum EarlierProposals {
+    /// They stay valid, unless this proposal changes the partition.
     Keep,
-    /// The partition epoch is incremented, so that they are rejected.
+    /// The controller increments the partition epoch even if the ISR is unchanged, so that they are rejected.
     Invalidate,
 }
 
@@ -35,9 +39,10 @@ impl Replica {
         [isr_deadline, write_deadline, joiner_deadline].into_iter().flatten().min()
     }
 
-    /// Returns the time at which a follower has lagged for too long, or `None` if it lacks nothing.
+    /// Returns the time at which a follower has lagged for too long, or `None` if it is caught up.
     fn lag_deadline(&self, leader: &Leader, node: NodeId) -> Option<Instant> {
-        let timeout = if leader.followers.contains_key(&node) {
+        let has_fetched = leader.followers.contains_key(&node);
+        let timeout = if has_fetched {
             self.settings.lag_max
         } else {
             // The high watermark is unknown until this follower fetches or leaves the ISR. By default a client's call times
@@ -51,17 +56,19 @@ impl Replica {
         Some(lags_since + timeout.max(timeout_min))
     }
 
-    /// If the new view ends this leader's epoch, adds its length to the silent time of each ISR member that never fetched.
+    /// Updates the silent times after the view has changed.
     ///
-    /// Otherwise frequent elections would keep such a follower in the ISR, and nothing would commit.
+    /// If this leader's epoch has ended, its length is added for each ISR member that never fetched in it.
     pub(super) fn update_silent_times(&mut self, now: Instant) {
         let partition = &self.view.partition;
         if let Role::Leader(leader) = &self.role
             && leader.epoch != partition.leader_epoch
         {
+            let epoch_duration = now.saturating_since(leader.leading_since);
             for node in partition.in_sync.iter().filter(|node| **node != self.own) {
-                *self.silent_times.entry(*node).or_default() += now.saturating_since(leader.leading_since);
+                *self.silent_times.entry(*node).or_default() += epoch_duration;
             }
+            // A follower that has fetched is no longer silent.
             self.silent_times.retain(|node, _| !leader.followers.contains_key(node));
         }
         self.silent_times.retain(|node, _| partition.in_sync.contains(node));
@@ -74,21 +81,16 @@ impl Replica {
             last_epoch.is_some_and(|(epoch, _)| epoch == leader.epoch),
             "a leader's epoch is the last of its log"
         );
-        let is_proposed = |(node, _): &(NodeId, NodeEpoch)| leader.proposed_replicas.contains(node);
-        let proposal = leader.proposal.as_ref();
-        assert!(
-            proposal.is_none_or(|proposal| proposal.alteration.in_sync.iter().all(is_proposed)),
-            "a proposed replica counts"
-        );
-        let are_writes_ordered = leader
-            .pending_writes
-            .iter()
-            .zip(leader.pending_writes.iter().skip(1))
-            .all(|(a, b)| a.first <= b.first);
+        if let Some(proposal) = &leader.proposal {
+            for (node, _session) in &proposal.alteration.in_sync {
+                assert!(leader.proposed_replicas.contains(node), "a proposed replica counts");
+            }
+        }
+        let are_writes_ordered = leader.pending_writes.iter().is_sorted_by_key(|write| write.first);
         assert!(are_writes_ordered, "producers wait in the order of their records");
     }
 
-    /// Makes this replica the leader, or lets it continue. `is_partition_epoch_new` is true if the partition's metadata has changed.
+    /// Makes this replica the leader, or applies a new view if it already leads in the current leader epoch.
     pub(super) fn lead(&mut self, now: Instant, is_partition_epoch_new: bool) {
         let partition = &self.view.partition;
         let epoch = partition.leader_epoch;
@@ -106,7 +108,7 @@ impl Replica {
         }
         if self.view.partition.is_recovering && self.open_proposal().is_none() {
             // After an unclean election this replica is the only one in sync, so there is no other copy to recover from.
-            // It reports its recovery at once: every proposal sets `is_recovered`.
+            // It reports its recovery at once by proposing the unchanged ISR, because every proposal sets `is_recovered`.
             self.propose(now, self.view.partition.in_sync.clone(), EarlierProposals::Keep);
         }
         self.fail_writes_under_min_in_sync();
@@ -144,16 +146,13 @@ impl Replica {
         }
         let leader = self.role.leader_mut();
         let batch = Batch { first: self.log.end, epoch: leader.epoch, count, stamp, time, records };
-        let first = batch.first;
-        let end = batch.end();
-        self.log.end = end;
+        self.log.end = batch.end();
         if acks != Acks::None {
-            let needs_only_leader = acks == Acks::Leader;
             leader.pending_writes.push_back(PendingWrite {
                 request_id,
-                first,
-                end,
-                needs_only_leader,
+                first: batch.first,
+                end: batch.end(),
+                needs_only_leader: acks == Acks::Leader,
                 deadline,
             });
         }
@@ -176,15 +175,19 @@ impl Replica {
         let result = match self.check_can_produce(acks) {
             Err(error @ ProduceError::NotLeader { .. }) => Err(error),
             _ if is_acknowledged => Ok(original_batch.first),
+            // The ISR is too small, but the original batch is in the log and may still be committed.
             Err(_) => Err(ProduceError::NotEnoughReplicasAfterAppend),
             Ok(()) => {
-                let leader = self.role.leader_mut();
-                let first = original_batch.first;
-                let end = original_batch.end();
-                let position = leader.pending_writes.partition_point(|write| write.first <= first);
-                leader
-                    .pending_writes
-                    .insert(position, PendingWrite { request_id, first, end, needs_only_leader, deadline });
+                let retry = PendingWrite {
+                    request_id,
+                    first: original_batch.first,
+                    end: original_batch.end(),
+                    needs_only_leader,
+                    deadline,
+                };
+                let pending_writes = &mut self.role.leader_mut().pending_writes;
+                let position = pending_writes.partition_point(|write| write.first <= retry.first);
+                pending_writes.insert(position, retry);
                 return;
             }
         };
@@ -224,7 +227,7 @@ impl Replica {
             self.record_log_start(now, follower, fetch);
         }
         let mismatch = self.find_mismatch(fetch);
-        // A follower that is merely behind the start of the log is catching up, too.
+        // A follower is catching up if its log matches, and also if it is merely behind the start of this log.
         if mismatch.is_none() || fetch.at < self.log.start {
             self.record_joiner(now, follower, fetch);
         }
@@ -248,12 +251,14 @@ impl Replica {
         fetch.leader_epoch == leader.epoch && leader.followers.get(&follower).is_some_and(has_later_fetch)
     }
 
-    /// Returns the current response to a parked fetch that was already passed to [`serve`](Replica::serve).
+    /// Returns the current response to a fetch that was already passed to [`serve`](Replica::serve), and waits for records.
     #[must_use]
     pub fn serve_again(&self, follower: NodeId, fetch: Fetch) -> Fetched {
-        let match_answer = Answer::Matches { high_watermark: self.high_watermark, start: self.log.start };
         let answer = match self.check_fetch(follower, &fetch) {
-            Ok(()) => self.find_mismatch(&fetch).unwrap_or(match_answer),
+            Ok(()) => match self.find_mismatch(&fetch) {
+                Some(mismatch) => mismatch,
+                None => Answer::Matches { high_watermark: self.high_watermark, start: self.log.start },
+            },
             Err(refusal) => Answer::Refused(refusal),
         };
         Fetched { fetch, answer }
@@ -289,29 +294,29 @@ impl Replica {
             return Some(Answer::OutOfRange { start });
         }
         if let Some(last_epoch) = fetch.last_epoch {
-            let (epoch, end) = self.epochs.end_of(last_epoch, self.log.end);
-            let Some(epoch) = epoch else {
-                // Only later epochs are left in this log. The follower's records before them may differ from those that
-                // were here, and there is nothing left to compare them with.
+            let (found_epoch, epoch_end) = self.epochs.end_of(last_epoch, self.log.end);
+            let Some(epoch) = found_epoch else {
+                // This log has only later epochs left, so a divergence in the follower's records cannot be detected.
                 return Some(Answer::OutOfRange { start });
             };
-            if epoch < last_epoch || end < fetch.at {
-                return Some(Answer::Diverges { epoch, end });
+            if epoch < last_epoch || epoch_end < fetch.at {
+                return Some(Answer::Diverges { epoch, end: epoch_end });
             }
         }
-        (fetch.at > self.log.end).then_some(Answer::OutOfRange { start })
+        if fetch.at > self.log.end {
+            return Some(Answer::OutOfRange { start });
+        }
+        None
     }
 
     fn record_progress(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
+        // What an earlier process of the follower has reported does not count.
         let previous = leader.followers.get(&follower).filter(|progress| progress.session == fetch.session);
-        let start = ReportedOffset::updated(
-            previous.map(|progress| progress.start),
-            now,
-            fetch.log_start(),
-            self.log.start,
-        );
-        let end = ReportedOffset::updated(previous.map(|progress| progress.end), now, fetch.at, self.log.end);
+        let previous_start = previous.map(|progress| progress.start);
+        let previous_end = previous.map(|progress| progress.end);
+        let start = ReportedOffset::updated(previous_start, now, fetch.log_start(), self.log.start);
+        let end = ReportedOffset::updated(previous_end, now, fetch.at, self.log.end);
         leader.followers.insert(follower, Progress { session: fetch.session, start, end });
     }
 
@@ -324,7 +329,7 @@ impl Replica {
         }
     }
 
-    /// Records the start of a follower that fetches no records, if its log has matched in this epoch.
+    /// Records the log start that a follower reports in a log start query, if its log has matched earlier in this epoch.
     fn record_log_start(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
         if let Some(progress) = leader.followers.get_mut(&follower)
@@ -350,11 +355,9 @@ impl Replica {
             && progress.start.offset >= leader.required_start();
         // The follower must also keep up. While the high watermark does not advance, every replica has all committed
         // records. One that is too slow would be added, and removed again at once (KAFKA-19996).
-        let keeps_up = progress.end.offset == self.log.end
-            || progress
-                .end
-                .caught_up_at
-                .is_some_and(|caught_up_at| now < caught_up_at + self.settings.lag_max);
+        let is_recent = |time: Instant| now < time + self.settings.lag_max;
+        let keeps_up =
+            progress.end.offset == self.log.end || progress.end.caught_up_at.is_some_and(is_recent);
         let is_in_sync = has_committed_changes && keeps_up;
         if has_open_proposal || !may_join || !is_in_sync {
             return;
@@ -365,17 +368,18 @@ impl Replica {
         self.propose(now, isr, EarlierProposals::Keep);
     }
 
-    /// Proposes the replicas in sync to the controller. From now on each of them counts for the high watermark.
+    /// Proposes a new ISR to the controller. From now on each of its members counts toward the high watermark.
     fn propose(&mut self, now: Instant, isr: Vec<NodeId>, earlier_proposals: EarlierProposals) {
         let leader = self.role.leader_mut();
-        let with_session = |node: NodeId| Some((node, self.view.session(node)?));
+        // A node without a session is not registered, and is left out.
+        let with_session = |node: &NodeId| self.view.session(*node).map(|session| (*node, session));
         let alteration = Alteration {
             partition: self.id,
             leader: self.own,
             node_epoch: self.session,
             leader_epoch: leader.epoch,
             epoch: self.view.partition.epoch,
-            in_sync: isr.iter().filter_map(|node| with_session(*node)).collect(),
+            in_sync: isr.iter().filter_map(with_session).collect(),
             is_recovered: true,
             voids_earlier: earlier_proposals == EarlierProposals::Invalidate,
         };
@@ -394,7 +398,7 @@ impl Replica {
         }
     }
 
-    /// Handles the rejection of the ISR change that was proposed at `leader_epoch` and partition epoch `partition_epoch`.
+    /// Handles the rejection of the ISR change that was proposed at `leader_epoch` and `partition_epoch`.
     ///
     /// A duplicate of the proposal may still be accepted. All proposed replicas therefore keep counting toward the high
     /// watermark, and the leader proposes a change that invalidates all earlier proposals. Kafka reverts to the
@@ -420,7 +424,7 @@ impl Replica {
     /// Fires the timers that are due.
     ///
     /// A leader fails produce requests that have timed out, retries an ISR change whose outcome is unknown, and
-    /// stops waiting for lagging followers. It proposes to remove those that are in the ISR.
+    /// stops waiting for lagging joiners. It also proposes to remove lagging followers from the ISR.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.drop_lagging_joiners(now);
         self.fail_writes(|write| write.deadline <= now, ProduceError::TimedOut);
@@ -437,7 +441,8 @@ impl Replica {
 
     fn drop_lagging_joiners(&mut self, now: Instant) {
         let Role::Leader(leader) = &mut self.role else { return };
-        leader.joiners.retain(|_, joiner| joiner.awaited_until.is_none_or(|until| now < until));
+        let has_timed_out = |joiner: &Joiner| joiner.awaited_until.is_some_and(|deadline| deadline <= now);
+        leader.joiners.retain(|_, joiner| !has_timed_out(joiner));
         self.advance_high_watermark();
     }
 
@@ -475,17 +480,22 @@ impl Replica {
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
             return;
         }
-        let counted_replicas = self.isr_followers().chain(leader.proposed_replicas.iter().copied());
+        let counted_replicas = self
+            .isr_followers()
+            .chain(leader.proposed_replicas.iter().copied())
+            .chain(leader.awaited_joiners());
         let mut committed_start = self.log.durable_start;
         let mut committed_end = self.log.durable;
-        for node in counted_replicas.chain(leader.awaited_joiners()).filter(|node| *node != self.own) {
+        for node in counted_replicas.filter(|node| *node != self.own) {
             // Nothing is committed until each of these replicas has fetched in this epoch.
             let Some(progress) = leader.followers.get(&node) else { return };
             committed_start = committed_start.min(progress.start.offset);
             committed_end = committed_end.min(progress.end.offset);
         }
         let leader = self.role.leader_mut();
-        leader.committed_start = Some(leader.committed_start.unwrap_or_default().max(committed_start));
+        if leader.committed_start.is_none_or(|previous_start| previous_start < committed_start) {
+            leader.committed_start = Some(committed_start);
+        }
         if committed_end > self.high_watermark {
             self.high_watermark = committed_end;
             self.effects.push_back(Effect::Committed(committed_end));
@@ -493,7 +503,7 @@ impl Replica {
         }
     }
 
-    /// Acknowledges the records that need to be on the leader's disk only, and are there.
+    /// Acknowledges the writes with [`Acks::Leader`] that are durable on this replica.
     pub(super) fn acknowledge_durable(&mut self) {
         let durable_end = self.log.durable;
         self.acknowledge(|write| write.needs_only_leader && write.end <= durable_end);
@@ -507,14 +517,14 @@ impl Replica {
         self.reply_to_writes(should_fail, |_| Err(error));
     }
 
-    /// Answers producers that wait for a commit if too few replicas are in sync. Nothing is committed then, for an
-    /// unknown time.
+    /// Fails the writes that wait for a commit if the ISR is below its minimum size, because nothing commits until it grows.
     fn fail_writes_under_min_in_sync(&mut self) {
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
             self.fail_writes(|write| !write.needs_only_leader, ProduceError::NotEnoughReplicasAfterAppend);
         }
     }
 
+    /// Responds to the selected pending writes, and removes them.
     fn reply_to_writes(
         &mut self,
         is_selected: impl Fn(&PendingWrite) -> bool,
@@ -526,8 +536,8 @@ impl Replica {
         }
         for write in core::mem::take(&mut leader.pending_writes) {
             if is_selected(&write) {
-                self.effects
-                    .push_back(Effect::Reply { request: write.request_id, result: result_for(&write) });
+                let result = result_for(&write);
+                self.effects.push_back(Effect::Reply { request: write.request_id, result });
             } else {
                 leader.pending_writes.push_back(write);
             }

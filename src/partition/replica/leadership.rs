@@ -26,7 +26,7 @@ pub(super) struct Leader {
     pub(super) leading_since: Instant,
     /// Followers that have fetched in this epoch.
     pub(super) followers: SortedMap<NodeId, Progress>,
-    /// Active followers outside the ISR.
+    /// Followers outside the ISR that are catching up.
     #[serde(default)]
     pub(super) joiners: SortedMap<NodeId, Joiner>,
     /// All replicas proposed as in sync since the partition epoch last changed. Any of those proposals may still be
@@ -34,11 +34,11 @@ pub(super) struct Leader {
     pub(super) proposed_replicas: BTreeSet<NodeId>,
     /// Latest proposal while its outcome is unknown.
     pub(super) proposal: Option<PendingProposal>,
-    /// Waiting producers, in the order of their records.
+    /// Writes that wait for their acknowledgment, in the order of their records.
     pub(super) pending_writes: VecDeque<PendingWrite>,
 }
 
-/// A proposed ISR change.
+/// A proposed ISR change, and the time at which it is sent again.
 #[derive(Clone, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct PendingProposal {
     pub(super) alteration: Alteration,
@@ -48,6 +48,7 @@ pub(super) struct PendingProposal {
 /// Progress of a follower.
 #[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct Progress {
+    /// Node epoch of the follower's process.
     pub(super) session: NodeEpoch,
     /// Offset before which the follower has durably deleted everything.
     pub(super) start: ReportedOffset,
@@ -63,27 +64,33 @@ pub(super) struct ReportedOffset {
     pub(super) offset: Offset,
     /// Time at which the current round began.
     round_started_at: Instant,
-    /// The leader's own offset at that time.
+    /// The leader's log start or end when the current round began. The round ends when `offset` reaches it.
     leader_offset: Offset,
     /// Time at which the follower was last caught up with the leader. `None` if it never was in this epoch.
     pub(super) caught_up_at: Option<Instant>,
 }
 
 impl ReportedOffset {
-    /// Returns the report that follows `previous`.
+    /// Returns the state after the follower has reported `offset`, while the leader is at `leader_offset`.
+    ///
+    /// `previous` is `None` for the first report.
     pub(super) fn updated(
         previous: Option<ReportedOffset>,
         now: Instant,
         offset: Offset,
         leader_offset: Offset,
     ) -> ReportedOffset {
-        let caught_up_at = match previous {
-            _ if offset >= leader_offset => Some(now),
-            // The follower has everything that was there when the round began. So it counts as caught up at that time.
-            Some(previous) if offset >= previous.leader_offset => Some(previous.round_started_at),
-            // Responses are pipelined, so a round can take many reports.
-            Some(previous) => return ReportedOffset { offset, ..previous },
-            None => None,
+        let caught_up_at = if offset >= leader_offset {
+            Some(now)
+        } else if let Some(previous) = previous {
+            if offset < previous.leader_offset {
+                // The round continues. Responses are pipelined, so it can take many reports.
+                return ReportedOffset { offset, ..previous };
+            }
+            // The follower has everything that the leader had when the round began, so it counts as caught up at that time.
+            Some(previous.round_started_at)
+        } else {
+            None
         };
         ReportedOffset { offset, round_started_at: now, leader_offset, caught_up_at }
     }
@@ -91,15 +98,16 @@ impl ReportedOffset {
 
 /// A follower that catches up in order to enter the ISR.
 ///
-/// It needs all committed records for that, but under steady writes the high watermark moves while each fetch travels. So
-/// commits wait for it (KAFKA-4485). They do so only once its rounds have stopped getting shorter, because until then it is
-/// still copying a backlog.
+/// To enter, it needs all committed records, but under steady writes the high watermark advances while each fetch is in flight.
+/// So the leader delays commits until the joiner has the records (KAFKA-4485). The leader does so only once the joiner's rounds
+/// have stopped getting shorter, because until then it is still copying a backlog.
 #[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct Joiner {
+    /// Node epoch of the follower's process.
     pub(super) session: NodeEpoch,
     /// Offset of its last fetch.
     fetch_offset: Offset,
-    /// Offset of the first record that it still has to copy.
+    /// Offset of the first record that it still has to copy: its fetch offset, or the leader's log start if that is higher.
     next_needed: ReportedOffset,
     /// Duration of its last complete round. See [`ReportedOffset`].
     last_round_duration: Option<Duration>,
@@ -120,7 +128,7 @@ impl Joiner {
         }
     }
 
-    /// Handles a fetch at an offset. A repeated one shows no progress: the follower may not hear the responses.
+    /// Records a fetch, and decides at the end of each round whether commits wait for this follower.
     pub(super) fn on_fetch(
         &mut self,
         now: Instant,
@@ -128,14 +136,15 @@ impl Joiner {
         leader_log: Range<Offset>,
         lag_max: Duration,
     ) {
+        // A repeated fetch is no progress: the responses may not be reaching the follower.
         if fetch_offset <= self.fetch_offset {
             return;
         }
         self.fetch_offset = fetch_offset;
         let previous = self.next_needed;
-        self.next_needed =
-            ReportedOffset::updated(Some(previous), now, fetch_offset.max(leader_log.start), leader_log.end);
-        let is_round_complete = self.next_needed.offset >= previous.leader_offset;
+        let needed_offset = fetch_offset.max(leader_log.start);
+        self.next_needed = ReportedOffset::updated(Some(previous), now, needed_offset, leader_log.end);
+        let is_round_complete = needed_offset >= previous.leader_offset;
         if !is_round_complete {
             return;
         }
@@ -152,7 +161,7 @@ impl Joiner {
     }
 }
 
-/// A producer that waits for its acknowledgment.
+/// A produce request that waits for its acknowledgment.
 #[derive(Clone, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct PendingWrite {
     pub(super) request_id: RequestId,
@@ -160,9 +169,9 @@ pub(super) struct PendingWrite {
     pub(super) first: Offset,
     /// Offset after its last record.
     pub(super) end: Offset,
-    /// Whether the records need to be on the leader's disk only.
+    /// Whether it is acknowledged once it is durable on the leader (`acks=1`), instead of when it is committed.
     pub(super) needs_only_leader: bool,
-
+    /// Time at which the request times out.
     pub(super) deadline: Instant,
 }
 
@@ -191,15 +200,17 @@ impl Leader {
         self.pending_writes.into_iter().map(|write| write.request_id)
     }
 
-    /// Returns the time since which a follower lacks a record or a deletion of this log, or `None` if it lacks nothing.
+    /// Returns the time since which a follower lacks a record or a deletion of the leader's log, or `None` if it is caught up.
     ///
-    /// It is never before this leader's epoch, since a new leader does not know what a follower had earlier.
+    /// The time is never before `leading_since`, because a new leader does not know what a follower had earlier.
     pub(super) fn lags_since(&self, node: NodeId, leader_log: Range<Offset>) -> Option<Instant> {
         let Some(progress) = self.followers.get(&node) else { return Some(self.leading_since) };
         let behind_since = |reported: ReportedOffset, leader_offset: Offset| {
-            let caught_up_at =
-                reported.caught_up_at.map_or(self.leading_since, |time| time.max(self.leading_since));
-            (reported.offset < leader_offset).then_some(caught_up_at)
+            if reported.offset >= leader_offset {
+                return None;
+            }
+            let caught_up_at = reported.caught_up_at.unwrap_or(self.leading_since);
+            Some(caught_up_at.max(self.leading_since))
         };
         let lacks_deletion_since = behind_since(progress.start, leader_log.start);
         let lacks_record_since = behind_since(progress.end, leader_log.end);
@@ -213,6 +224,9 @@ impl Leader {
 
     /// Returns the log start offset that a follower needs in order to join the ISR. It covers all committed deletions.
     pub(super) fn required_start(&self) -> Offset {
-        self.committed_start.unwrap_or_default().max(self.inherited_log_start)
+        match self.committed_start {
+            Some(committed_start) => committed_start.max(self.inherited_log_start),
+            None => self.inherited_log_start,
+        }
     }
 }

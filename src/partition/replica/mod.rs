@@ -31,15 +31,16 @@
 //!   leader epoch, so a follower's progress counts only after it has fetched in the current epoch.
 //! * *Logs are compared by leader epoch* ([`Epochs`]), never by the high watermark, which followers learn late.
 //! * *A follower reports only what it has synced to disk.* A crash that preserves the disk thus loses no committed
-//!   record. A node that loses its disk gets a new session, which distinguishes its fetches from earlier ones.
+//!   record. A node that loses its disk registers a new *session*, like a broker epoch in Kafka, which distinguishes its
+//!   fetches from earlier ones.
 //!
 //! The *start* of the log is replicated like its end. The leader deletes records at once, its responses carry the new start, and
 //! each fetch reports the start that the follower has synced. The deletion is committed when all ISR members have it, and a
 //! replica that lacks a committed deletion cannot join the ISR. So no later leader has the deleted records.
 //!
-//! An empty log has no epoch to compare, so its end proves nothing: after an unclean election, the leader may have other
-//! records below it than those that the follower has deleted. Unless such a follower is known to be complete, it asks
-//! where the leader's log starts, and copies it from there.
+//! An empty log has no epoch to compare, so its end offset proves nothing: after an unclean election, the leader's records below
+//! that offset may differ from those that the follower has deleted. Unless such a follower is in the ISR or eligible for
+//! election, it asks where the leader's log starts, and copies the log from that start.
 //!
 //! While the ISR is smaller than `min_in_sync`, nothing is committed. A replica that drops out of the ISR during that
 //! time therefore remains eligible for election (KIP-966).
@@ -80,7 +81,7 @@ use self::epochs::Epochs;
 use self::io::{Effect, OffsetError, ProduceError};
 use self::leadership::Leader;
 pub use self::produce::Produce;
-use super::metadata::{Metadata, NodeState, Partition};
+use super::metadata::{Metadata, NodeRecord, NodeState, Partition};
 use super::retention::Retention;
 use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
@@ -121,9 +122,20 @@ pub struct View {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 struct Session {
     epoch: NodeEpoch,
+    /// Whether the node is neither fenced nor shutting down.
     is_active: bool,
-    /// Highest feature level that it supports.
+    /// Highest feature level that the process supports.
     features: u16,
+}
+
+impl Session {
+    fn of(record: &NodeRecord) -> Session {
+        Session {
+            epoch: record.epoch,
+            is_active: record.state == NodeState::Active,
+            features: record.features,
+        }
+    }
 }
 
 impl View {
@@ -136,34 +148,32 @@ impl View {
         let spec = &metadata.topic(id.topic)?.spec;
         let min_in_sync = partition.min_in_sync(spec.min_in_sync);
         let retention = spec.retention;
-        let session_entry = |node: &NodeId| {
-            let record = metadata.node(*node)?;
-            let is_active = record.state == NodeState::Active;
-            Some((*node, Session { epoch: record.epoch, is_active, features: record.features }))
-        };
-        let sessions = partition.replicas.iter().chain(extra_nodes).filter_map(session_entry).collect();
+        let sessions = partition
+            .replicas
+            .iter()
+            .chain(extra_nodes)
+            .filter_map(|node| metadata.node(*node).map(|record| (*node, Session::of(record))))
+            .collect();
         Some(View { partition, min_in_sync, retention, sessions })
     }
 
+    /// Returns the node epoch of a node's registered process.
     fn session(&self, node: NodeId) -> Option<NodeEpoch> {
         self.sessions.get(&node).map(|session| session.epoch)
     }
 
-    /// Returns whether this process of a node is active, and has a replica outside the ISR.
+    /// Returns whether a node's process may join the ISR: it is registered and active, and has a replica outside the ISR.
     fn may_join(&self, node: NodeId, node_epoch: NodeEpoch) -> bool {
-        !self.partition.in_sync.contains(&node)
-            && self.partition.replicas.contains(&node)
-            && self
-                .sessions
-                .get(&node)
-                .is_some_and(|session| session.is_active && session.epoch == node_epoch)
+        let Some(session) = self.sessions.get(&node) else { return false };
+        let has_replica_outside_isr =
+            self.partition.replicas.contains(&node) && !self.partition.in_sync.contains(&node);
+        has_replica_outside_isr && session.is_active && session.epoch == node_epoch
     }
 
-    /// Returns whether this process of a node is known to support a feature level, which the cluster need not have yet.
-    pub(super) fn supports(&self, node: NodeId, node_epoch: NodeEpoch, level: u16) -> bool {
-        self.sessions
-            .get(&node)
-            .is_some_and(|session| session.epoch == node_epoch && level <= session.features)
+    /// Returns whether a node's process is known to support a feature level, which the cluster need not have reached yet.
+    pub(super) fn supports(&self, node: NodeId, node_epoch: NodeEpoch, feature_level: u16) -> bool {
+        let Some(session) = self.sessions.get(&node) else { return false };
+        session.epoch == node_epoch && feature_level <= session.features
     }
 }
 
@@ -178,7 +188,7 @@ pub struct Extent {
     pub durable: Offset,
     /// Offset before which the deletion of records is durable.
     durable_start: Offset,
-    /// Number of truncations so far. What was read or reported before a truncation may not hold after it.
+    /// Number of truncations and restarts so far. It invalidates the reads and the [`Mark`]s from before the last one.
     truncations: u64,
     /// Whether the log was discarded by an [`Effect::Restart`] that is not durable yet, so the disk may still have the old log.
     is_restarted: bool,
@@ -206,11 +216,14 @@ impl Extent {
     }
 }
 
-/// The start and the end of a log at the time when a write was submitted. It is valid only for the [`Replica`] that created it.
+/// A checkpoint of a log: its start and end when a disk write was submitted.
+///
+/// It is valid only for the [`Replica`] that created it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Mark {
     start: Offset,
     end: Offset,
+    /// Number of truncations of the log before the write.
     truncations: u64,
 }
 
@@ -410,7 +423,8 @@ impl Replica {
             return;
         }
         self.log.is_restarted = false;
-        if mark.start <= self.log.durable_start && mark.end <= self.log.durable {
+        let is_already_durable = mark.start <= self.log.durable_start && mark.end <= self.log.durable;
+        if is_already_durable {
             return;
         }
         assert!(mark.end <= self.log.end, "the disk has what was never written");
@@ -424,12 +438,12 @@ impl Replica {
     ///
     /// A follower outside the ISR does not empty its log before it has compared it with that of a new leader.
     pub fn trim(&mut self, start: Offset) -> Offset {
-        let start = start.min(self.high_watermark).min(self.log.durable);
-        let must_keep_last_records = start == self.log.end && self.may_have_diverged();
-        if start > self.log.start && !must_keep_last_records {
-            self.log.start = start;
-            self.epochs.trim(start);
-            self.effects.push_back(Effect::Trim(start));
+        let new_start = start.min(self.high_watermark).min(self.log.durable);
+        let must_keep_last_records = new_start == self.log.end && self.may_have_diverged();
+        if new_start > self.log.start && !must_keep_last_records {
+            self.log.start = new_start;
+            self.epochs.trim(new_start);
+            self.effects.push_back(Effect::Trim(new_start));
         }
         self.log.start
     }
@@ -494,7 +508,7 @@ impl Replica {
         self.high_watermark
     }
 
-    /// Returns the offset after the last committed record.
+    /// Returns the latest offset, as in Kafka's `ListOffsets`: the offset after the last committed record.
     ///
     /// # Errors
     ///
@@ -545,9 +559,8 @@ impl Replica {
             self.epochs.iter().all(|(_, epoch_start)| epoch_start <= end),
             "an epoch begins behind the end"
         );
-        for ((epoch, epoch_start), (next_epoch, next_start)) in
-            self.epochs.iter().zip(self.epochs.iter().skip(1))
-        {
+        let adjacent_epochs = self.epochs.iter().zip(self.epochs.iter().skip(1));
+        for ((epoch, epoch_start), (next_epoch, next_start)) in adjacent_epochs {
             assert!(epoch < next_epoch && epoch_start < next_start, "epochs ascend");
         }
         if let Role::Leader(leader) = &self.role {

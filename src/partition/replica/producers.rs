@@ -6,10 +6,10 @@
 //! as reliably as the previous one.
 //!
 //! ```text
-//!   log of a partition:   │ 7: 0..3 │ another │ 7: 3..5 │      producer 7 has sent five records, so 5 is next
+//!   log of a partition:   │ 7: 0..3 │ 9: 0..2 │ 7: 3..5 │      each batch as `producer ID: sequence numbers`
 //!
-//!   sequence number of its next batch:   5 ─► new          3 ─► duplicate: return the original offset
-//!                                        4 ─► invalid      9 ─► gap: an earlier batch is missing
+//!   next batch of producer 7 begins at:   5 ─► new          3 ─► duplicate: return the original offset
+//!                                         4 ─► invalid      8 ─► gap: an earlier batch is missing
 //! ```
 //!
 //! Each producer ID has one batch in flight per partition, and the next one follows when its outcome is known. Remembering the
@@ -18,13 +18,13 @@
 //!
 //! # Fencing
 //!
-//! A producer that pipelines its batches needs an ID for each. From feature level 6, these are the *slots* of one producer: 32
-//! consecutive IDs that share their sequence numbers. A number is never used twice, even if its batch has failed, so it
-//! is also the producer's *epoch*. A batch in the log fences all batches of its producer with lower numbers, and a delayed copy of
-//! a batch that has timed out cannot follow a later one.
+//! A producer that pipelines its batches needs one ID for each batch in flight. From feature level 6, these IDs are the *slots* of
+//! one producer: 32 consecutive IDs that share one sequence. A sequence number is never used twice, even if its batch has failed,
+//! so it also serves as a fencing token. A batch in the log fences all batches of its producer with lower numbers, so a delayed
+//! copy of a batch that has timed out cannot follow a later one.
 //!
 //! ```text
-//!   sent:   slot 0: 0..3    slot 1: 3..5, unknown    slot 0: 5..6
+//!   sent:   slot 0: 0..3    slot 1: 3..5, timed out    slot 0: 5..6
 //!   log:  │ slot 0: 0..3 │ slot 0: 5..6 │            3..5 arrives now ─► fenced
 //! ```
 //!
@@ -44,9 +44,9 @@ use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of producers that are remembered for a partition.
 const PRODUCERS_MAX: usize = 4096;
-/// Number of producer IDs of one pipelining producer. The first is a multiple of it.
+/// Number of producer IDs of one pipelining producer. Its first ID is a multiple of this number.
 pub(crate) const PRODUCER_SLOTS: u64 = 32;
-/// Number of a producer's last batches that a summary on the disk keeps. A producer repeats only its last one.
+/// Number of a producer's last batches that are kept in a *summary*: the state of a log as the storage records it.
 const RECENT_BATCHES_KEPT: usize = 5;
 /// Maximum number of a producer's uncommitted batches in a summary. Beyond it, the oldest batches are forgotten.
 const UNCOMMITTED_BATCHES_MAX: usize = 1024;
@@ -54,12 +54,13 @@ const UNCOMMITTED_BATCHES_MAX: usize = 1024;
 /// The recent batches of each producer in a log, for detecting duplicates.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Producers {
+    /// The batches of each producer, the oldest first.
     by_producer: SortedMap<ProducerId, VecDeque<Written>>,
-    /// Producers by the offset of their last batch.
+    /// Producers by the first offset of their last batch.
     by_last_offset: SortedMap<Offset, ProducerId>,
 }
 
-/// A batch in the log.
+/// The metadata of a batch in the log: its sequence number and its offsets.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Written {
     /// Sequence number of the batch.
@@ -97,7 +98,7 @@ pub enum Sequel {
 }
 
 impl Producers {
-    /// Returns the offset after the last batch of any producer.
+    /// Returns the offset after the last batch of any producer, or 0 if there is none.
     pub(crate) fn end(&self) -> Offset {
         let Some(last_producer) = self.by_last_offset.values().next_back() else { return Offset::default() };
         self.last_batch_of(*last_producer).map(Written::end).unwrap_or_default()
@@ -115,8 +116,8 @@ impl Producers {
         if let Some(original) = batches.iter().rev().find(is_original) {
             return Sequel::Repeats(*original);
         }
-        // Without a remembered batch, any sequence number is accepted.
-        let expected = batches.back().map_or(stamp.sequence, Written::next_sequence);
+        let Some(last_batch) = batches.back() else { return Sequel::Next };
+        let expected = last_batch.next_sequence();
         if expected == stamp.sequence { Sequel::Next } else { Sequel::Gap { expected } }
     }
 
@@ -128,7 +129,8 @@ impl Producers {
             return duplicate;
         }
         // All slots of the producer: the aligned block of `PRODUCER_SLOTS` IDs that contains this one.
-        let first_slot = stamp.producer.value() / PRODUCER_SLOTS * PRODUCER_SLOTS;
+        let producer_id = stamp.producer.value();
+        let first_slot = producer_id - producer_id % PRODUCER_SLOTS;
         let last_slot = first_slot + (PRODUCER_SLOTS - 1);
         let slots = self.by_producer.range(ProducerId::new(first_slot)..=ProducerId::new(last_slot));
         let next_sequence = slots.filter_map(|(_, batches)| batches.back()).map(Written::next_sequence).max();
@@ -138,19 +140,19 @@ impl Producers {
         }
     }
 
-    /// Returns the remembered batches that lie within some offsets, in the order of the log.
+    /// Returns the remembered batches that lie entirely within `offsets`, in the order of the log.
     pub(crate) fn batches_within(&self, offsets: Range<Offset>) -> Vec<(ProducerId, Written)> {
-        let mut batches_within = Vec::new();
+        let mut found_batches = Vec::new();
         for (_, producer) in self.by_last_offset.range(offsets.start..) {
             let Some(batches) = self.by_producer.get(producer) else { continue };
             for batch in batches {
                 if offsets.start <= batch.first && batch.end() <= offsets.end {
-                    batches_within.push((*producer, *batch));
+                    found_batches.push((*producer, *batch));
                 }
             }
         }
-        batches_within.sort_unstable_by_key(|(_, batch)| batch.first);
-        batches_within
+        found_batches.sort_unstable_by_key(|(_, batch)| batch.first);
+        found_batches
     }
 
     /// Returns whether the log contains the batch with this sequence number, or a later one of its producer.
@@ -165,22 +167,24 @@ impl Producers {
         }
     }
 
-    /// Adds a batch as [`note`](Producers::note) does, but without its records.
+    /// Records a batch like [`note`](Producers::note), given only its metadata.
     pub fn add(&mut self, stamp: Stamp, first_offset: Offset, count: u32, high_watermark: Offset) {
         let batches = self.by_producer.entry(stamp.producer).or_default();
         if let Some(previous_batch) = batches.back() {
             self.by_last_offset.remove(&previous_batch.first);
         }
         batches.push_back(Written { sequence: stamp.sequence, first: first_offset, count });
-        // Of the committed batches, only the last one can be retried.
-        while batches.get(1).is_some_and(|second| second.end() <= high_watermark) {
+        // A batch can no longer be retried once its successor is committed.
+        while let Some(successor) = batches.get(1)
+            && successor.end() <= high_watermark
+        {
             batches.pop_front();
         }
         self.by_last_offset.insert(first_offset, stamp.producer);
         if self.by_producer.len() > PRODUCERS_MAX
-            && let Some((_, producer)) = self.by_last_offset.pop_first()
+            && let Some((_, oldest_producer)) = self.by_last_offset.pop_first()
         {
-            self.by_producer.remove(&producer);
+            self.by_producer.remove(&oldest_producer);
         }
     }
 
@@ -191,7 +195,7 @@ impl Producers {
         }
     }
 
-    /// Applies [`keep_recent`](Producers::keep_recent) to the producers that the commit of these offsets can affect.
+    /// Applies [`keep_recent`](Producers::keep_recent) to the producers whose batches may lie in `newly_committed`.
     pub(crate) fn on_commit(&mut self, newly_committed: Range<Offset>) {
         for (_, producer) in self.by_last_offset.range(newly_committed.start..) {
             if let Some(batches) = self.by_producer.get_mut(producer) {
@@ -224,8 +228,10 @@ impl Producers {
     pub fn truncate(&mut self, log_end: Offset) {
         let mut affected_producers: Vec<ProducerId> =
             self.by_last_offset.split_off(&log_end).into_values().collect();
-        // The last batch that begins before the end may reach beyond it.
-        affected_producers.extend(self.by_last_offset.pop_last().map(|(_, producer)| producer));
+        // The last batch that begins before `log_end` may reach beyond it.
+        if let Some((_, producer)) = self.by_last_offset.pop_last() {
+            affected_producers.push(producer);
+        }
         for producer in affected_producers {
             let Some(batches) = self.by_producer.get_mut(&producer) else { continue };
             batches.retain(|batch| batch.end() <= log_end);
@@ -243,12 +249,14 @@ impl Producers {
     }
 }
 
-/// Removes the batches of one producer that the summary of a log on the disk does not need.
+/// Removes the batches of one producer that a summary does not need.
 fn forget_old_batches(batches: &mut VecDeque<Written>, high_watermark: Offset) {
+    let committed_count = batches.partition_point(|batch| batch.end() <= high_watermark);
     // A slot is reused after a timeout, so it can have many uncommitted batches.
-    let uncommitted_count = batches.len() - batches.partition_point(|batch| batch.end() <= high_watermark);
-    // A truncation can make the batch before the uncommitted ones the last one again.
-    let kept_count = RECENT_BATCHES_KEPT.max(uncommitted_count.min(UNCOMMITTED_BATCHES_MAX) + 1);
+    let uncommitted_count = batches.len() - committed_count;
+    // One more batch is needed, because a truncation can make the last committed batch the last one again.
+    let needed_count = uncommitted_count.min(UNCOMMITTED_BATCHES_MAX) + 1;
+    let kept_count = needed_count.max(RECENT_BATCHES_KEPT);
     batches.drain(..batches.len().saturating_sub(kept_count));
 }
 

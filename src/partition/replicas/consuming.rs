@@ -2,6 +2,9 @@
 //!
 //! A request to [delete](super::deleting) records waits as a consumer, too: first for the read that finds the batch boundary
 //! before its offset, and then for the commit of the deletion.
+//!
+//! A request arrives alone, or in an [exchange](super::exchange) of a client's session. In an exchange, its answer goes through
+//! the session's [mailbox](super::mailboxes), and its read is queued until the client has granted enough bytes.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -23,11 +26,11 @@ use crate::partition::replica::io::{Acks, Batch, OffsetError};
 /// Minimum and maximum time that a consumer waits for records.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Factor by which more reads may wait in exchanges than as requests of their own. They take far less memory.
+/// Factor by which the limit on waiting reads is higher for reads in exchanges, which take far less memory.
 const EXCHANGE_LIMIT_FACTOR: usize = 32;
 
 impl Replicas {
-    /// Lets a consumer wait, unless its request cannot succeed.
+    /// Registers a consumer to wait for `condition`, unless too many are waiting or its request cannot succeed.
     pub(super) fn consume(
         &mut self,
         now: Instant,
@@ -36,10 +39,11 @@ impl Replicas {
         consume: Consume,
         condition: WaitCondition,
     ) -> Result<(), PartitionRequestError> {
-        // Reads in exchanges have a higher limit, and do not count against that of the other reads.
+        // Reads in exchanges have a higher limit, and do not count against the limit of the other reads.
+        let is_in_exchange = self.mailboxes.origin(request_id).is_some();
         let mut waiting_count = self.consumer_deadlines.len();
         let mut waiting_max = self.settings.waiting_max;
-        if self.mailboxes.origin(request_id).is_some() {
+        if is_in_exchange {
             waiting_max = waiting_max.saturating_mul(EXCHANGE_LIMIT_FACTOR);
         } else {
             waiting_count = waiting_count.saturating_sub(self.mailboxes.unanswered_count());
@@ -67,7 +71,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// Sends committed records to waiting consumers. Returns the number of bytes of records.
+    /// Sends committed records to the waiting consumers of a partition. Returns the bytes of records that it sent.
     pub(super) fn answer_consumers(&mut self, partition_id: PartitionId) -> usize {
         let Some(hosted) = self.hosted.get(&partition_id) else { return 0 };
         let request_ids: Vec<RequestId> = hosted.consumers.keys().copied().collect();
@@ -77,7 +81,9 @@ impl Replicas {
             .sum()
     }
 
-    /// Answers a consumer if the partition has records for it, and its session has room. Returns their bytes.
+    /// Answers a consumer if the partition has records for it, or else starts a disk read, queues it or lets it keep waiting.
+    ///
+    /// Returns the bytes of records that it sent, which is 0 unless they were in memory.
     pub(super) fn answer_consumer(
         &mut self,
         partition_id: PartitionId,
@@ -100,23 +106,22 @@ impl Replicas {
             self.complete_consumer(partition_id, request_id, Err(PartitionRequestError::Busy));
             return 0;
         }
-        let is_in_progress = consumer.pending_read.is_some() || consumer.is_queued;
+        let is_read_underway = consumer.pending_read.is_some() || consumer.is_queued;
         let read_end = match consumer.condition {
-            WaitCondition::DeletionCommit(start) => {
-                self.advance_deletion(partition_id, request_id, start);
+            WaitCondition::DeletionCommit(requested_start) => {
+                self.advance_deletion(partition_id, request_id, requested_start);
                 return 0;
             }
-            _ if !consumer.has_new_records(high_watermark) || is_in_progress => return 0,
+            // All other conditions need a committed record.
+            _ if !consumer.has_new_records(high_watermark) || is_read_underway => return 0,
             WaitCondition::Epoch => {
-                let batches = Vec::from_iter(hosted.epoch_only_batch(read_offset));
-                self.complete_consumer(
-                    partition_id,
-                    request_id,
-                    Ok(Answer::Consumed { batches, high_watermark }),
-                );
+                let batches = hosted.epoch_only_batch(read_offset).into_iter().collect();
+                let answer = Answer::Consumed { batches, high_watermark };
+                self.complete_consumer(partition_id, request_id, Ok(answer));
                 return 0;
             }
             WaitCondition::Records { range_end: Some(range_end) } => {
+                // Read at least one record, and only committed ones.
                 range_end.clamp(read_offset.next(), high_watermark)
             }
             WaitCondition::Records { range_end: None } | WaitCondition::BatchBoundary(_) => high_watermark,
@@ -139,9 +144,9 @@ impl Replicas {
         }
         match hosted.locate_records(partition_id, read_offset..read_end, bytes_max) {
             RecordSource::InMemory(batches) => {
-                let bytes = charged_bytes(&batches);
+                let sent_bytes = charged_bytes(&batches);
                 self.send_batches(partition_id, request_id, batches);
-                bytes
+                sent_bytes
             }
             RecordSource::OnDisk(read) => {
                 self.begin_read(Reader::Consumer(request_id), read);
@@ -183,16 +188,17 @@ impl Replicas {
         }
     }
 
+    /// Answers a consumer with the committed batches of a read. For a deletion, the read determines the new log start instead.
     fn send_batches(&mut self, partition_id: PartitionId, request_id: RequestId, mut batches: Vec<Batch>) {
         let hosted = Hosted::of(&mut self.hosted, partition_id);
         let consumer = hosted.consumers.get_mut(&request_id).expect("the consumer waits");
         let high_watermark = hosted.replica.high_watermark();
-        // Reads return at least one batch, even one that is not committed. Those may still be lost, so they are not
-        // sent.
+        // A read returns at least one batch, even if it is not committed. Such a batch may still be lost, so it is not sent.
         batches.retain(|batch| batch.end() <= high_watermark);
         let Some(first_batch) = batches.first() else { return };
         if let WaitCondition::BatchBoundary(offset) = consumer.condition {
-            // A log starts at a batch, so the batch that contains the offset stays.
+            // A log starts at a batch boundary, so the batch that contains the offset stays. A batch ends at the offset only if
+            // `on_consumer_read_failure` has moved the read to the previous record.
             let new_start = if first_batch.end() == offset { offset } else { first_batch.first };
             consumer.condition = WaitCondition::DeletionCommit(new_start);
             self.touched.insert(partition_id);
@@ -217,8 +223,9 @@ impl Replicas {
         self.reply(request_id, answer);
     }
 
-    /// Sends an empty answer to at most `count_max` consumers whose waiting time is over. A consumer for which there are records
-    /// keeps waiting.
+    /// Answers at most `count_max` consumers whose deadline has passed, with an error or with no records.
+    ///
+    /// A consumer for which there are records gets a new deadline instead.
     pub(super) fn expire_consumers(&mut self, now: Instant, count_max: usize) {
         for _ in 0..count_max {
             let Some((_, (request_id, partition_id))) = self.consumer_deadlines.pop_first_if_due(now) else {
@@ -228,12 +235,15 @@ impl Replicas {
             let Some(consumer) = hosted.consumers.get_mut(&request_id) else { continue };
             let high_watermark = hosted.replica.high_watermark();
             let has_new_records = consumer.has_new_records(high_watermark);
+            let is_high_watermark_unknown = hosted.replica.latest() == Err(OffsetError::NotAvailable);
             let answer = match consumer.condition {
                 WaitCondition::BatchBoundary(_) => Err(PartitionRequestError::NotAvailable),
+                // Report the cause if it is known: a new leader, or too small an ISR.
                 WaitCondition::DeletionCommit(_) => match hosted.replica.check_can_produce(Acks::All) {
                     Ok(()) => Err(PartitionRequestError::TimedOut),
                     Err(error) => Err(error.into()),
                 },
+                // Its records are only delayed by a disk read or by the queue of its mailbox.
                 _ if has_new_records && !self.mailboxes.is_mailbox_dropped(request_id) => {
                     consumer.deadline = now + WAIT_MAX;
                     self.consumer_deadlines.insert((consumer.deadline, (request_id, partition_id)));
@@ -242,9 +252,7 @@ impl Replicas {
                 }
                 // A new leader does not know the high watermark yet. An empty answer would tell the consumer that it has
                 // read all committed records.
-                _ if consumer.consume.from >= high_watermark
-                    && hosted.replica.latest() == Err(OffsetError::NotAvailable) =>
-                {
+                _ if consumer.consume.from >= high_watermark && is_high_watermark_unknown => {
                     Err(PartitionRequestError::NotAvailable)
                 }
                 WaitCondition::Records { .. } | WaitCondition::Epoch => {
@@ -255,9 +263,10 @@ impl Replicas {
         }
     }
 
-    /// Sends an error to all waiting consumers of a replica that ends.
+    /// Sends an error to all waiting consumers of a replica that is being stopped.
     pub(super) fn fail_consumers(&mut self, partition_id: PartitionId, hosted: &mut Hosted) {
         let partition = &hosted.replica.view().partition;
+        // Do not redirect a consumer back to this node.
         let leader = partition.leader.filter(|leader| *leader != self.own);
         let epoch = partition.leader_epoch;
         for (request_id, consumer) in core::mem::take(&mut hosted.consumers) {
@@ -266,14 +275,14 @@ impl Replicas {
         }
     }
 
-    /// Returns the start, the high watermark and the end of a log.
+    /// Builds an [`Answer::Offsets`] with the start, the high watermark and the end of a log.
     pub(super) fn offsets(&self, partition_id: PartitionId) -> Result<Answer, PartitionRequestError> {
-        // Without a replica the start does not matter, because `offsets_with_start` fails.
-        let start = self.replica(partition_id).map(|replica| replica.log().start).unwrap_or_default();
-        self.offsets_with_start(partition_id, start)
+        let replica =
+            self.replica(partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
+        self.offsets_with_start(partition_id, replica.log().start)
     }
 
-    /// Returns the offsets of a log as if it began at `start`.
+    /// Builds an [`Answer::Offsets`] that reports `start` as the start of the log.
     pub(super) fn offsets_with_start(
         &self,
         partition_id: PartitionId,
@@ -283,7 +292,9 @@ impl Replicas {
         self.offsets_with_range(partition_id, start..unbounded_end)
     }
 
-    /// Returns the offsets of the part of a log in which a [search by time](crate::partition::retention::Chunks::search) ends.
+    /// Builds an [`Answer::Offsets`] with the range in which the client continues its search for `time`.
+    ///
+    /// See [`Chunks::search`](crate::partition::retention::Chunks::search).
     pub(super) fn offsets_for_time(
         &self,
         partition_id: PartitionId,
@@ -296,8 +307,9 @@ impl Replicas {
         self.offsets_with_range(partition_id, search_range.start.max(start)..search_range.end.max(start))
     }
 
-    /// Returns the offsets of a log, with `reported_range` in place of its start and high watermark. Neither exceeds the real high
-    /// watermark.
+    /// Builds an [`Answer::Offsets`] with `reported_range` in place of the start and the high watermark.
+    ///
+    /// Both bounds are capped at the real high watermark.
     fn offsets_with_range(
         &self,
         partition_id: PartitionId,
@@ -306,7 +318,7 @@ impl Replicas {
         let hosted =
             self.hosted.get(&partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         let replica = &hosted.replica;
-        let partition = &hosted.replica.view().partition;
+        let partition = &replica.view().partition;
         let high_watermark = replica
             .latest()
             .map_err(|error| offset_error(error, partition.leader, partition.leader_epoch))?;
@@ -325,18 +337,15 @@ impl Hosted {
         let Consumer { consume, condition, .. } = consumer;
         let replica = &self.replica;
         let partition = &replica.view().partition;
-        let committed_end = replica.latest();
-        if replica.leads().is_none() && !consume.from_anybody {
-            return Err(match committed_end {
-                Ok(_) => PartitionRequestError::NotAvailable,
-                Err(error) => offset_error(error, partition.leader, partition.leader_epoch),
-            });
+        let allows_follower_read = consume.from_anybody;
+        if replica.leads().is_none() && !allows_follower_read {
+            return Err(offset_error(OffsetError::NotLeader, partition.leader, partition.leader_epoch));
         }
         let start = replica.log().start;
         let high_watermark = replica.high_watermark();
         let is_before_start = consume.from < start;
         // Only an established leader knows that nothing is committed beyond its high watermark.
-        let is_beyond_end = consume.from > high_watermark && committed_end.is_ok();
+        let is_beyond_end = consume.from > high_watermark && replica.latest().is_ok();
         match condition {
             WaitCondition::DeletionCommit(_) => Ok(()),
             // Retention has deleted the records while the boundary was being read. A retry finds nothing to delete.
@@ -350,6 +359,7 @@ impl Hosted {
 
     /// Returns a batch without records that has the leader epoch of the record at `first`.
     fn epoch_only_batch(&self, first: Offset) -> Option<Batch> {
+        // The record at `first` is the last one of a log that ends right after it.
         let epoch = self.replica.epochs().of_last_record(first.next())?;
         Some(Batch { first, epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records: Bytes::new() })
     }

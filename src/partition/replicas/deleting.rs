@@ -1,8 +1,12 @@
 //! Deletes the records before an offset, at a client's request.
 //!
-//! A log starts at a batch, so the leader first finds the batch that contains the offset. It answers when the new
-//! start is [committed](crate::partition::replica). It deletes even while too few replicas are in sync, because a full disk or lost
-//! records may be what keeps them out.
+//! A log starts at a batch boundary, so the leader first reads the batch that contains the offset. The request therefore waits
+//! as a [consumer](super::consuming), and is answered when the new start is [committed](crate::partition::replica).
+//!
+//! The leader deletes even while the ISR is below its minimum size, because a full disk or lost records may be what keeps the
+//! followers out of the ISR.
+//!
+//! A deleted batch leaves a [tombstone](super::tombstones) with its producer ID and sequence number, for deduplicating retries.
 
 use core::time::Duration;
 
@@ -34,16 +38,16 @@ impl Replicas {
             self.replica(partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         let partition = &replica.view().partition;
         let committed_end = match replica.latest() {
-            // A new leader knows that these records are committed, although it does not know the end.
+            Ok(committed_end) => committed_end,
+            // A new leader does not know the latest commit, but the records below its own high watermark are committed.
             Err(OffsetError::NotAvailable) if offset <= replica.high_watermark() => replica.high_watermark(),
-            latest => {
-                latest.map_err(|error| offset_error(error, partition.leader, partition.leader_epoch))?
-            }
+            Err(error) => return Err(offset_error(error, partition.leader, partition.leader_epoch)),
         };
-        let start = replica.log().start;
-        let is_known_boundary = offset <= start || offset == committed_end;
+        let log_start = replica.log().start;
+        // The start of the log and the end of its committed records are batch boundaries, so no read has to find them.
+        let is_known_boundary = offset <= log_start || offset == committed_end;
         let condition = if is_known_boundary {
-            WaitCondition::DeletionCommit(offset.max(start))
+            WaitCondition::DeletionCommit(offset.max(log_start))
         } else {
             WaitCondition::BatchBoundary(offset)
         };
@@ -52,7 +56,7 @@ impl Replicas {
         self.consume(now, partition_id, request_id, boundary_read, condition)
     }
 
-    /// Trims the log to `requested_start`. If that is done already and all in-sync replicas have followed, answers the request.
+    /// Takes the next step of a deletion: trims the log to `requested_start`, or answers the request once that start is committed.
     pub(super) fn advance_deletion(
         &mut self,
         partition_id: PartitionId,
@@ -63,14 +67,10 @@ impl Replicas {
         let old_start = hosted.replica.log().start;
         let new_start = hosted.replica.trim(requested_start);
         if new_start > old_start {
-            return self.apply_effects(partition_id);
-        }
-        if old_start >= requested_start && hosted.replica.has_committed_start(requested_start) {
-            self.complete_consumer(
-                partition_id,
-                request_id,
-                self.offsets_with_start(partition_id, requested_start),
-            );
+            self.apply_effects(partition_id);
+        } else if old_start >= requested_start && hosted.replica.has_committed_start(requested_start) {
+            let answer = self.offsets_with_start(partition_id, requested_start);
+            self.complete_consumer(partition_id, request_id, answer);
         }
     }
 
@@ -82,14 +82,15 @@ impl Replicas {
         let bytes_before = hosted.chunks.bytes();
         hosted.chunks.trim(start);
         self.deleted_bytes += bytes_before - hosted.chunks.bytes();
-        for parked in hosted.parked.values_mut() {
-            parked.needs_update = true;
+        // Waiting followers must learn the new start even if no records arrive.
+        for parked_fetch in hosted.parked.values_mut() {
+            parked_fetch.needs_update = true;
         }
         self.queue_tombstone_changes(partition_id, tombstone_changes);
         self.queue_change(partition_id, What::Trim(start));
     }
 
-    /// Takes the leader's tombstones, if this follower's log is empty and begins at the leader's start.
+    /// Replaces this follower's tombstones with the leader's, if its log is empty and begins at `leader_start`.
     pub(super) fn adopt_tombstones(
         &mut self,
         partition_id: PartitionId,
@@ -100,14 +101,16 @@ impl Replicas {
         let log = hosted.replica.log();
         tombstones.truncate(valid_tombstone_count(&tombstones, leader_start));
         let is_empty_at_start = log.start == leader_start && log.end == leader_start;
-        if !is_empty_at_start
-            || hosted.producers.batches_within(Offset::default()..leader_start) == tombstones
-        {
+        if !is_empty_at_start {
+            return;
+        }
+        let local_tombstones = hosted.producers.batches_within(Offset::new(0)..leader_start);
+        if local_tombstones == tombstones {
             return;
         }
         hosted.producers.clear();
-        // With no batch marked as committed, `add` keeps all batches of a producer.
-        let high_watermark = Offset::default();
+        // With a high watermark of 0, `add` regards no batch as committed, and keeps all batches of a producer.
+        let high_watermark = Offset::new(0);
         for (producer, Written { sequence, first, count }) in tombstones.iter().copied() {
             hosted.producers.add(Stamp { producer, sequence }, first, count, high_watermark);
         }
@@ -115,22 +118,24 @@ impl Replicas {
         self.queue_tombstone_changes(partition_id, changes);
     }
 
+    /// Adds changes of a partition's tombstone log to the open write batch.
     pub(super) fn queue_tombstone_changes(
         &mut self,
         partition_id: PartitionId,
         changes: impl IntoIterator<Item = What>,
     ) {
+        let tombstone_log_id = partition_id.tombstones();
         for change in changes {
             effort::spend(1);
-            self.queue_change(partition_id.tombstones(), change);
+            self.queue_change(tombstone_log_id, change);
         }
     }
 }
 
 /// Returns how many of the first tombstones are non-empty, in order, and end at or before `leader_start`.
 fn valid_tombstone_count(tombstones: &Deleted, leader_start: Offset) -> usize {
-    let mut previous_end = Offset::default();
-    for (position, (_, batch)) in tombstones.iter().enumerate() {
+    let mut previous_end = Offset::new(0);
+    for (position, (_producer, batch)) in tombstones.iter().enumerate() {
         if batch.end() > leader_start || batch.count == 0 || batch.first < previous_end {
             return position;
         }

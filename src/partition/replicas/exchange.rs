@@ -9,11 +9,14 @@
 //!     ├─ exchange: question 901 ───────────────►│
 //! ```
 //!
-//! A question has a tag, and is answered once, in the reply to any exchange of its session. So the cost of a record does not
-//! depend on the number of idle partitions, and a slow partition does not delay the others.
+//! An *exchange* is a long poll that carries *questions*: requests for single partitions. A *session* is a random ID that a client
+//! puts into all its exchanges with a node. The session's *mailbox* on the node holds the answers until an exchange takes them.
+//!
+//! A question has a *tag*, which is its correlation ID. It is answered once, in the reply to any exchange of its session. So the
+//! cost of a record does not depend on the number of idle partitions, and a slow partition does not delay the others.
 //!
 //! Each exchange grants a number of bytes for answers. The node reads records only within that grant, so the client's
-//! window bounds both the link's queue and the node's memory.
+//! flow control window bounds both the link's queue and the node's memory.
 //!
 //! A session needs no setup. The node creates its mailbox on demand, and drops it after some time without an exchange. Each reply
 //! identifies the mailbox, so the client notices when its questions are gone.
@@ -32,6 +35,7 @@ use crate::partition::replica::io::{Acks, Stamp};
 
 /// Returns the maximum number of questions in an exchange, and of answers in its reply.
 pub(crate) fn questions_max() -> usize {
+    // The simulator may lower the limit.
     Knob::ExchangeQuestions.or(512)
 }
 
@@ -41,25 +45,25 @@ pub(crate) fn questions_max() -> usize {
 pub struct Exchange {
     /// Random ID of the session.
     pub session: u64,
-    /// Bytes of records in the reply. The last answer may exceed them.
+    /// The grant: the maximum bytes of records in the reply. The last answer may exceed it.
     pub bytes: u32,
     /// Time after which the node replies without answers.
     pub wait: Duration,
-    /// New questions, with their tags.
+    /// New questions, each as `(tag, question)`.
     pub questions: Vec<(u64, Addressed)>,
 }
 
 impl Exchange {
-    /// Iterates over the partitions whose records it deletes, each with the offset.
+    /// Iterates over the deletions in this exchange: the partition, and the offset before which its records are deleted.
     pub(crate) fn deletions(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
-        self.questions.iter().filter_map(|(_, addressed)| {
+        self.questions.iter().filter_map(|(_tag, addressed)| {
             let Question::Delete(offset) = addressed.question else { return None };
             Some((addressed.partition, offset))
         })
     }
 }
 
-/// A request in an exchange, with the partition and the leader epoch for which it is meant.
+/// A question, with the partition and the leader epoch for which it is meant.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Addressed {
@@ -75,13 +79,15 @@ pub struct Addressed {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Question {
-    /// A request that can also be sent alone.
+    /// A request that can also be sent outside an exchange.
     Plain(PartitionRequest),
-    /// Append a batch if the log contains the batch with this producer ID and sequence number. Otherwise fail with `NotAvailable`.
+    /// A conditional append: append the batch only if the log contains the preceding batch, which has this [`Stamp`]. Otherwise
+    /// fail with `NotAvailable`.
     After(Stamp, Produce),
-    /// Read the batches of a backlog that end at or before this offset. There may be none.
+    /// A bounded read: return only the batches that end at or before this offset. There may be none.
     Range(Consume, Offset),
-    /// Return a batch without records, with the leader epoch of the record at the offset. It works for damaged records, too.
+    /// Look up the leader epoch of the record at the read offset. The answer is a batch without records, so the lookup works for
+    /// damaged records, too.
     Epoch(Consume),
     /// Delete the batches that end at or before this offset, and return the offsets of the log.
     Delete(Offset),
@@ -90,8 +96,8 @@ pub enum Question {
     Fencing(Option<Stamp>, Produce),
     /// A dry run: answer as for a produce request with a batch of this many bytes, but write nothing.
     Admits(Acks, u32),
-    /// Return the offsets of a part of the log in which timestamps never decrease. The first batch that may have been written at or after
-    /// this time is in that part, or follows it.
+    /// Narrow a search by timestamp: return an offset range in which timestamps never decrease. The first batch that may have been
+    /// written at or after this time is in the range, or follows it.
     Search(WallSeconds),
 }
 
@@ -109,7 +115,7 @@ impl Question {
         }
     }
 
-    /// Returns the batch that it appends, if any.
+    /// Returns the produce request in this question, if any.
     pub(crate) fn produce(&self) -> Option<&Produce> {
         match self {
             Question::Plain(PartitionRequest::Produce(produce))
@@ -136,17 +142,17 @@ impl Question {
         }
     }
 
-    /// Returns whether it belongs into the exchanges of producers.
+    /// Returns whether this is a produce request or a dry run of one. Producers use separate exchanges from consumers.
     pub(crate) fn is_of_producer(&self) -> bool {
         self.produce().is_some() || matches!(self, Question::Admits(..))
     }
 
-    /// Returns whether it changes the partition.
+    /// Returns whether this is a producer's question or a deletion.
     pub(crate) fn is_write(&self) -> bool {
         self.is_of_producer() || matches!(self, Question::Delete(_))
     }
 
-    /// Returns the read that it contains, if any.
+    /// Returns the consume request in this question, if any.
     pub(crate) fn consume(&self) -> Option<&Consume> {
         match self {
             Question::Plain(PartitionRequest::Consume(consume))
@@ -161,7 +167,7 @@ impl Question {
         }
     }
 
-    /// Returns the bytes of records that it asks for without waiting for new ones.
+    /// Returns the requested bytes of a backlog read, which is one that does not wait for new records. Otherwise returns 0.
     pub(crate) fn backlog(&self) -> usize {
         match self.consume() {
             Some(consume) if consume.wait.is_zero() => to_usize(consume.bytes),
@@ -169,13 +175,15 @@ impl Question {
         }
     }
 
-    /// Returns whether its answer is due soon, so that it is worth an exchange of its own.
+    /// Returns whether the answer is due soon, so that this question is worth an exchange of its own.
     pub(crate) fn is_urgent(&self) -> bool {
         self.produce().is_some() || self.backlog() > 0
     }
 }
 
-/// Identifies a mailbox among those of all processes of a node: the session of the process, and a number within it.
+/// Identifies a mailbox across restarts of its node, as `(node_epoch, number)`.
+///
+/// The node epoch is `None` until the process has registered. The number is unique within the process.
 pub(crate) type MailboxId = (Option<NodeEpoch>, u64);
 
 /// The reply to an [`Exchange`].
@@ -186,7 +194,7 @@ pub struct Exchanged {
     pub cluster: ClusterId,
     /// The mailbox of the session. If it changes, the questions that were sent earlier get no answer.
     pub mailbox: MailboxId,
-    /// Answers, with the tags of their questions.
+    /// Answers, each as `(tag, answer)` with the tag of its question.
     pub answers: Vec<(u64, Result<Answer, PartitionRequestError>)>,
 }
 

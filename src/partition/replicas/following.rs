@@ -12,7 +12,7 @@ use crate::partition::replica::Replica;
 use crate::partition::replica::io::{Answer, Fetch};
 
 impl Replicas {
-    /// Prepares a fetch for a partition, unless the leader already has the same one.
+    /// Adds the next fetch of a partition to `fetches_by_leader`, unless the same fetch is outstanding or the disk is busy.
     pub(super) fn prepare_fetch(
         &mut self,
         now: Instant,
@@ -20,35 +20,39 @@ impl Replicas {
         fetches_by_leader: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) {
         let Some((leader, fetch)) = self.next_fetch(id) else { return };
+        // The size of the response is unknown, so only the bytes that already wait for the disk count.
         let additional_bytes = 0;
         if self.is_disk_busy(additional_bytes) {
-            // Records are fetched when the disk has completed a write, or has room again.
+            // The partition is processed again when the disk has completed a write, or has free space.
             self.postponed.insert(id);
-            // With a full disk, the fetch only asks for the leader's log start offset, so it is sent anyway.
+            // A full disk also counts as busy. But its fetch only asks for the leader's log start, so it is sent anyway.
             if !self.is_disk_full {
                 return;
             }
         }
         let hosted = Hosted::of(&mut self.hosted, id);
-        if hosted
-            .sent_fetch
-            .is_some_and(|sent_fetch| sent_fetch.leader == leader && sent_fetch.fetch == fetch)
+        if let Some(sent_fetch) = hosted.sent_fetch
+            && sent_fetch.leader == leader
+            && sent_fetch.fetch == fetch
         {
             return;
         }
         hosted.sent_fetch = Some(SentFetch { leader, fetch, sent_at: now });
-        self.upstreams.begin(now, leader, self.settings.wait_max);
+        let retry_interval = self.settings.wait_max;
+        self.upstreams.schedule_check(now, leader, retry_interval);
         fetches_by_leader.entry(leader).or_default().push((id, fetch));
     }
 
-    /// Returns the leader of a partition and the fetch for it. A follower with a full disk takes no records, but has to
-    /// learn what retention has deleted: that may be what makes room.
+    /// Returns the leader of a partition and the next fetch to send to it.
+    ///
+    /// A follower with a full disk fetches no records. It still asks for the leader's log start, because deleting the records
+    /// before that offset may free space.
     fn next_fetch(&self, id: PartitionId) -> Option<(NodeId, Fetch)> {
         let replica = self.replica(id)?;
         if self.is_disk_full { replica.log_start_query() } else { replica.fetch() }
     }
 
-    /// Repeats the fetches that a leader has not answered for some time: the fetch or the answer may be lost.
+    /// Retries the outstanding fetches to each leader whose retry timer is due, because a fetch or its response may be lost.
     pub(super) fn retry_fetches(&mut self, now: Instant) {
         let retry_interval = self.settings.wait_max;
         let due_leaders = self.upstreams.take_due(now);
@@ -60,16 +64,18 @@ impl Replicas {
             if !due_leaders.contains(&sent_fetch.leader) {
                 continue;
             }
-            self.upstreams.begin(now, sent_fetch.leader, retry_interval);
-            // A recent fetch may still be answered.
-            if sent_fetch.sent_at + retry_interval / 2 <= now {
+            self.upstreams.schedule_check(now, sent_fetch.leader, retry_interval);
+            // The timer is per leader, so this fetch may be too recent to count as lost.
+            let is_overdue = sent_fetch.sent_at + retry_interval / 2 <= now;
+            if is_overdue {
+                // `prepare_fetch` sends a new fetch when the touched partition is processed.
                 hosted.sent_fetch = None;
                 self.touched.insert(*id);
             }
         }
     }
 
-    /// Handles a response that makes this follower begin at the start of the leader's log.
+    /// Handles an `OutOfRange` response that carries the leader's [tombstones](super::tombstones), unless it is stale.
     pub(super) fn handle_out_of_range(&mut self, leader: NodeId, response: OutOfRangeResponse) {
         if self.next_fetch(response.partition) == Some((leader, response.fetch)) {
             self.handle_delivery(leader, response.delivery());
@@ -77,41 +83,43 @@ impl Replicas {
         }
     }
 
-    /// Handles the answer of a leader for one partition.
+    /// Handles a leader's fetch response for one partition.
     pub(super) fn handle_delivery(&mut self, leader: NodeId, delivery: Delivery) {
         let Delivery { partition: id, mut fetched, records: batches } = delivery;
-        // The answer is valid also while its fetch is about to be repeated.
+        let has_records = !batches.is_empty();
+        // The response is matched against the replica's state, because `sent_fetch` is cleared while a retry is due.
         let mut awaited_fetch = self.next_fetch(id);
-        if !batches.is_empty() && !self.is_disk_full {
-            // The leader may have predicted the fetch, with an outdated `knows`. Records that continue the log are valid all
-            // the same, so `knows` is left out of the comparison.
+        if has_records && !self.is_disk_full {
+            // The leader pipelines records by predicting the next fetch. So they may arrive before the log is durable, and with
+            // an outdated high watermark and log start in `knows`. Neither makes the records invalid.
             awaited_fetch = self.replica(id).and_then(Replica::awaited_fetch);
-            if let Some((_, fetch)) = awaited_fetch {
+            if let Some((_leader, fetch)) = awaited_fetch {
                 fetched.fetch.knows = fetch.knows;
             }
         }
-        let is_awaited = awaited_fetch == Some((leader, fetched.fetch));
-        let is_out_of_space = !batches.is_empty() && self.usage.is_at_limit();
-        // Records that are damaged or have no room are not written. They are fetched again.
-        if !is_awaited || is_out_of_space || !batches.iter().all(|batch| records::is_sound(&batch.records)) {
+        if awaited_fetch != Some((leader, fetched.fetch)) {
+            return;
+        }
+        // Records that do not fit on the disk or are damaged are dropped, and fetched again later.
+        let is_out_of_space = has_records && self.usage.is_at_limit();
+        if is_out_of_space || batches.iter().any(|batch| !records::is_sound(&batch.records)) {
             return;
         }
         let hosted = Hosted::of(&mut self.hosted, id);
         if self.is_disk_full {
-            // The query stays open, so it is repeated after the waiting time.
+            // This answers a log start query. `sent_fetch` stays set, so the query is repeated only after the retry interval.
             if let Answer::OutOfRange { start } = fetched.answer {
                 hosted.replica.handle_leader_log_start(start);
             }
-            return self.apply_effects(id);
+            self.apply_effects(id);
+            return;
         }
         let is_refused = matches!(fetched.answer, Answer::Refused(_));
-        let has_records = !batches.is_empty();
         let old_log_end = hosted.replica.log().end;
         let is_accepted = hosted.replica.fetched(&fetched, batches);
-        // Records that do not continue the log are useless.
-        let is_useless = is_refused || (has_records && hosted.replica.log().end == old_log_end);
-        // After a useless response, the fetch is repeated only after the waiting time, or when the metadata changes.
-        if is_accepted && !is_useless {
+        let are_records_rejected = has_records && hosted.replica.log().end == old_log_end;
+        // After progress, the next fetch is sent at once. Otherwise it waits for the retry interval or a metadata change.
+        if is_accepted && !is_refused && !are_records_rejected {
             hosted.sent_fetch = None;
         }
         self.apply_effects(id);

@@ -1,4 +1,7 @@
 //! One replica of this node, with the followers and consumers that wait for it.
+//!
+//! Fetches are long polls: a fetch is *parked* until the leader has records for it. The changes of all replicas go to the disk
+//! in *write batches*, and a write batch is *closed* when it is submitted.
 
 use core::ops::{Bound, Range};
 
@@ -28,7 +31,7 @@ pub(super) struct Hosted {
     pub(super) tail: Tail,
     /// The recent batches of each producer, for deduplication.
     pub(super) producers: Producers,
-    /// The state of the log that remembers the producers of deleted batches.
+    /// The producer IDs and sequence numbers of deleted batches, for deduplication.
     pub(super) tombstones: Tombstones,
     /// Index of the log's size and age, for retention.
     pub(super) chunks: Chunks,
@@ -72,7 +75,9 @@ impl Hosted {
         }
     }
 
-    /// Returns a replica that the caller has found earlier in the same step. Only a change of the metadata removes one.
+    /// Looks up a replica that is known to exist, because the caller has found it since the last metadata change.
+    ///
+    /// It takes the map instead of `Replicas`, so that the caller can still borrow its other fields.
     pub(super) fn of(
         hosted_by_partition: &mut SortedMap<PartitionId, Hosted>,
         id: PartitionId,
@@ -80,9 +85,10 @@ impl Hosted {
         hosted_by_partition.get_mut(&id).expect("the partition has a replica on this node")
     }
 
-    /// Lets a fetch wait for records.
+    /// Parks a fetch until there are records for it.
     ///
-    /// It inherits the place in the queue of the follower's previous fetch, and its disk read if the offset is the same.
+    /// It replaces the follower's previous fetch, and inherits its place in the flow control queue. If both ask for the same
+    /// records, it also inherits the disk read.
     pub(super) fn park(&mut self, follower: NodeId, fetch: Fetch) {
         let mut parked = Parked::new(fetch);
         parked.needs_update = fetch.log_start() < self.replica.log().start;
@@ -92,7 +98,7 @@ impl Hosted {
             if is_retry {
                 parked.needs_update = true;
             }
-            // The fetches may differ in the high watermark and log start that the follower knows.
+            // Compare all fields but `knows`, which holds the follower's high watermark and log start.
             let asks_for_same_records = Fetch { knows: fetch.knows, ..previous.fetch } == fetch;
             if asks_for_same_records {
                 parked.pending_read = previous.pending_read;
@@ -102,13 +108,13 @@ impl Hosted {
         self.parked.insert(follower, parked);
     }
 
-    /// Returns the first follower after `previous_follower` whose fetch waits.
+    /// Returns the next follower with a parked fetch, in the order of node IDs. With `None`, returns the first one.
     pub(super) fn next_parked_follower(&self, previous_follower: Option<NodeId>) -> Option<NodeId> {
-        let later_nodes = (previous_follower.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        self.parked.range(later_nodes).next().map(|(node, _)| *node)
+        let start_bound = previous_follower.map_or(Bound::Unbounded, Bound::Excluded);
+        self.parked.range((start_bound, Bound::Unbounded)).next().map(|(node, _)| *node)
     }
 
-    /// Estimates the bytes of the records at some offsets, up to `bytes_max`.
+    /// Estimates the bytes of the records at `offsets` from the log's average record size, up to `bytes_max`.
     pub(super) fn estimate_bytes(&self, offsets: Range<Offset>, bytes_max: usize) -> usize {
         let log = self.replica.log();
         let log_record_count = log.end.value() - log.start.value();
@@ -117,14 +123,14 @@ impl Hosted {
         to_usize(bytes_per_record.saturating_mul(record_count)).min(bytes_max)
     }
 
-    /// Removes everything from `end` on, after the log was truncated.
+    /// Removes the cached batches, producer state and retention index from `end` on, after the log was truncated.
     pub(super) fn truncate(&mut self, tails: &mut Tails, end: Offset) {
         self.tail.truncate(tails, end);
         self.producers.truncate(end);
         self.chunks.truncate(end);
     }
 
-    /// Removes everything, after the log was restarted.
+    /// Clears the cached batches, producer state and retention index, after the log was replaced by an empty one.
     pub(super) fn restart(&mut self, tails: &mut Tails) {
         self.tail.clear(tails);
         self.producers.clear();
@@ -136,14 +142,16 @@ impl Hosted {
         self.replica.mark() != self.closed_mark || self.replica.high_watermark() != self.closed_high_watermark
     }
 
-    /// Records that a write batch is closed. Returns the extent of the log that it makes durable, and the high watermark if it has changed
-    /// and must be written, too.
-    pub(super) fn close_batch(&mut self) -> (Mark, Option<Offset>) {
+    /// Records that a write batch is closed, and returns what it makes durable for this replica.
+    pub(super) fn close_batch(&mut self) -> ClosedWrite {
         let high_watermark = self.replica.high_watermark();
         let has_high_watermark_changed = self.closed_high_watermark != high_watermark;
         self.closed_high_watermark = high_watermark;
         self.closed_mark = self.replica.mark();
-        (self.closed_mark, has_high_watermark_changed.then_some(high_watermark))
+        ClosedWrite {
+            mark: self.closed_mark,
+            new_high_watermark: has_high_watermark_changed.then_some(high_watermark),
+        }
     }
 
     pub(super) fn assert_invariants(&self) {
@@ -157,18 +165,26 @@ impl Hosted {
     }
 }
 
-/// A follower that waits for new records.
+/// The state of one replica that a closed write batch makes durable.
+pub(super) struct ClosedWrite {
+    /// Start and end of the log.
+    pub(super) mark: Mark,
+    /// The high watermark, if it has changed and must be written, too.
+    pub(super) new_high_watermark: Option<Offset>,
+}
+
+/// A follower's fetch that waits for new records.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Parked {
     pub(super) fetch: Fetch,
     /// Whether the follower gets a newer high watermark or log start even without records. It is set when the follower repeats
     /// this fetch, or lacks a deletion.
     pub(super) needs_update: bool,
-    /// Whether it waits for its turn in the follower's window.
+    /// Whether it is queued until the follower's [flow control window](super::window) has room.
     pub(super) is_queued: bool,
     /// Disk read in progress for it.
     pub(super) pending_read: Option<ReadId>,
-    /// The records of earlier reads for the same response.
+    /// Batches from earlier disk reads, which are sent in one response with those of the next read.
     pub(super) gathered_batches: Vec<Batch>,
 }
 
@@ -184,17 +200,17 @@ impl Parked {
     }
 }
 
-/// A consumer that waits.
+/// A consumer's request that waits at its partition.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Consumer {
     /// The request.
     pub(super) consume: Consume,
     pub(super) condition: WaitCondition,
-
+    /// Time at which the wait times out.
     pub(super) deadline: Instant,
     /// Disk read in progress for it.
     pub(super) pending_read: Option<ReadId>,
-    /// Whether it waits for a grant of its session.
+    /// Whether it is queued in its [mailbox](super::mailboxes) until the client grants more bytes.
     pub(super) is_queued: bool,
     /// High watermark at the last disk read for this consumer.
     pub(super) high_watermark_at_read: Option<Offset>,
@@ -207,12 +223,12 @@ impl Consumer {
     }
 }
 
-/// Whether a follower or a consumer has already waited for its turn in the queue of its window or session.
+/// Whether flow control has already given a follower or a consumer its turn to get records.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum Turn {
-    /// It has not, and is queued if others wait or the link has no capacity.
+    /// The reader has not been in the queue. It is queued if others wait or the link has no capacity.
     NotGranted,
-    /// It was just taken from the queue, and gets records now.
+    /// The reader was just taken from the queue, and gets records now.
     Granted,
 }
 
@@ -238,19 +254,20 @@ pub(super) struct PendingRead {
     pub(super) partition: PartitionId,
     /// Offset of the first record to read.
     pub(super) from: Offset,
-    /// Offset from which the disk may have records that were truncated.
+    /// Durable end of the log. Beyond it, the disk may still have records that were truncated.
     pub(super) disk_end: Offset,
     /// [`Hosted::incarnation`] of the replica. If it has changed, the result is discarded.
     pub(super) incarnation: u64,
     /// Number of truncations of the log. If it has changed, the result is discarded.
     pub(super) truncations: u64,
     pub(super) reader: Reader,
-    /// Bytes that it takes from the window of its follower, or from the grant of its exchange.
+    /// Bytes that the read has reserved in the flow control window of its follower, or in the mailbox of its consumer.
     pub(super) reserved_bytes: usize,
     /// `None` unless the reader is a request in an exchange.
     pub(super) origin: Option<QuestionOrigin>,
 }
 
+/// The recipient of a disk read.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Reader {
     Follower(NodeId),

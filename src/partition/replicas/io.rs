@@ -25,7 +25,7 @@ pub enum Message {
 pub struct Delivery {
     /// Partition that was fetched.
     pub partition: PartitionId,
-    /// The response.
+    /// The fetch and its result.
     pub fetched: Fetched,
     /// Batches starting at the fetch offset.
     pub records: Vec<Batch>,
@@ -76,12 +76,16 @@ pub struct Consume {
     pub bytes: u32,
     /// How long to wait for new records if none are available (long polling).
     pub wait: Duration,
-    /// Whether a follower may serve the read. A follower may lag, but it never returns uncommitted records.
+    /// Whether a follower may serve the read, like Kafka's follower fetching (KIP-392).
+    ///
+    /// A follower may lag, but it never returns uncommitted records.
     pub from_anybody: bool,
 }
 
 impl Consume {
-    /// A read whose answer shows the [start](log_start_in) of the log, even if the leader does not know the high watermark yet.
+    /// A minimal read at offset 0, from whose answer [`log_start_in`] derives the start of the log.
+    ///
+    /// Unlike [`PartitionRequest::Offsets`], it works even if the leader does not know the high watermark yet.
     pub(crate) const LOG_START_PROBE: Consume =
         Consume { from: Offset::new(0), bytes: 1, wait: Duration::ZERO, from_anybody: false };
 }
@@ -92,7 +96,7 @@ pub(crate) fn log_start_in(answer: &Result<Answer, PartitionRequestError>) -> Op
         Ok(Answer::Offsets { start, .. }) | Err(PartitionRequestError::OutOfRange { start, .. }) => {
             Some(*start)
         }
-        // The offset of the read is in range, even if its record is damaged.
+        // The probe was in range, so the log starts at offset 0. That holds even if the record at that offset is damaged.
         Ok(Answer::Consumed { .. }) | Err(PartitionRequestError::Malformed(_)) => {
             Some(Consume::LOG_START_PROBE.from)
         }
@@ -203,7 +207,7 @@ pub enum PartitionRequestError {
         "the new leader does not know the high watermark yet; retry, and start the other replicas if too few are in sync"
     )]
     NotAvailable,
-    /// The caller's metadata is older than this node's, and the request had no effect. Fetch the metadata and retry.
+    /// The client's metadata is older than this node's, and the request had no effect. Fetch the metadata and retry.
     #[error(
         "the leader epoch of the request is too old; the current one is {current}: fetch the metadata again"
     )]
@@ -211,7 +215,7 @@ pub enum PartitionRequestError {
         /// Leader epoch that this node knows.
         current: LeaderEpoch,
     },
-    /// This node's metadata is older than the caller's, and the request had no effect. Retry soon.
+    /// This node's metadata is older than the client's, and the request had no effect. Retry soon.
     #[error("this node only knows leader epoch {current}, and the request has a later one; retry soon")]
     EpochUnknown {
         /// Leader epoch that this node knows.
@@ -251,7 +255,9 @@ impl From<ProduceError> for PartitionRequestError {
     }
 }
 
-/// Converts the error of a replica that cannot report its high watermark into an answer for a consumer.
+/// Converts the error of a replica that cannot report its high watermark into the error for a client.
+///
+/// `leader` and `epoch` are the partition's current leader and leader epoch, to which the client is redirected.
 pub(super) fn offset_error(
     error: OffsetError,
     leader: Option<NodeId>,
@@ -263,6 +269,7 @@ pub(super) fn offset_error(
     }
 }
 
+/// Returns the end of the message of [`PartitionRequestError::NotLeader`], which says where to send the request.
 fn redirect_advice(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
     match (leader, address) {
         (Some(leader), Some(address)) => format!("; send the request to node {leader} at {address}"),
@@ -274,7 +281,7 @@ fn redirect_advice(leader: &Option<NodeId>, address: &Option<PeerName>) -> Strin
 /// An action that [`Replicas`](super::Replicas) requests from its node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Output {
-    /// Add this change to the open write batch.
+    /// Add this change of a log to the batch of changes that is written to the disk next.
     Change(Change),
     /// Send a message to a node. Delivery is best effort.
     Send {

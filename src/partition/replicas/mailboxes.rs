@@ -2,7 +2,7 @@
 //!
 //! An *exchange* is a client's long poll, which carries *questions*: requests for single partitions. A *session* is a random
 //! ID that the client chooses, and its *mailbox* holds the answers until an exchange takes them. The *grant* of an exchange is
-//! the number of bytes of records that its reply may carry.
+//! the number of bytes of records that its reply may carry. An exchange that waits in a mailbox is a *poll*.
 
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
@@ -25,8 +25,14 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 const MAILBOX_LIFETIME: Duration = Duration::from_secs(30);
 /// Maximum number of unanswered questions plus unsent answers of a session. Beyond it, exchanges with questions are rejected.
 const PENDING_QUESTIONS_MAX: usize = 65_536;
-/// Bit that sets the IDs of questions apart from those of a driver's requests.
+/// Bit that is set in the request IDs of questions, so that they cannot collide with the IDs that the node's driver assigns.
 const QUESTION_ID_BIT: u64 = 1 << 63;
+/// Maximum grant of an exchange in bytes: one chunk of the largest flow control window.
+const GRANT_BYTES_MAX: usize = flow::BYTES_MAX / flow::CHUNKS_PER_WINDOW;
+/// Maximum number of polls that a mailbox keeps for answers that are not ready yet: enough for two flow control windows.
+const SPARE_POLLS_MAX: usize = 2 * flow::CHUNKS_PER_WINDOW;
+/// Simulated CPU cost of building one reply, in units of [`effort`].
+const REPLY_EFFORT: u64 = 10;
 
 /// An answer, with the tag and the partition of its question.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -39,6 +45,7 @@ pub(super) struct TaggedAnswer {
 /// The mailboxes of all sessions.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Mailboxes {
+    /// Mailboxes by the ID of their session.
     by_session: SortedMap<u64, Mailbox>,
     /// Questions without an answer.
     questions: SortedMap<RequestId, QuestionOrigin>,
@@ -46,7 +53,7 @@ pub(super) struct Mailboxes {
     last_number: u64,
     /// The [deadline](Mailbox::deadline) of each mailbox, with its session.
     timers: BTreeSet<(Instant, u64)>,
-    /// Sessions that may have a read to admit, or a reply to send.
+    /// Sessions that may have a queued read to start, or a reply to send.
     changed_sessions: BTreeSet<u64>,
     /// Replies that the node has yet to send.
     replies: VecDeque<ExchangeReply>,
@@ -71,15 +78,15 @@ struct Mailbox {
     ready_bytes: usize,
     /// Bytes of the disk reads in progress.
     reserved_bytes: usize,
-    /// Reads whose records wait for a grant.
+    /// Reads that wait for a grant. The partitions get equal shares of the granted bytes.
     queued_reads: FairQueue<PartitionId, (PartitionId, RequestId)>,
     /// Number of questions without an answer.
     unanswered_count: usize,
-    /// Number of the [urgent](super::exchange::Question::is_urgent) ones among them.
+    /// Number of [urgent](super::exchange::Question::is_urgent) questions without an answer.
     urgent_count: usize,
-    /// Bytes that the last exchange has granted. A read that has waited for its turn gets no more.
+    /// Grant of the most recent exchange. It also limits the size of a read that was queued.
     last_grant_bytes: usize,
-    /// Time at which its first exchange times out, or at which it is dropped if it has none.
+    /// Time at which the next poll times out. Without any poll, the time at which the mailbox is dropped.
     deadline: Instant,
 }
 
@@ -90,11 +97,11 @@ struct LongPoll {
     /// Bytes of records that its reply may carry.
     granted_bytes: usize,
     deadline: Instant,
-    /// Number of the produce requests that it has carried, and that have no answer yet. Their answers share one reply.
+    /// Number of produce requests in this exchange that have no answer yet. The poll waits for them, so that they share one reply.
     pending_batch_count: usize,
 }
 
-/// The origin of a question.
+/// The session and the exchange from which a question came, which determine where its answer goes.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct QuestionOrigin {
     session: u64,
@@ -103,43 +110,49 @@ pub(super) struct QuestionOrigin {
     /// The client's ID for the question, which its answer repeats.
     tag: u64,
     partition: PartitionId,
-    /// Estimated size of the answer, with which it was put into `queued_reads`. It is 0 if it was never queued.
+    /// Estimated size of the answer, for which `queued_reads` has charged the partition. It is 0 if the read was never queued.
     expected_bytes: usize,
     is_urgent: bool,
-    /// The exchange that has carried it, if it is a produce request.
+    /// Request ID of the exchange that carried the question. It is set only for a produce request.
     exchange_id: Option<RequestId>,
 }
 
 impl Mailbox {
     /// Returns the part of its ID that is unique within this process.
     fn number(&self) -> u64 {
-        let (_, number) = self.id;
+        let (_node_epoch, number) = self.id;
         number
     }
 
-    /// Returns whether the exchanges that wait have room for more records.
+    /// Returns whether the grants of the polls have room for more records.
     fn has_unused_grant(&self) -> bool {
-        self.ready_bytes + self.reserved_bytes < self.polls.iter().map(|poll| poll.granted_bytes).sum()
+        let granted_bytes: usize = self.polls.iter().map(|poll| poll.granted_bytes).sum();
+        self.ready_bytes + self.reserved_bytes < granted_bytes
     }
 
-    /// Returns whether the oldest exchange gets its reply now.
-    fn is_reply_due(&self, poll: &LongPoll, now: Instant) -> bool {
-        let is_full = self.ready_bytes >= poll.granted_bytes || self.ready_answers.len() >= questions_max();
+    /// Returns whether the oldest poll gets its reply now.
+    fn is_reply_due(&self, oldest_poll: &LongPoll, now: Instant) -> bool {
+        let is_full =
+            self.ready_bytes >= oldest_poll.granted_bytes || self.ready_answers.len() >= questions_max();
         let expects_more_answers =
-            poll.pending_batch_count > 0 || self.reserved_bytes > 0 || !self.queued_reads.is_empty();
+            oldest_poll.pending_batch_count > 0 || self.reserved_bytes > 0 || !self.queued_reads.is_empty();
         let is_complete = !self.ready_answers.is_empty() && !expects_more_answers;
-        // The mailbox keeps one exchange for each answer that is ready or due soon, and at least one while any question is
-        // unanswered. It replies to the surplus ones at once. During a disk read, every question counts as due soon.
-        let due_soon_count = if self.reserved_bytes > 0 { self.unanswered_count } else { self.urgent_count };
-        let polls_min = self.unanswered_count.min(1);
-        let polls_max = 2 * flow::CHUNKS_PER_WINDOW;
-        let needed_poll_count = due_soon_count.clamp(polls_min, polls_max) + self.ready_answers.len();
-        let is_surplus = self.polls.len() > needed_poll_count;
-        let has_timed_out = || self.polls.iter().any(|poll| poll.deadline <= now);
-        is_full || is_complete || is_surplus || has_timed_out()
+        let is_surplus = self.polls.len() > self.needed_poll_count();
+        let has_any_poll_timed_out = || self.polls.iter().any(|poll| poll.deadline <= now);
+        is_full || is_complete || is_surplus || has_any_poll_timed_out()
     }
 
-    /// Builds the reply to an exchange from as many ready answers as it has granted bytes for.
+    /// Returns how many polls the mailbox keeps: one for each answer that is ready or due soon.
+    fn needed_poll_count(&self) -> usize {
+        // During a disk read, every question counts as due soon.
+        let is_reading_disk = self.reserved_bytes > 0;
+        let due_soon_count = if is_reading_disk { self.unanswered_count } else { self.urgent_count };
+        // Even if no answer is due soon, one poll must wait for the unanswered questions.
+        let spare_polls_min = if self.unanswered_count > 0 { 1 } else { 0 };
+        self.ready_answers.len() + due_soon_count.clamp(spare_polls_min, SPARE_POLLS_MAX)
+    }
+
+    /// Builds the reply to a poll from as many ready answers as its grant allows.
     fn take_reply(&mut self, poll: &LongPoll) -> ExchangeReply {
         let mut answers = Vec::new();
         let mut reply_bytes = 0;
@@ -156,7 +169,7 @@ impl Mailbox {
 }
 
 impl Mailboxes {
-    /// Queues an exchange, or returns `false` if a limit forbids it. The caller then registers its questions.
+    /// Adds an exchange to its mailbox, or returns `false` if a limit forbids it. On success, the caller registers its questions.
     ///
     /// There are at most `sessions_max` mailboxes, or twice as many if the new session is a producer's.
     pub(super) fn try_admit(
@@ -170,22 +183,22 @@ impl Mailboxes {
         let question_count = exchange.questions.len();
         let has_capacity = match self.by_session.get(&exchange.session) {
             Some(mailbox) => {
-                question_count == 0
-                    || mailbox.unanswered_count + mailbox.ready_answers.len() + question_count
-                        <= PENDING_QUESTIONS_MAX
+                let pending_count = mailbox.unanswered_count + mailbox.ready_answers.len();
+                question_count == 0 || pending_count + question_count <= PENDING_QUESTIONS_MAX
             }
-            // Producers have a higher limit, so that consumers cannot lock them out.
-            None if exchange.questions.iter().any(|(_, addressed)| addressed.question.is_of_producer()) => {
-                self.try_make_room(sessions_max.saturating_mul(2))
+            None => {
+                // Producers have a higher limit, so that consumers cannot lock them out.
+                let is_producer =
+                    exchange.questions.iter().any(|(_tag, addressed)| addressed.question.is_of_producer());
+                self.try_make_room(if is_producer { sessions_max.saturating_mul(2) } else { sessions_max })
             }
-            None => self.try_make_room(sessions_max),
         };
         if !has_capacity || question_count > questions_max() {
             return false;
         }
         self.last_number += 1;
         let new_mailbox = || Mailbox { id: (node_epoch, self.last_number), ..Mailbox::default() };
-        let granted_bytes = to_usize(exchange.bytes).clamp(1, flow::BYTES_MAX / flow::CHUNKS_PER_WINDOW);
+        let granted_bytes = to_usize(exchange.bytes).clamp(1, GRANT_BYTES_MAX);
         let poll = LongPoll {
             request_id,
             granted_bytes,
@@ -199,17 +212,17 @@ impl Mailboxes {
         true
     }
 
-    /// Drops an empty mailbox if there are `sessions_max`. Returns whether there is room for another one.
+    /// Returns whether there is room for another mailbox. At the limit of `sessions_max`, it tries to evict an idle one.
     fn try_make_room(&mut self, sessions_max: usize) -> bool {
         if self.by_session.len() < sessions_max {
             return true;
         }
         // An idle mailbox has the latest deadline, because it lives longer than an exchange waits.
-        let Some((_, session)) = self.timers.last() else { return false };
-        let is_empty = |mailbox: &Mailbox| {
+        let Some((_deadline, session)) = self.timers.last() else { return false };
+        let is_idle = |mailbox: &Mailbox| {
             mailbox.polls.is_empty() && mailbox.ready_answers.is_empty() && mailbox.unanswered_count == 0
         };
-        if !self.by_session.get(session).is_some_and(is_empty) {
+        if !self.by_session.get(session).is_some_and(is_idle) {
             return false;
         }
         self.by_session.remove(session);
@@ -227,6 +240,7 @@ impl Mailboxes {
             mailbox.urgent_count += 1;
         }
         let mut exchange_id = None;
+        // The question's exchange was just admitted, so it is the newest poll.
         if question.produce().is_some()
             && let Some(poll) = mailbox.polls.back_mut()
         {
@@ -263,13 +277,16 @@ impl Mailboxes {
         Some(mailbox)
     }
 
-    /// Puts an answer into its mailbox. Hands the answer back if the request is not part of an exchange.
+    /// Puts an answer into its mailbox, or discards it if the mailbox was dropped.
+    ///
+    /// If the request is not part of an exchange, returns the answer for the caller to send.
     pub(super) fn deliver(
         &mut self,
         request_id: RequestId,
         answer: Result<Answer, PartitionRequestError>,
     ) -> Option<Result<Answer, PartitionRequestError>> {
         let Some(origin) = self.questions.remove(&request_id) else { return Some(answer) };
+        // Without its mailbox the answer is discarded.
         let mailbox = self.touch_mailbox(origin)?;
         mailbox.unanswered_count -= 1;
         if origin.is_urgent {
@@ -280,8 +297,12 @@ impl Mailboxes {
         }
         let actual_bytes = bytes_of(&answer);
         // Correct the partition's share of the fair queue by the difference between the estimated and the actual size.
-        mailbox.queued_reads.charge(origin.partition, actual_bytes.saturating_sub(origin.expected_bytes));
-        mailbox.queued_reads.refund(origin.partition, origin.expected_bytes.saturating_sub(actual_bytes));
+        let difference = actual_bytes.abs_diff(origin.expected_bytes);
+        if actual_bytes > origin.expected_bytes {
+            mailbox.queued_reads.charge(origin.partition, difference);
+        } else {
+            mailbox.queued_reads.refund(origin.partition, difference);
+        }
         mailbox.ready_bytes += actual_bytes;
         mailbox.ready_answers.push_back(TaggedAnswer {
             tag: origin.tag,
@@ -291,14 +312,12 @@ impl Mailboxes {
         None
     }
 
-    /// Returns whether a question's mailbox was dropped.
+    /// Returns whether a request is a question whose mailbox was dropped.
     pub(super) fn is_mailbox_dropped(&self, request_id: RequestId) -> bool {
-        let is_dropped = |origin: QuestionOrigin| {
-            self.by_session
-                .get(&origin.session)
-                .is_none_or(|mailbox| mailbox.number() != origin.mailbox_number)
-        };
-        self.origin(request_id).is_some_and(is_dropped)
+        let Some(origin) = self.origin(request_id) else { return false };
+        let Some(mailbox) = self.by_session.get(&origin.session) else { return true };
+        // The session may have got a new mailbox since.
+        mailbox.number() != origin.mailbox_number
     }
 
     /// Queues a read of about `read_bytes` if its session has no unused grant, or other reads wait. Returns whether it was queued.
@@ -314,6 +333,7 @@ impl Mailboxes {
             return false;
         }
         let expected_bytes = read_bytes.min(mailbox.last_grant_bytes);
+        // In the fair queue, a quiet partition overtakes the others. A partition with a backlog must not.
         let may_be_quiet = !has_backlog;
         let queued_read = (origin.partition, request_id);
         mailbox.queued_reads.push_as(origin.partition, expected_bytes, queued_read, may_be_quiet);
@@ -341,7 +361,9 @@ impl Mailboxes {
         }
     }
 
-    /// Returns the next queued read that has a grant. On the way, it builds the replies that are due and renews the timers.
+    /// Processes the changed sessions until one has a queued read that fits its grant, and returns that read.
+    ///
+    /// For a session without such a read, it builds the replies that are due and updates the timer.
     pub(super) fn next_granted_read(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
         while let Some(session) = self.changed_sessions.first().copied() {
             if let Some(mailbox) = self.by_session.get_mut(&session) {
@@ -354,16 +376,16 @@ impl Mailboxes {
                 if let Some(poll) = mailbox.polls.front().copied()
                     && mailbox.is_reply_due(&poll, now)
                 {
-                    effort::spend(10);
+                    effort::spend(REPLY_EFFORT);
                     mailbox.polls.pop_front();
                     self.replies.push_back(mailbox.take_reply(&poll));
+                    // Check the same session again, because its next poll may be due, too.
                     continue;
                 }
-                let deadline =
-                    mailbox.polls.iter().map(|poll| poll.deadline).min().unwrap_or(now + MAILBOX_LIFETIME);
+                let next_poll_deadline = mailbox.polls.iter().map(|poll| poll.deadline).min();
                 self.timers.remove(&(mailbox.deadline, session));
-                mailbox.deadline = deadline;
-                self.timers.insert((deadline, session));
+                mailbox.deadline = next_poll_deadline.unwrap_or(now + MAILBOX_LIFETIME);
+                self.timers.insert((mailbox.deadline, session));
             }
             self.changed_sessions.remove(&session);
         }
@@ -375,7 +397,7 @@ impl Mailboxes {
         !self.changed_sessions.is_empty()
     }
 
-    /// Ends the exchanges that have waited long enough, and drops the mailboxes without any.
+    /// Fires the timers that are due: drops a mailbox without polls, and marks any other as changed, so that it replies.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         while let Some((_, session)) = self.timers.pop_first_if_due(now) {
             if self.by_session.get(&session).is_some_and(|mailbox| mailbox.polls.is_empty()) {
@@ -390,7 +412,7 @@ impl Mailboxes {
         self.timers.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Replies to all exchanges with the answers that are ready.
+    /// Drops all mailboxes at shutdown, after replying to their polls with the answers that are ready.
     pub(super) fn abandon(&mut self) {
         for mut mailbox in core::mem::take(&mut self.by_session).into_values() {
             while let Some(poll) = mailbox.polls.pop_front() {

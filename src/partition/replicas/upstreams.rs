@@ -37,7 +37,7 @@ impl Upstreams {
     }
 
     /// Schedules a check of a leader after `wait`, unless one is scheduled already.
-    pub(super) fn begin(&mut self, now: Instant, leader: NodeId, wait: Duration) {
+    pub(super) fn schedule_check(&mut self, now: Instant, leader: NodeId, wait: Duration) {
         self.0.entry(leader).or_insert(Upstream { checked_at: now, next_check_at: now + wait });
     }
 

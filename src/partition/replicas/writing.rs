@@ -1,7 +1,7 @@
 //! Write batches: one at a time, for all replicas of the node, and within the space of its disk.
 
 use super::Replicas;
-use super::hosted::Hosted;
+use super::hosted::{ClosedWrite, Hosted};
 use super::marks::{Marks, ReplicaMark};
 use super::usage::BATCH_OVERHEAD;
 use crate::base::effort;
@@ -65,9 +65,9 @@ impl Replicas {
         for id in core::mem::take(&mut self.unwritten) {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
             effort::spend(2);
-            let (mark, high_watermark) = hosted.close_batch();
+            let ClosedWrite { mark, new_high_watermark } = hosted.close_batch();
             marks.marks.push(ReplicaMark { partition: id, incarnation: hosted.incarnation, mark });
-            if let Some(high_watermark) = high_watermark {
+            if let Some(high_watermark) = new_high_watermark {
                 commit_changes.push(Change { partition: id, what: What::Committed(high_watermark) });
             }
         }
