@@ -533,7 +533,7 @@ fn proposal_whose_entry_is_replaced_has_an_unknown_outcome() {
     for number in [2, 3] {
         node.core.state.proposals.on_appended(&mut node.core.cx, at(number), vec![RequestId::new(number)]);
     }
-    node.core.state.proposals.answer_proposal(&mut node.core.cx, at(4), Some(session::Applied::Expired));
+    node.core.state.proposals.answer_applied_entry(&mut node.core.cx, at(4), Some(session::Applied::Expired));
     assert_eq!(replies(settle(&mut node)), [(2, Reply::Unknown), (3, Reply::Unknown)]);
 }
 

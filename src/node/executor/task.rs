@@ -171,7 +171,7 @@ fn call_read_only(
     match call {
         ReadOnlyCall::Query(query) => {
             // This adds the caller, and how far a long poll has seen the changes.
-            let query_context = query.within(context);
+            let query_context = query.complete_context(context);
             let outcome = calls::query(machine, &query_context, &query.bytes, capabilities);
             let length = if let QueryOutcome::Answer(answer) = &outcome { answer.len() } else { 0 };
             results.query_outcomes.push_back(outcome);

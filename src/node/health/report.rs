@@ -102,7 +102,8 @@ impl Core<'_> {
         if state.leaving.since.is_none() {
             return false;
         }
-        let has_answered_all_commands = state.proposals.in_flight() == 0 && state.forwards.waiting() == 0;
+        let has_answered_all_commands =
+            state.proposals.in_flight() == 0 && state.forwards.pending_count() == 0;
         let has_left_partitions_and_gossip = has_left_partitions(cx) && has_left_gossip(cx);
         if !has_answered_all_commands || !has_left_partitions_and_gossip {
             return false;

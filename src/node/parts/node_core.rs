@@ -75,7 +75,7 @@ impl Core<'_> {
         self.state.for_each_part(|part| part.handle_leader_lost(&mut self.cx));
         self.state.for_each_part(|part| part.handle_halt(&mut self.cx));
         self.reject_all_read_only_calls();
-        self.abandon_answers();
+        self.flush_replies_on_halt();
         self.halted = Some(reason);
         self.report_halt();
     }
@@ -225,7 +225,7 @@ impl Core<'_> {
         if self.halted.is_some() {
             return None;
         }
-        let has_queued_replies = self.cx.replies.waiting() > 0;
+        let has_queued_replies = self.cx.replies.waiting_count() > 0;
         if has_queued_replies || self.state.replica_host.has_more_work() || self.may_repeat_query() {
             return Some(self.cx.now);
         }

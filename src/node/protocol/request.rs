@@ -175,7 +175,7 @@ pub(crate) struct Submitted {
 
 impl RemoteRequest {
     /// Checks whether this changes the cluster. Proposals do not count, because their leader checks them.
-    pub(crate) fn is_change(&self) -> bool {
+    pub(crate) fn changes_cluster(&self) -> bool {
         match self {
             RemoteRequest::AddMember { .. } | RemoteRequest::ChangeMembers(_) => true,
             RemoteRequest::Partition { request, .. } => matches!(request, PartitionRequest::Produce(_)),

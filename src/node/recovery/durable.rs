@@ -111,13 +111,13 @@ impl Durable {
     /// Returns the index at which the log continues, if a forced recovery waits for the next start.
     #[must_use]
     pub fn continues_at(&self) -> Option<LogIndex> {
-        marks::resumption(&self.entries)
+        marks::decode_resume_index(&self.entries)
     }
 
     /// Returns the reason if a later generation of the cluster has stopped this node.
     #[must_use]
     pub fn superseded(&self) -> Option<Superseded> {
-        marks::stop(&self.entries)
+        marks::decode_superseded(&self.entries)
     }
 
     /// Returns the batch that lets such a node start again, or `None` if it was not stopped.
@@ -143,17 +143,17 @@ impl Durable {
     /// Returns whether the snapshot only refers to a [state on disk](crate::state_machine::Stored), which is not part of this.
     #[must_use]
     pub fn refers_to_database(&self) -> bool {
-        let state =
+        let machine_state =
             self.snapshot.as_ref().and_then(|snapshot| ClusterState::machine_state_in(&snapshot.state).ok());
-        state.is_some_and(crate::application::kv::refers_to_database)
+        machine_state.is_some_and(crate::application::kv::refers_to_database)
     }
 
     /// Restores the snapshot into a state machine. Returns the last index of the log.
     #[cfg(feature = "storage")]
     pub(crate) fn restore_snapshot(&self, machine: &mut dyn StateMachine) -> Result<LogIndex, StartError> {
         let snapshot = self.snapshot.as_ref().ok_or(StartError::NoMember)?;
-        let (cluster_state, state) = ClusterState::restore(&snapshot.state)?;
-        machine.restore_as(cluster_state.version(), state)?;
+        let (cluster_state, machine_state) = ClusterState::restore(&snapshot.state)?;
+        machine.restore_as(cluster_state.version(), machine_state)?;
         Ok(self.entries.last().map_or(snapshot.at, |entry| entry.at).index)
     }
 

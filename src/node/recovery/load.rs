@@ -16,7 +16,7 @@ impl Durable {
     pub(crate) fn load_into(
         &self,
         machine: &mut dyn StateMachine,
-        is_in_memory: bool,
+        is_backup_in_memory: bool,
     ) -> Result<Option<Snapshot>, StartError> {
         let snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
         let recovered_log =
@@ -28,7 +28,7 @@ impl Durable {
             database.check_directory()?;
         }
         let database = match database {
-            Some(database) if is_in_memory => database,
+            Some(database) if is_backup_in_memory => database,
             Some(_) | None => {
                 restore_machine(&recovered_log.snapshot, machine)?;
                 return Ok(None);

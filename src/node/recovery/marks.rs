@@ -13,13 +13,13 @@ use crate::cluster_state::session::NO_RECORD;
 use crate::raft::Entry;
 
 /// The last entry of a forced recovery, with the index at which the log continues.
-const RESUMPTION: &[u8] = b"goes on at";
+const RESUME_PREFIX: &[u8] = b"goes on at";
 /// Precedes the resumption mark, with the replicas that the metadata does not name.
-pub(super) const COPIES: &[u8] = b"has copies";
+pub(super) const COPIES_PREFIX: &[u8] = b"has copies";
 /// Precedes the resumption mark, with a [`Succession`].
-pub(super) const SUCCESSION: &[u8] = b"succeeds";
+pub(super) const SUCCESSION_PREFIX: &[u8] = b"succeeds";
 /// The last entry of a node that a later generation has stopped.
-const STOP: &[u8] = b"is superseded";
+const SUPERSEDED_PREFIX: &[u8] = b"is superseded";
 
 pub(super) fn encode(prefix: &[u8], value: &impl Serialize) -> Bytes {
     [&[NO_RECORD], prefix, &codec::encode(value)].concat().into()
@@ -34,13 +34,13 @@ pub(super) fn decode_all<'a, T: DeserializeOwned>(
     payloads.filter_map(|payload| codec::decode(payload).ok())
 }
 
-pub(super) fn encode_resumption(index: LogIndex) -> Bytes {
-    [&[NO_RECORD], RESUMPTION, &index.value().to_le_bytes()].concat().into()
+pub(super) fn encode_resume_index(index: LogIndex) -> Bytes {
+    [&[NO_RECORD], RESUME_PREFIX, &index.value().to_le_bytes()].concat().into()
 }
 
 /// Returns the index at which the log continues, if it ends with the mark of a forced recovery.
-pub(super) fn resumption(entries: &[Entry]) -> Option<LogIndex> {
-    let payload = payload_of(entries.last()?, RESUMPTION)?;
+pub(super) fn decode_resume_index(entries: &[Entry]) -> Option<LogIndex> {
+    let payload = payload_of(entries.last()?, RESUME_PREFIX)?;
     let bytes = payload.try_into().ok()?;
     Some(LogIndex::new(u64::from_le_bytes(bytes)))
 }
@@ -48,23 +48,25 @@ pub(super) fn resumption(entries: &[Entry]) -> Option<LogIndex> {
 /// Returns the index of the last entry that is not a mark of a forced recovery.
 pub(super) fn last_unmarked_index(entries: &[Entry]) -> Option<LogIndex> {
     let is_mark = |entry: &Entry| {
-        [RESUMPTION, COPIES, SUCCESSION].iter().any(|prefix| payload_of(entry, prefix).is_some())
+        [RESUME_PREFIX, COPIES_PREFIX, SUCCESSION_PREFIX]
+            .iter()
+            .any(|prefix| payload_of(entry, prefix).is_some())
     };
     entries.iter().rfind(|entry| !is_mark(entry)).map(|entry| entry.at.index)
 }
 
-pub(in crate::node) fn encode_stop(stop: &Superseded) -> Bytes {
-    encode(STOP, stop)
+pub(in crate::node) fn encode_superseded(superseded: &Superseded) -> Bytes {
+    encode(SUPERSEDED_PREFIX, superseded)
 }
 
 /// Returns the reason for the stop, if the log ends with such a mark.
-pub(super) fn stop(entries: &[Entry]) -> Option<Superseded> {
-    codec::decode(payload_of(entries.last()?, STOP)?).ok()
+pub(super) fn decode_superseded(entries: &[Entry]) -> Option<Superseded> {
+    codec::decode(payload_of(entries.last()?, SUPERSEDED_PREFIX)?).ok()
 }
 
 /// Combines the successions of all recoveries that have been planned since the last start.
-pub(super) fn succession(entries: &[Entry]) -> Option<Succession> {
-    decode_all(entries, SUCCESSION).reduce(Succession::followed_by)
+pub(super) fn combined_succession(entries: &[Entry]) -> Option<Succession> {
+    decode_all(entries, SUCCESSION_PREFIX).reduce(Succession::followed_by)
 }
 
 fn payload_of<'a>(entry: &'a Entry, prefix: &[u8]) -> Option<&'a [u8]> {

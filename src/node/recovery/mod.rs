@@ -163,9 +163,9 @@ impl Durable {
         }
         self.check(source)?;
         let mut snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
-        let boot = self.boot_after_loss(node, &snapshot, wall_clock)?;
-        let mut old_membership = snapshot.membership.clone();
-        let mut final_membership = old_membership.of_survivor(node);
+        let boot = self.replacement_boot_id(node, &snapshot, wall_clock)?;
+        let mut logged_membership = snapshot.membership.clone();
+        let mut survivor_membership = logged_membership.of_survivor(node);
         let superseded_by = self.superseded();
         // If a later generation has stopped this node, the last entry is the mark that says so. It is dropped.
         let unmarked_log =
@@ -176,8 +176,10 @@ impl Durable {
             let content = match content {
                 Content::Change(change) => {
                     // An invalid change has no effect.
-                    old_membership = old_membership.after(&change, at.term).unwrap_or(old_membership);
-                    final_membership = final_membership.with_removed(&old_membership.of_survivor(node));
+                    logged_membership =
+                        logged_membership.after(&change, at.term).unwrap_or(logged_membership);
+                    survivor_membership =
+                        survivor_membership.with_removed(&logged_membership.of_survivor(node));
                     // The change concerns only members that are gone, so an empty entry takes its place.
                     Content::Command(Bytes::new())
                 }
@@ -185,7 +187,7 @@ impl Durable {
             };
             entries.push(Entry { at, content });
         }
-        snapshot.membership = final_membership;
+        snapshot.membership = survivor_membership;
         let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
         let superseding_generation =
             superseded_by.map(|superseded_by| superseded_by.by.generation()).unwrap_or_default();
@@ -199,11 +201,13 @@ impl Durable {
         };
         let term = Term::new(leap_past(self.hard_state.term.value(), TERMS_PER_SECOND));
         let resume_index = LogIndex::new(leap_past(last_position.index.next().value(), INDEXES_PER_SECOND));
-        let known_members = old_membership.members().chain(old_membership.suspended().keys().copied());
+        let known_members = logged_membership.members().chain(logged_membership.suspended().keys().copied());
         let succession =
             Succession { origin, new_id, after: superseding_generation, members: known_members.collect() };
         let mut index = last_position.index;
-        for mark in [marks::encode(marks::SUCCESSION, &succession), marks::encode_resumption(resume_index)] {
+        for mark in
+            [marks::encode(marks::SUCCESSION_PREFIX, &succession), marks::encode_resume_index(resume_index)]
+        {
             index = index.next();
             entries.push(Entry::of_command(Position { index, term }, mark));
         }
@@ -217,7 +221,7 @@ impl Durable {
         };
         Ok(ForcedRecovery {
             batch,
-            members: old_membership,
+            members: logged_membership,
             last: last_position.index,
             last_term: last_position.term,
             commit: self.hard_state.commit,
@@ -227,7 +231,7 @@ impl Durable {
     /// Returns a new boot number for a node that has lost its own, such as one that is restored from a backup.
     ///
     /// It is higher than those of all earlier processes of the node, one of which may be registered.
-    fn boot_after_loss(
+    fn replacement_boot_id(
         &self,
         node: NodeId,
         snapshot: &Snapshot,
@@ -247,13 +251,13 @@ impl ForcedRecovery {
     /// Records that the node has copies of all partitions, whichever replicas the metadata names.
     #[cfg(feature = "storage")]
     pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
-        let resumption_mark = self.batch.entries.pop().expect("a new plan ends with its marks");
+        let resume_mark = self.batch.entries.pop().expect("a new plan ends with its marks");
         // The mark of the copies takes the position of the resumption mark, which must stay the last entry.
-        let copies_mark = marks::encode(marks::COPIES, copies);
-        let at = Position { index: resumption_mark.at.index.next(), ..resumption_mark.at };
+        let copies_mark = marks::encode(marks::COPIES_PREFIX, copies);
+        let at = Position { index: resume_mark.at.index.next(), ..resume_mark.at };
         self.batch
             .entries
-            .extend([Entry::of_command(resumption_mark.at, copies_mark), Entry { at, ..resumption_mark }]);
+            .extend([Entry::of_command(resume_mark.at, copies_mark), Entry { at, ..resume_mark }]);
         self
     }
 
@@ -263,8 +267,8 @@ impl ForcedRecovery {
     pub fn lineage(&self, node: NodeId) -> Option<Lineage> {
         let entries = &self.batch.entries;
         let mut cluster_state = replay(self.batch.snapshot.as_ref()?, entries).ok()?;
-        let resume_index = marks::resumption(entries)?;
-        let succession = marks::succession(entries)?;
+        let resume_index = marks::decode_resume_index(entries)?;
+        let succession = marks::combined_succession(entries)?;
         // The node draws the real nonce when it starts.
         let nonce = 0;
         cluster_state.begin_generation(resume_index, node, &succession, nonce);
@@ -310,22 +314,22 @@ impl ForcedRecovery {
 /// not name the members that are gone.
 pub(super) fn complete(
     cx: &mut Context,
-    state_machine: &mut dyn StateMachine,
+    machine: &mut dyn StateMachine,
     rules: &Rules,
     recovered_log: Recovered,
 ) -> Result<Recovered, StartError> {
     let own_id = cx.config.id;
-    let resumption = marks::resumption(&recovered_log.entries);
+    let resumption = marks::decode_resume_index(&recovered_log.entries);
     // A recovery also applies entries that are not known to be committed.
     check_log_versions(rules, &recovered_log, resumption.is_some())?;
-    let is_alone = recovered_log.snapshot.membership.members().eq([own_id]);
-    if !is_alone {
+    let is_only_member = recovered_log.snapshot.membership.members().eq([own_id]);
+    if !is_only_member {
         return Ok(recovered_log);
     }
     let Some(resume_index) = resumption else { return Ok(recovered_log) };
     recovered_log.clone().check(own_id)?;
     let Recovered { snapshot, hard_state, entries } = recovered_log;
-    let mut cluster_state = restore_machine(&snapshot, state_machine)?;
+    let mut cluster_state = restore_machine(&snapshot, machine)?;
     let database = cx.jobs.database.clone();
     let last_position = entries.last().map_or(snapshot.at, |last_unmarked_index| last_unmarked_index.at);
     let last_unmarked_index = marks::last_unmarked_index(&entries).unwrap_or(snapshot.at.index);
@@ -335,7 +339,7 @@ pub(super) fn complete(
     {
         return Err(DatabaseError::Gap(gap).into());
     }
-    apply_all(&mut cluster_state, &entries, state_machine)?;
+    apply_all(&mut cluster_state, &entries, machine)?;
     if let Some(database) = &database {
         // Rows that are newer than the log may have the schema of a later version.
         if let Some(name) = rules.name()
@@ -347,7 +351,7 @@ pub(super) fn complete(
                 last_position,
                 ControlEntry::InForce(later_rules).seal(cluster_state.time()),
             );
-            apply_all(&mut cluster_state, &[entry], state_machine)?;
+            apply_all(&mut cluster_state, &[entry], machine)?;
         }
         // Such rows have also seen a later cluster time, which must stay monotonic.
         cluster_state.advance_to(ClusterTime::at_or_after(database.time()));
@@ -356,35 +360,35 @@ pub(super) fn complete(
             version: cluster_state.version(),
             ..state_machine::Context::new(resume_index, cluster_state.metadata().feature_level())
         };
-        if let Some(rows) = database.adopt_rows(&context).map_err(DatabaseError::from)? {
-            cx.emit_event(Event::DatabaseAdopted { rows, snapshot: snapshot.at.index });
+        if let Some(rows_index) = database.adopt_rows(&context).map_err(DatabaseError::from)? {
+            cx.emit_event(Event::DatabaseAdopted { rows: rows_index, snapshot: snapshot.at.index });
         }
     }
     adopt_copies(&mut cluster_state, &entries);
-    if let Some(succession) = marks::succession(&entries) {
+    if let Some(succession) = marks::combined_succession(&entries) {
         let nonce = saturating_u32(cx.seed.stream("generation", 0).draw() >> u32::BITS);
         cluster_state.begin_generation(resume_index, own_id, &succession, nonce);
     }
     let removal_result =
-        catch_panic(|| cluster_state.keep_only(resume_index, own_id, &cx.config.address, state_machine));
+        catch_panic(|| cluster_state.keep_only(resume_index, own_id, &cx.config.address, machine));
     removal_result.map_err(|panic| apply_failure(resume_index, cluster_state.version(), panic))?;
     if let Some(database) = &database {
         database.sync().map_err(DatabaseError::from)?;
     }
-    let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(state_machine));
+    let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(machine));
     let state = encode_snapshot()?;
     let at = Position { index: resume_index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };
     let hard_state = HardState { commit: resume_index, ..hard_state };
-    let restarted_log = Recovered { snapshot, hard_state, entries: Vec::new() };
-    cx.gate.add_state_after_recovery(&restarted_log);
-    Ok(restarted_log)
+    let new_log = Recovered { snapshot, hard_state, entries: Vec::new() };
+    cx.gate.add_state_after_recovery(&new_log);
+    Ok(new_log)
 }
 
 /// Restores a snapshot into the state machine, and returns the cluster state in it.
 fn restore_machine(snapshot: &Snapshot, machine: &mut dyn StateMachine) -> Result<ClusterState, StartError> {
-    let (cluster_state, state) = ClusterState::restore(&snapshot.state)?;
-    match calls::restore(machine, cluster_state.version(), state, snapshot.at == BIRTH) {
+    let (cluster_state, machine_state) = ClusterState::restore(&snapshot.state)?;
+    match calls::restore(machine, cluster_state.version(), machine_state, snapshot.at == BIRTH) {
         Ok(()) => Ok(cluster_state),
         Err(RestoreFailure::Error(error)) => Err(StartError::Snapshot(error)),
         Err(RestoreFailure::Panic(panic)) => {

@@ -19,7 +19,7 @@ pub(super) fn replay(snapshot: &Snapshot, entries: &[Entry]) -> Result<ClusterSt
 
 /// Applies the entry of [`ForcedRecovery::with_copies`](super::ForcedRecovery::with_copies), if there is one. Only marks can follow it.
 pub(super) fn adopt_copies(cluster_state: &mut ClusterState, entries: &[Entry]) {
-    if let Some(copies) = marks::decode_all(entries, marks::COPIES).next() {
+    if let Some(copies) = marks::decode_all(entries, marks::COPIES_PREFIX).next() {
         cluster_state.adopt_copies(&copies);
     }
 }

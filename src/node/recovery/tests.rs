@@ -201,7 +201,7 @@ fn forced_recovery_never_reuses_an_index_or_term() {
 fn second_restore_of_a_backup_continues_beyond_the_first() {
     let resumes_at = |wall| {
         let batch = disk().survive_at(id(1), wall).unwrap().batch;
-        let mark = marks::resumption(&batch.entries);
+        let mark = marks::decode_resume_index(&batch.entries);
         (mark.unwrap().value(), batch.hard_state.unwrap().term.value())
     };
     let (index, term) = resumes_at(WALL);
@@ -243,8 +243,8 @@ fn recovery_that_an_earlier_release_has_planned_completes_without_a_succession()
     let mut batch = disk().survive_at(id(1), WALL).unwrap().batch;
     let resumption = batch.entries.pop().unwrap();
     batch.entries.last_mut().unwrap().content = resumption.content;
-    assert!(marks::succession(&batch.entries).is_none());
-    let resumes_at = marks::resumption(&batch.entries).unwrap();
+    assert!(marks::combined_succession(&batch.entries).is_none());
+    let resumes_at = marks::decode_resume_index(&batch.entries).unwrap();
     let node = start(after(disk(), batch));
     assert_eq!((node.core.cx.applied, node.state_machine().query(b"k")), (resumes_at, kv_value("v")));
 }

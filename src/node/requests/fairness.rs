@@ -18,7 +18,7 @@ use crate::cluster_state::session::Proposal;
 /// Time without a retry after which a proposal loses its turn. A client pauses for at most 60 ms.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// Time for which a proposal must have been retried before a slot is kept for it.
-const STARVES_AFTER: Duration = Duration::from_millis(250);
+const STARVATION_THRESHOLD: Duration = Duration::from_millis(250);
 /// Maximum number of proposals that are remembered. The others get a place when these have had their turns.
 const WAITING_MAX: usize = 64;
 
@@ -37,9 +37,14 @@ struct Rejections {
 }
 
 impl Fairness {
-    /// Returns whether a proposal may take one of the `free_slots` slots.
-    pub(in crate::node) fn admit(&mut self, now: Instant, free_slots: usize, proposal: &Proposal) -> bool {
-        if free_slots > 1 && self.waiting.is_empty() {
+    /// Returns whether a proposal may take one of the `free_slot_count` slots.
+    pub(in crate::node) fn admit(
+        &mut self,
+        now: Instant,
+        free_slot_count: usize,
+        proposal: &Proposal,
+    ) -> bool {
+        if free_slot_count > 1 && self.waiting.is_empty() {
             return true;
         }
         self.waiting.retain(|_, rejections| now < rejections.last_at + RETRY_INTERVAL_MAX);
@@ -47,12 +52,12 @@ impl Fairness {
         let starving_proposals = self
             .waiting
             .iter()
-            .filter(|(_, rejections)| rejections.first_at + STARVES_AFTER <= rejections.last_at);
+            .filter(|(_, rejections)| rejections.first_at + STARVATION_THRESHOLD <= rejections.last_at);
         let longest_starving_key =
             starving_proposals.min_by_key(|(_, rejections)| rejections.first_at).map(|(key, _)| *key);
         let may_take_last_slot =
             longest_starving_key.is_none_or(|longest_starving_key| longest_starving_key == key);
-        if free_slots > 1 || (free_slots == 1 && may_take_last_slot) {
+        if free_slot_count > 1 || (free_slot_count == 1 && may_take_last_slot) {
             self.waiting.remove(&key);
             return true;
         }
@@ -79,10 +84,10 @@ fn retry_key(proposal: &Proposal) -> u64 {
 mod tests {
     use super::*;
 
-    fn admit(fairness: &mut Fairness, millis: u64, free_slots: usize, command: &'static str) -> bool {
+    fn admit(fairness: &mut Fairness, millis: u64, free_slot_count: usize, command: &'static str) -> bool {
         fairness.admit(
             Instant::ORIGIN + Duration::from_millis(millis),
-            free_slots,
+            free_slot_count,
             &Proposal::Command(command.into()),
         )
     }

@@ -27,9 +27,9 @@ use crate::node::{CallId, Reply};
 use crate::raft::SoftState;
 
 /// Factor of the longest election timeout after which a forwarded proposal expires.
-const TIMEOUT_FACTOR: u32 = 4;
+const EXPIRY_ELECTION_TIMEOUTS: u32 = 4;
 /// Maximum number of forwarded proposals that are remembered for each node. Older ones are dropped without an answer.
-const RECEIVED_MAX: usize = 16_384;
+const RECEIVED_CALLS_MAX: usize = 16_384;
 /// Maximum number of proposal bytes in one message, unless a single proposal is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
@@ -88,7 +88,7 @@ impl Forwards {
             *boot = call.boot;
             *numbers = BTreeSet::new();
         }
-        let is_full = numbers.len() >= RECEIVED_MAX;
+        let is_full = numbers.len() >= RECEIVED_CALLS_MAX;
         let is_forgotten =
             is_full && numbers.first().is_some_and(|oldest_number| call.number < *oldest_number);
         if is_forgotten {
@@ -105,7 +105,7 @@ impl Forwards {
     }
 
     /// Returns the number of requests that wait for a leader's answer.
-    pub(in crate::node) fn waiting(&self) -> usize {
+    pub(in crate::node) fn pending_count(&self) -> usize {
         self.pending_forwards.len()
     }
 
@@ -121,18 +121,18 @@ impl Forwards {
         cx.stats.forwarded += 1;
         self.last_call_number += 1;
         let call_number = self.last_call_number;
-        let expires_at = cx.now + cx.election_timeout_max() * TIMEOUT_FACTOR;
+        let expires_at = cx.now + cx.election_timeout_max() * EXPIRY_ELECTION_TIMEOUTS;
         self.pending_forwards.insert(call_number, PendingForward { id, leader, expires_at });
         let call = cx.call_id(call_number);
         if self.destination.is_some_and(|destination| destination != (leader, term)) {
-            self.send(cx);
+            self.send_batch(cx);
         }
         self.destination = Some((leader, term));
         self.batch.push((call, submitted));
     }
 
     /// Sends the proposals that were queued since the last drain: in one message, once all nodes support that.
-    pub(in crate::node) fn send(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn send_batch(&mut self, cx: &mut Context) {
         let batch = core::mem::take(&mut self.batch);
         let Some((leader, term)) = self.destination.take() else { return };
         if !supports_batched_forwards(cx) && !cx.has_access_control() {
@@ -164,7 +164,7 @@ impl Forwards {
     }
 
     /// Passes the leader's answer to the caller that waits for it.
-    pub(in crate::node) fn handle_answer(
+    pub(in crate::node) fn handle_reply(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -278,7 +278,7 @@ mod tests {
             let submitted = Submitted { sender: None, proposal: Proposal::Command("command".into()) };
             forwards.forward(&mut cx, RequestId::new(leader), id(leader), submitted);
         }
-        forwards.send(&mut cx);
+        forwards.send_batch(&mut cx);
         for leader in [2, 3] {
             let Some(Output::Send { to, .. }) = cx.outputs.pop_front() else { panic!("nothing is sent") };
             assert_eq!(to, Peer::Node(id(leader)));

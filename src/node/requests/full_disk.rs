@@ -35,12 +35,12 @@ pub(in crate::node) fn databases_reject_growth(cx: &Context) -> bool {
     if cx.database.resources.is_full {
         return true;
     }
-    let is_full =
+    let reports_full_disk =
         |node: &NodeId| *node != cx.config.id && cx.fitness_of(*node).obstacle == Some(Unfitness::DiskFull);
     let has_space = |node: &NodeId| {
-        !is_full(node) && !cx.is_fetching_state(*node) && !cx.links.has_lost_connection_to(*node)
+        !reports_full_disk(node) && !cx.is_fetching_state(*node) && !cx.links.has_lost_connection_to(*node)
     };
-    if !membership.voters().iter().any(is_full) {
+    if !membership.voters().iter().any(reports_full_disk) {
         return false;
     }
     let members_with_space = membership.members().filter(has_space).collect();

@@ -43,7 +43,7 @@ impl MetadataCache {
     /// Returns the encoded metadata, or `None` if the request waits for a background job.
     ///
     /// All requests share one encoding until the metadata changes.
-    pub(in crate::node) fn encoded(
+    pub(in crate::node) fn encode_or_enqueue(
         &mut self,
         cx: &Context,
         watchers: &MetadataWatchers,

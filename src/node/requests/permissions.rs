@@ -31,7 +31,7 @@ impl Submitted {
         let Proposal::Metadata(command) = &self.proposal else { return Ok(caller_info) };
         // An unknown topic may be created by an unapplied entry, with a name that a restricted client may not touch.
         let is_restricted = caller_info.is_some_and(|caller| caller.is_restricted);
-        let check_result = match topic_of(command) {
+        let check_result = match target_topic(command) {
             Some(topic) if is_restricted && cx.metadata().topic(topic).is_none() => {
                 Err(Refusal::TopicUnknown(topic))
             }
@@ -110,7 +110,7 @@ pub(in crate::node) fn grants_of<'a>(
     clippy::wildcard_enum_match_arm,
     reason = "`Rank::to_propose` keeps clients from the other commands"
 )]
-fn topic_of(command: &Command) -> Option<TopicId> {
+fn target_topic(command: &Command) -> Option<TopicId> {
     match command {
         Command::DeleteTopic { topic }
         | Command::AddPartitions { topic, .. }
@@ -124,7 +124,7 @@ fn is_ahead_of_metadata(cx: &Context, command: &Command) -> bool {
     let (Command::StartReassignment { partition, epoch, .. }
     | Command::CancelReassignment { partition, epoch }) = command
     else {
-        return topic_of(command).is_some_and(|topic| cx.may_create_topic(topic));
+        return target_topic(command).is_some_and(|topic| cx.may_create_topic(topic));
     };
     match cx.metadata().partition(*partition) {
         Some(record) => record.epoch < *epoch,
@@ -136,7 +136,7 @@ fn check_topic_command(cx: &Context, permissions: &Permissions<'_>, command: &Co
     let spec = if let Command::CreateTopic { spec, .. } = command {
         Some(spec)
     } else {
-        topic_of(command).and_then(|topic| cx.metadata().topic(topic)).map(|topic| &topic.spec)
+        target_topic(command).and_then(|topic| cx.metadata().topic(topic)).map(|topic| &topic.spec)
     };
     let Some(spec) = spec else { return Ok(()) };
     permissions.require_name(Access::Write, Resource::Topic, &spec.name)

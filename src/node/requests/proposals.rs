@@ -24,9 +24,9 @@ use crate::node::{CallId, Rejection, Reply};
 use crate::raft::{self, Decline, Position};
 
 /// Maximum number of command bytes in one proposal, unless a single command is larger.
-const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
+const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Number of longest election timeouts for which a leader that has transferred its leadership waits for its entries.
-const SUCCESSOR_WAIT_FACTOR: u32 = 2;
+const SUCCESSOR_WAIT_ELECTION_TIMEOUTS: u32 = 2;
 
 /// Proposals in progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -57,7 +57,7 @@ struct AppendedProposal {
 
 impl Proposals {
     /// Returns the request ID under which the proposal of another node is answered.
-    pub(in crate::node) fn assign_id(&mut self, from: NodeId, call: CallId) -> RequestId {
+    pub(in crate::node) fn register_forwarded(&mut self, from: NodeId, call: CallId) -> RequestId {
         self.last_forwarded_number += 1;
         let id = compat::ids::encode_forwarded(self.last_forwarded_number);
         self.forwarders.insert(id, (from, call));
@@ -75,7 +75,7 @@ impl Proposals {
 
     /// Queues an admitted proposal. Only commands for an executor are throttled: a lease must be renewed in time.
     pub(in crate::node) fn push(&mut self, cx: &Context, id: RequestId, submitted: Submitted) {
-        if cx.driver.runs_executor && has_command(&submitted.proposal) {
+        if cx.driver.runs_executor && has_nonempty_command(&submitted.proposal) {
             self.throttle.hold(cx.now, id, submitted);
         } else {
             self.queued.push(cx.now, id, submitted);
@@ -84,24 +84,24 @@ impl Proposals {
 
     /// Queues the throttled commands that the state machines have time for, and rejects those that have waited too long.
     ///
-    /// `is_behind` says that the state machine of this node lags, and `is_leaving` that this node is about to stop leading.
+    /// `is_executor_behind` says that the state machine of this node lags, and `is_leaving` that this node is about to stop leading.
     pub(in crate::node) fn release_held(
         &mut self,
         cx: &mut Context,
         timers_in_flight: u32,
-        is_behind: bool,
+        is_executor_behind: bool,
         is_leaving: bool,
     ) {
         let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
         // The commands that wait when the disks become full have not been checked for growth, so they are all rejected. Their
         // clients retry.
-        let is_full = full_disk::databases_reject_growth(cx);
-        let has_just_filled = is_full && !self.were_databases_full;
-        self.were_databases_full = is_full;
+        let are_databases_full = full_disk::databases_reject_growth(cx);
+        let has_just_filled = are_databases_full && !self.were_databases_full;
+        self.were_databases_full = are_databases_full;
         self.reject_held(cx, &rejection, is_leaving || has_just_filled);
         // The limit may have fallen since a command was admitted.
-        let command_bytes_max = if is_full { cx.command_limit() } else { None };
-        while !is_behind && let Some((id, submitted)) = self.throttle.release(cx, timers_in_flight) {
+        let command_bytes_max = if are_databases_full { cx.command_limit() } else { None };
+        while !is_executor_behind && let Some((id, submitted)) = self.throttle.release(cx, timers_in_flight) {
             if command_bytes_max
                 .is_some_and(|command_bytes_max| to_u64(submitted.proposal.length()) > command_bytes_max)
             {
@@ -122,7 +122,7 @@ impl Proposals {
     }
 
     /// Answers the callers of the entries that may never be committed. Those that only wait for the executor will be applied.
-    fn abandon_uncertain(&mut self, cx: &mut Context) {
+    fn abandon_uncommitted(&mut self, cx: &mut Context) {
         match cx.indexes() {
             Some(indexes) if cx.driver.runs_executor => {
                 self.abandon_after(cx, indexes.commit.min(indexes.persisted))
@@ -147,7 +147,7 @@ impl Proposals {
     /// Proposes all commands that wait, if it is time to append them, in as few proposals as possible.
     ///
     /// Raft accepts or declines each proposal as a whole, by its limit on uncommitted bytes. So a proposal has at
-    /// most [`PROPOSAL_BYTES_MAX`], unless a single command is larger.
+    /// most [`BATCH_BYTES_MAX`], unless a single command is larger.
     pub(in crate::node) fn propose_queued(&mut self, cx: &mut Context, authorize: Authorize<'_>) {
         if holds_proposals_until(cx).is_some() {
             return;
@@ -156,7 +156,7 @@ impl Proposals {
         let Some((queued, queued_bytes)) = self.queued.take_due(cx.now, appended_count) else { return };
         let time = cx.cluster_time();
         // The entries share one allocation, because the log also keeps them together. Only a large burst needs more.
-        let mut buffer = BytesMut::with_capacity(queued_bytes.min(2 * PROPOSAL_BYTES_MAX));
+        let mut buffer = BytesMut::with_capacity(queued_bytes.min(2 * BATCH_BYTES_MAX));
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         for (id, submitted) in queued {
@@ -167,8 +167,7 @@ impl Proposals {
                     continue;
                 }
             };
-            if batch_bytes + command.len() > Knob::CommandBatchBytes.or(PROPOSAL_BYTES_MAX)
-                && !batch.is_empty()
+            if batch_bytes + command.len() > Knob::CommandBatchBytes.or(BATCH_BYTES_MAX) && !batch.is_empty()
             {
                 cx.handle_raft(raft::Input::Propose(core::mem::take(&mut batch)));
                 batch_bytes = 0;
@@ -213,16 +212,16 @@ impl Proposals {
     }
 
     /// Answers the caller that waits for this entry, if there is one.
-    pub(in crate::node) fn answer_proposal(
+    pub(in crate::node) fn answer_applied_entry(
         &mut self,
         cx: &mut Context,
         at: Position,
-        applied: Option<Applied>,
+        outcome: Option<Applied>,
     ) {
         let Some(AppendedProposal { term, id }) = self.appended.remove(&at.index) else { return };
-        let reply = match applied {
-            Some(applied) if term == at.term => {
-                let reply = reply_to(cx, applied);
+        let reply = match outcome {
+            Some(outcome) if term == at.term => {
+                let reply = reply_for_outcome(cx, outcome);
                 cx.replies.charge_to_turn(reply).unwrap_or_else(|| cx.unknown_outcome_reply())
             }
             // Another leader's entry has replaced this proposal.
@@ -255,7 +254,7 @@ impl Part for Proposals {
         if self.successor_deadline.is_some_and(|deadline| deadline <= cx.now) {
             self.successor_deadline = None;
             if !cx.is_leader() {
-                self.abandon_uncertain(cx);
+                self.abandon_uncommitted(cx);
             }
         }
     }
@@ -273,13 +272,14 @@ impl Part for Proposals {
     fn handle_not_leading(&mut self, cx: &mut Context) {
         let last_appended = self.appended.last_key_value();
         if last_appended.is_some_and(|(_, appended)| cx.leadership_transfer_term == Some(appended.term)) {
-            self.successor_deadline.get_or_insert(cx.now + cx.election_timeout_max() * SUCCESSOR_WAIT_FACTOR);
+            self.successor_deadline
+                .get_or_insert(cx.now + cx.election_timeout_max() * SUCCESSOR_WAIT_ELECTION_TIMEOUTS);
         } else {
-            self.abandon_uncertain(cx);
+            self.abandon_uncommitted(cx);
         }
         let rejects_all = true;
         self.reject_held(cx, &Rejection::NotLeader { leader: None, address: None }, rejects_all);
-        for (id, _) in self.queued.take() {
+        for (id, _) in self.queued.take_all() {
             let reply = cx.rejection_reply(Rejection::NotLeader { leader: None, address: None });
             self.answer(cx, id, reply);
         }
@@ -287,12 +287,12 @@ impl Part for Proposals {
 }
 
 /// Returns whether a proposal has work for the state machine. An empty command only renews its session.
-pub(in crate::node) fn has_command(proposal: &Proposal) -> bool {
+pub(in crate::node) fn has_nonempty_command(proposal: &Proposal) -> bool {
     proposal.command().is_some_and(|command| !command.is_empty())
 }
 
-fn reply_to(cx: &mut Context, applied: Applied) -> Reply {
-    match applied {
+fn reply_for_outcome(cx: &mut Context, outcome: Applied) -> Reply {
+    match outcome {
         Applied::Answered { at, answer, .. } => Reply::Done { at, answer },
         Applied::Opened(session) => Reply::Opened { session },
         Applied::Expired => Reply::Expired,

@@ -16,7 +16,7 @@ use crate::node::protocol::request::Submitted;
 /// the delay.
 const IN_FLIGHT_MIN: usize = 8;
 /// Size of the waiting proposals from which on they wait no longer, in bytes. Then the append costs little beside them.
-const BYTES_MAX: usize = 64 * 1024;
+const FULL_BATCH_BYTES: usize = 64 * 1024;
 /// Maximum time that a proposal waits. On a network with long round trips, that is a small part of them.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 
@@ -50,19 +50,19 @@ impl Queue {
     pub(in crate::node) fn take_due(
         &mut self,
         now: Instant,
-        in_flight: usize,
+        in_flight_count: usize,
     ) -> Option<(Vec<(RequestId, Submitted)>, usize)> {
-        let is_batch_small = self.proposals.len() < in_flight && self.bytes < BYTES_MAX;
+        let is_batch_small = self.proposals.len() < in_flight_count && self.bytes < FULL_BATCH_BYTES;
         let has_time_left = self.due_at.is_some_and(|due_at| now < due_at);
-        if in_flight >= IN_FLIGHT_MIN && is_batch_small && has_time_left {
+        if in_flight_count >= IN_FLIGHT_MIN && is_batch_small && has_time_left {
             return None;
         }
         let bytes = self.bytes;
-        Some((self.take(), bytes))
+        Some((self.take_all(), bytes))
     }
 
     /// Takes all proposals.
-    pub(in crate::node) fn take(&mut self) -> Vec<(RequestId, Submitted)> {
+    pub(in crate::node) fn take_all(&mut self) -> Vec<(RequestId, Submitted)> {
         core::mem::take(self).proposals
     }
 }
@@ -104,9 +104,9 @@ mod tests {
         assert_eq!(queue_of(0, 0).deadline(), None);
         assert_eq!(queue_of(2, 10).deadline(), Some(Instant::ORIGIN + WAIT_MAX));
         assert_eq!(taken(queue_of(2, 10), WAIT_MAX, 100), 2);
-        assert_eq!(taken(queue_of(2, BYTES_MAX / 2), Duration::ZERO, 100), 2);
+        assert_eq!(taken(queue_of(2, FULL_BATCH_BYTES / 2), Duration::ZERO, 100), 2);
         let mut queue = queue_of(2, 10);
-        assert_eq!(queue.take().len(), 2);
+        assert_eq!(queue.take_all().len(), 2);
         assert_eq!((queue.len(), queue.bytes, queue.deadline()), (0, 0, None));
     }
     #[test]

@@ -15,7 +15,7 @@
 //! requests have priority, because operators send them to overloaded nodes.
 //!
 //! The answers to commands are produced when the commands are applied, so they cannot wait for a turn. Instead, after
-//! [`APPLIED_BYTES_MAX`] in one turn, callers receive the reply that the outcome is unknown. A client with a session
+//! [`COMMAND_ANSWER_BYTES_MAX`] in one turn, callers receive the reply that the outcome is unknown. A client with a session
 //! then retries.
 
 use std::collections::VecDeque;
@@ -32,7 +32,7 @@ use crate::node::protocol::request::AccessQuery;
 use crate::node::{Limits, Reply};
 
 /// Maximum number of bytes of answers to commands in one turn.
-pub(in crate::node) const APPLIED_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(in crate::node) const COMMAND_ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of status requests that wait.
 const STATUS_REQUESTS_MAX: usize = 256;
 
@@ -48,7 +48,7 @@ pub(in crate::node) struct Query {
 
 impl Query {
     /// Returns the context in which this query runs.
-    pub(in crate::node) fn within(&self, context: QueryContext) -> QueryContext {
+    pub(in crate::node) fn complete_context(&self, context: QueryContext) -> QueryContext {
         QueryContext { seen: self.seen, caller: Some(self.sender.principal), ..context }
     }
 }
@@ -88,7 +88,7 @@ pub(in crate::node) enum ReadRequest {
 
 impl ReadRequest {
     /// Returns the number of bytes that are kept until the request is answered.
-    pub(in crate::node) fn length(&self) -> usize {
+    pub(in crate::node) fn query_bytes(&self) -> usize {
         match self {
             ReadRequest::State(query) => query.bytes.len(),
             ReadRequest::Applied
@@ -150,7 +150,7 @@ pub(in crate::node) struct Replies {
 
 impl Replies {
     /// Returns the number of requests that wait for their turn.
-    pub(in crate::node) fn waiting(&self) -> usize {
+    pub(in crate::node) fn waiting_count(&self) -> usize {
         self.status_requests.len() + self.queued.len()
     }
 
@@ -165,7 +165,7 @@ impl Replies {
         if matches!(request, ReadRequest::Status) {
             return self.status_requests.push_back(id);
         }
-        self.queued_bytes += request.length();
+        self.queued_bytes += request.query_bytes();
         if let ReadRequest::State(query) = &request {
             self.repeated.on_queued(query);
         }
@@ -174,7 +174,7 @@ impl Replies {
 
     /// Counts the answer to a command against the limit of this turn, and returns it. Returns `None` if the limit is reached.
     pub(in crate::node) fn charge_to_turn(&mut self, reply: Reply) -> Option<Reply> {
-        if reply.bulk() > 0 && self.command_answer_bytes >= APPLIED_BYTES_MAX {
+        if reply.bulk() > 0 && self.command_answer_bytes >= COMMAND_ANSWER_BYTES_MAX {
             return None;
         }
         self.command_answer_bytes += reply.bulk();
@@ -196,15 +196,15 @@ impl Replies {
         if matches!(request, ReadRequest::Status) {
             return self.status_requests.len() < STATUS_REQUESTS_MAX;
         }
-        pending.requests < limits.reads_max && pending.bytes + request.length() <= limits.reads_bytes_max
+        pending.requests < limits.reads_max && pending.bytes + request.query_bytes() <= limits.reads_bytes_max
     }
 
-    pub(in crate::node) fn take(&mut self) -> Option<(RequestId, ReadRequest)> {
+    pub(in crate::node) fn pop(&mut self) -> Option<(RequestId, ReadRequest)> {
         if let Some(id) = self.status_requests.pop_front() {
             return Some((id, ReadRequest::Status));
         }
         let (id, request) = self.queued.pop_front()?;
-        self.queued_bytes -= request.length();
+        self.queued_bytes -= request.query_bytes();
         if let ReadRequest::State(query) = &request {
             self.repeated.on_dequeued(query);
         }

@@ -31,7 +31,7 @@ use crate::node::protocol::request::Submitted;
 /// client learns that the request had no effect.
 pub(in crate::node) const WAIT_MAX: Duration = Duration::from_secs(3);
 /// Window of a node that has measured nothing yet, in commands.
-const FIRST_WINDOW: usize = 64;
+const INITIAL_WINDOW: usize = 64;
 /// Smallest window: one command is applied while the next one is replicated.
 const WINDOW_MIN: usize = 2;
 /// Fixed-point scale of a count of commands, so that a small count can decay.
@@ -66,13 +66,13 @@ impl Throttle {
     }
 
     /// Returns the average time of a command.
-    pub(in crate::node) fn cost(&self) -> Duration {
+    pub(in crate::node) fn average_command_time(&self) -> Duration {
         self.recent_time.saturating_mul(COUNT_SCALE).checked_div(self.recent_count).unwrap_or_default()
     }
 
     /// Checks that another command would not have to wait too long.
     pub(in crate::node) fn has_capacity(&self) -> bool {
-        self.cost().saturating_mul(saturating_u32(self.held_commands.len())) < WAIT_MAX
+        self.average_command_time().saturating_mul(saturating_u32(self.held_commands.len())) < WAIT_MAX
     }
 
     pub(super) fn hold(&mut self, now: Instant, id: RequestId, submitted: Submitted) {
@@ -89,9 +89,10 @@ impl Throttle {
         self.recent_count = self.recent_count - self.recent_count / 4 + scaled_count;
         // A full window must take no longer than this to apply.
         let window_duration_max = cx.config.timing.election_timeout.start / 2;
-        let window_max = usize::try_from(window_duration_max.as_nanos() / self.cost().as_nanos().max(1))
-            .unwrap_or(usize::MAX);
-        let window = self.window.unwrap_or(FIRST_WINDOW);
+        let window_max =
+            usize::try_from(window_duration_max.as_nanos() / self.average_command_time().as_nanos().max(1))
+                .unwrap_or(usize::MAX);
+        let window = self.window.unwrap_or(INITIAL_WINDOW);
         // Grow towards twice the commands that are in flight or held, but at most double.
         let wanted_window =
             (self.released_disk_bytes_by_id.len() + self.held_commands.len()).saturating_mul(2);
@@ -99,14 +100,14 @@ impl Throttle {
         self.window = Some(grown_window.min(window_max).max(WINDOW_MIN));
     }
 
-    /// Takes the next command, if the window is open and the database has space for it beside `timer_count` timers in flight.
-    pub(super) fn release(&mut self, cx: &Context, timer_count: u32) -> Option<(RequestId, Submitted)> {
+    /// Takes the next command, if the window is open and the database has space for it beside `timers_in_flight` timers in flight.
+    pub(super) fn release(&mut self, cx: &Context, timers_in_flight: u32) -> Option<(RequestId, Submitted)> {
         if self.held_commands.is_empty()
-            || self.released_disk_bytes_by_id.len() >= self.window.unwrap_or(FIRST_WINDOW)
+            || self.released_disk_bytes_by_id.len() >= self.window.unwrap_or(INITIAL_WINDOW)
         {
             return None;
         }
-        if !majority_keeps_up(cx) || !self.has_space_after_timers(cx, timer_count) {
+        if !majority_keeps_up(cx) || !self.has_space_after_timers(cx, timers_in_flight) {
             return None;
         }
         let HeldCommand { id, submitted, .. } = self.held_commands.pop_front()?;

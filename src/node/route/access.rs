@@ -43,12 +43,12 @@ impl Core<'_> {
         if let Some(from_index) = replaced_from {
             cx.access.truncate(cx.cluster_state.policy(), from_index);
         }
-        cx.access.read(&persist.entries);
+        cx.access.track_entries(&persist.entries);
     }
 
     /// Appends an operator's change of the policy. The reply follows when it is applied.
     pub(in crate::node) fn change_policy(&mut self, id: RequestId, operator: &Sender, change: Change) {
-        if let Err(reply) = self.admit_change(change.level()) {
+        if let Err(reply) = self.check_may_append(change.level()) {
             return self.cx.reply(id, reply);
         }
         let cx = &mut self.cx;
@@ -62,7 +62,7 @@ impl Core<'_> {
         // Record the change now, because the next commands are authorized before Raft outputs this entry.
         let was_appended = cx.last_index() > last_index_before;
         if was_appended {
-            cx.access.append(cx.last_index(), change);
+            cx.access.record_change(cx.last_index(), change);
         }
     }
 
@@ -71,7 +71,7 @@ impl Core<'_> {
         if termination.sessions.len() > SESSIONS_PER_PAGE {
             return self.cx.reject_request(id, Rejection::Forbidden);
         }
-        if let Err(reply) = self.admit_change(ACCESS_CHANGES) {
+        if let Err(reply) = self.check_may_append(ACCESS_CHANGES) {
             return self.cx.reply(id, reply);
         }
         let command = ControlEntry::EndSessions(termination).seal(self.cx.cluster_time());
@@ -84,16 +84,16 @@ impl Core<'_> {
     }
 
     /// Checks that this node can append an entry that needs a feature level.
-    fn admit_change(&mut self, level: u16) -> Result<(), Reply> {
+    fn check_may_append(&mut self, required_level: u16) -> Result<(), Reply> {
         let cx = &mut self.cx;
         if !cx.is_leader() {
             return Err(cx.rejection_reply(cx.not_leader_rejection()));
         }
-        let has_level = if level == ACCESS_CONTROL {
+        let has_level = if required_level == ACCESS_CONTROL {
             // This level counts as soon as it is in the log.
             cx.has_access_control()
         } else {
-            cx.metadata().feature_level() >= level
+            cx.metadata().feature_level() >= required_level
         };
         let may_have_unapplied_level =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
@@ -103,7 +103,7 @@ impl Core<'_> {
             return Err(cx.rejection_reply(Rejection::Busy));
         }
         if !has_level {
-            return Err(cx.encode_node_reply(&NodeReply::PolicyError(&PolicyError::below(level))));
+            return Err(cx.encode_node_reply(&NodeReply::PolicyError(&PolicyError::below(required_level))));
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ use crate::raft::{self, Content, Entry, Position, Raft};
 ///
 /// A *mark* is an entry at which all nodes hash their state. The cost limits the number of states that a node encodes in one
 /// step while it replays its log.
-const MARK_WORK: usize = 256;
+const MARK_WORK_UNITS: usize = 256;
 /// [Effort](effort) of applying an entry, and of ending a session.
 const ENTRY_EFFORT: u64 = 10;
 /// [Effort](effort) of a timer that runs inline: a millisecond.
@@ -45,7 +45,7 @@ impl Core<'_> {
             if self.halted.is_some() {
                 return;
             }
-            self.state.proposals.answer_proposal(&mut self.cx, entry.at, outcome);
+            self.state.proposals.answer_applied_entry(&mut self.cx, entry.at, outcome);
             if !self.cx.driver.runs_executor && self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
                 break;
             }
@@ -55,7 +55,7 @@ impl Core<'_> {
         let raft = self.cx.raft.as_mut().expect("Raft has committed the entries");
         raft.postpone(entries);
         self.cx.handle_raft(raft::Input::Applied(self.cx.applied));
-        self.state.reads.serve(&mut self.cx);
+        self.state.reads.release_applied(&mut self.cx);
         self.consider_snapshot();
     }
 
@@ -185,14 +185,14 @@ impl Core<'_> {
         let has_waiting_queries = watched_after.is_some();
         if has_waiting_queries {
             let waiting_queries = &mut self.state.waiting_queries;
-            let released_queries =
+            let query_numbers =
                 self.host.released_queries(|| waiting_queries.affected_by(summary.changed_keys.as_deref()));
-            waiting_queries.release(&released_queries, applied_before);
+            waiting_queries.release(&query_numbers, applied_before);
         }
     }
 
     /// Reads the deadline of the state with which the node starts.
-    pub(in crate::node) fn read_first_deadline(&mut self) -> Result<(), StateMachineFailure> {
+    pub(in crate::node) fn read_initial_deadline(&mut self) -> Result<(), StateMachineFailure> {
         // No query waits yet, so the changed keys are not needed.
         let watched_after = None;
         // The host has a summary only after a change, such as a restore. Otherwise ask the state machine itself.
@@ -238,10 +238,10 @@ impl Core<'_> {
                 if let Some(hash) = hashes.state {
                     state.audits.record_claim(mark, Claim { leader: node, versions, hash });
                 }
-                self.report_audit();
+                self.report_audit_mismatch();
             }
             ControlEntry::Enroll(_) => state.member_tracker.schedule_review(cx),
-            ControlEntry::Access(_) => cx.access.applied(cx.applied),
+            ControlEntry::Access(_) => cx.access.on_change_applied(cx.applied),
             ControlEntry::EndSessions(_) => cx.access.on_termination_applied(cx.applied),
             ControlEntry::SetFactor(change) => self.on_replication_factor_change(change),
             ControlEntry::Identify(_)
@@ -258,14 +258,14 @@ impl Core<'_> {
         let Core { cx, state, host, .. } = self;
         let mark_index = cx.applied;
         let mut answers_hash = state.comparison.answers;
-        let hashed_state = host.hash_state(state.comparison.hash_options(cx), &mut answers_hash);
-        state.comparison.record_encoded_length(mark_index, hashed_state.length);
-        cx.count_work(MARK_WORK);
+        let hash_outcome = host.hash_state(state.comparison.hash_options(cx), &mut answers_hash);
+        state.comparison.record_encoded_length(mark_index, hash_outcome.length);
+        cx.count_work(MARK_WORK_UNITS);
         // `Err` means that the state could not be decoded again, and `Ok(None)` that it was skipped. Neither has a hash.
-        let hashes = Hashes { answers: answers_hash, state: hashed_state.hash.clone().unwrap_or(None) };
-        let was_skipped = hashed_state.hash == Ok(None);
+        let hashes = Hashes { answers: answers_hash, state: hash_outcome.hash.clone().unwrap_or(None) };
+        let was_skipped = hash_outcome.hash == Ok(None);
         state.audits.on_mark(!was_skipped);
-        match hashed_state.hash {
+        match hash_outcome.hash {
             Err(error) => state.snapshots.record_unreadable(cx, mark_index, error.0),
             Ok(Some(_)) => state.snapshots.record_readable(mark_index),
             Ok(None) => {}
@@ -278,15 +278,15 @@ impl Core<'_> {
     /// Continues with the hash and the length that an audit has computed for a large state.
     ///
     /// `None` means that the state could not be decoded again. The node then builds a snapshot, which reports the error.
-    pub(super) fn handle_audited(&mut self, digest: Option<StateDigest>) {
+    pub(super) fn handle_audit_digest(&mut self, digest: Option<StateDigest>) {
         let Core { cx, state, .. } = self;
         let Some(index) = state.audits.end_hashing(cx, digest) else { return };
         match digest {
             Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
                 state.verdict.record_hashes(cx, cx.config.id, index, hashes);
-                self.publish_audit();
-                self.report_audit();
+                self.publish_audit_hash();
+                self.report_audit_mismatch();
             }
             None if state.snapshots.unreadable.is_none() => self.want_snapshot(),
             Some(_) | None => {}
@@ -296,7 +296,7 @@ impl Core<'_> {
     /// Audits -> raft: a leader puts its hash into the log.
     ///
     /// A new leader thus completes the audit of its predecessor. The next audit may be far off, and an idle cluster has none.
-    pub(super) fn publish_audit(&mut self) {
+    pub(super) fn publish_audit_hash(&mut self) {
         if let Some(AuditHash { audit_index, hash }) = self.state.audits.unpublished_hash() {
             let hashes = Hashes { answers: None, state: Some(hash) };
             publish_hashes(&mut self.cx, &self.state.binary_versions, audit_index, hashes);
@@ -322,7 +322,7 @@ impl Core<'_> {
     }
 
     /// Audits -> comparison: reports a large state that differs from the leader's.
-    fn report_audit(&mut self) {
+    fn report_audit_mismatch(&mut self) {
         let Core { cx, state, .. } = self;
         if let Some(Mismatch { audit_index, claim }) = state.audits.mismatch(cx) {
             let last_matching_index = None;

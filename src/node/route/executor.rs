@@ -76,7 +76,7 @@ impl Core<'_> {
     pub(in crate::node) fn schedule_task(&mut self) {
         let has_unapplied_entries =
             if self.cx.lacks_state { false } else { self.state.executor.track_unapplied_entries(&self.cx) };
-        self.answer_renewals();
+        self.answer_renewals_early();
         let is_executor_busy = self.state.executor.running_kind().is_some();
         if is_executor_busy {
             return;
@@ -124,7 +124,7 @@ impl Core<'_> {
     }
 
     /// Answers the committed session renewals that wait behind a slow state machine.
-    fn answer_renewals(&mut self) {
+    fn answer_renewals_early(&mut self) {
         let Core { cx, state, .. } = self;
         let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
         if !is_slow || !cx.is_leader() || cx.metadata().feature_level() < EARLY_RENEWALS {
@@ -137,7 +137,7 @@ impl Core<'_> {
             let is_renewal = lookahead.read(cx.cluster_state.session_table(), entry.at.index, command);
             if is_renewal {
                 let outcome = Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false };
-                state.proposals.answer_proposal(cx, entry.at, Some(outcome));
+                state.proposals.answer_applied_entry(cx, entry.at, Some(outcome));
             }
         }
     }
@@ -160,9 +160,9 @@ impl Core<'_> {
         true
     }
 
-    fn next_entries(&self, count: usize) -> Vec<Entry> {
+    fn next_entries(&self, count_max: usize) -> Vec<Entry> {
         let Some(raft) = &self.cx.raft else { return Vec::new() };
-        raft.applicable_after(self.cx.applied, count, TASK_BYTES_MAX)
+        raft.applicable_after(self.cx.applied, count_max, TASK_BYTES_MAX)
     }
 
     /// Builds the task that the executor has scheduled, with the data that it needs.
@@ -170,7 +170,9 @@ impl Core<'_> {
         Some(match self.state.executor.running_kind()? {
             TaskKind::Apply => ExecutorTask::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
-                entries: keep_first_run(self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX))),
+                entries: truncate_at_timer_boundary(
+                    self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX)),
+                ),
                 watched_after: self.state.waiting_queries.watched_after(self.cx.applied),
             },
             TaskKind::ReadOnly(calls) => ExecutorTask::ReadOnly {
@@ -265,7 +267,7 @@ impl Core<'_> {
 /// Keeps the first run of entries that are all timers, or all not timers.
 ///
 /// The commands before a slow timer are then answered before it runs, and the timer's duration is not attributed to them.
-fn keep_first_run(mut entries: Vec<Entry>) -> Vec<Entry> {
+fn truncate_at_timer_boundary(mut entries: Vec<Entry>) -> Vec<Entry> {
     let is_timer_entry = |entry: &Entry| entry.command().is_some_and(|command| is_timer(command));
     let begins_with_timer = entries.first().is_some_and(is_timer_entry);
     let run_length = entries.iter().take_while(|entry| is_timer_entry(entry) == begins_with_timer).count();

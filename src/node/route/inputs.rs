@@ -74,7 +74,7 @@ impl Core<'_> {
             JobResult::SnapshotBuilt(bytes) => self.handle_snapshot_built(bytes),
             JobResult::Executed { count } => self.handle_executed(count),
             JobResult::FrozenQuery { job, outcome } => self.end_frozen_query(job, outcome),
-            JobResult::Audited(digest) => self.handle_audited(digest),
+            JobResult::Audited(digest) => self.handle_audit_digest(digest),
             JobResult::DatabaseMaintained(round) => self.handle_database_maintained(round.as_deref()),
             JobResult::DatabaseUnreadable { reader, reason } => {
                 self.handle_unreadable_database(reader, reason)

@@ -57,7 +57,7 @@ impl Core<'_> {
 
     fn measure_fitness(&self) -> Fitness {
         let Core { cx, state, .. } = self;
-        let command_time = state.proposals.throttle.cost();
+        let command_time = state.proposals.throttle.average_command_time();
         let unapplied_entry_count =
             saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
         // A follower that receives no entries has nothing to apply, but lags nonetheless.

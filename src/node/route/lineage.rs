@@ -48,7 +48,7 @@ impl Core<'_> {
     /// Halts for a later generation. The driver learns of it when the reason is durable.
     fn halt_as_superseded(&mut self, superseded: Superseded) {
         announce_superseded(&mut self.cx, superseded.by);
-        self.cx.gate.append_halt_entry(marks::encode_stop(&superseded));
+        self.cx.gate.append_halt_entry(marks::encode_superseded(&superseded));
         self.halt(Halt::Superseded(superseded));
         self.flush();
     }

@@ -51,7 +51,7 @@ impl Core<'_> {
         };
         self.state.proposals.propose_queued(&mut self.cx, authorize);
         self.state.lease_timer.fire_due_timers(&mut self.cx, &self.state.proposals.throttle);
-        self.state.forwards.send(&mut self.cx);
+        self.state.forwards.send_batch(&mut self.cx);
         self.begin_read_round();
         while let Some(output) = self.cx.formation.poll() {
             self.route_formation(output);
@@ -189,7 +189,7 @@ impl Core<'_> {
             self.state.for_each_part(|part| part.handle_not_leading(&mut self.cx));
         }
         self.state.for_each_part(|part| part.handle_soft_state_change(&mut self.cx, soft_state));
-        self.publish_audit();
+        self.publish_audit_hash();
         self.cx.emit_event(Event::Standing(soft_state));
     }
 
@@ -313,7 +313,7 @@ impl Core<'_> {
             return cx.count_refusal(from, Refusal::Stranger);
         }
         let sender_rank = Rank::of(cx, Caller::Node(from));
-        let required_rank = Rank::to_send(&message);
+        let required_rank = Rank::needed_for_message(&message);
         if sender_rank < required_rank {
             // A joining node does not know the members yet, so it drops the message without a report.
             if cx.raft.is_some() {
@@ -377,7 +377,7 @@ impl Core<'_> {
                     self.handle_forward(from, call, term, submitted);
                 }
             }
-            PeerMessage::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
+            PeerMessage::Forwarded { call, reply } => state.forwards.handle_reply(cx, from, call, *reply),
             PeerMessage::Snapshot(message) => self.handle_snapshot_message(from, message),
             PeerMessage::StateTransfer(message) => self.handle_state_message(from, message),
             PeerMessage::ReadIndex(call) => state.reads.queue_for_peer(cx, from, call),

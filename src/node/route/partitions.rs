@@ -120,7 +120,7 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         let partition_count = cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len());
         cx.count_work(partition_count);
-        state.metadata_watchers.restart(cx);
+        state.metadata_watchers.reset_history(cx);
         state.controller_host.on_replication_factor_change(cx);
         cx.emit_event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });
     }

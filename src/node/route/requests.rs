@@ -20,7 +20,7 @@ use crate::node::protocol::request::Submitted;
 use crate::node::protocol::request::{NodeReply, NodeRequest, RemoteRequest};
 use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::full_disk;
-use crate::node::requests::proposals::has_command;
+use crate::node::requests::proposals::has_nonempty_command;
 use crate::node::requests::replies::{Query, ReadRequest};
 use crate::node::upgrades::features::awaits_ring_size;
 use crate::node::upgrades::features::check_level_raise;
@@ -44,8 +44,8 @@ impl Core<'_> {
     }
 
     fn check_request(&self, sender: &Sender, request: &RemoteRequest) -> Result<(), Rejection> {
-        check_sender(&self.cx, sender, Rank::needed_for(request))?;
-        if request.is_change() {
+        check_sender(&self.cx, sender, Rank::needed_for_request(request))?;
+        if request.changes_cluster() {
             self.check_accepts_changes()?;
         }
         Ok(())
@@ -168,7 +168,7 @@ impl Core<'_> {
         let is_idempotent = !matches!(submitted.proposal, Proposal::Command(_));
         if is_idempotent
             && let Rejection::NotLeader { leader: Some(leader), .. } = &rejection
-            && self.state.forwards.waiting() < self.cx.config.limits.proposals_max
+            && self.state.forwards.pending_count() < self.cx.config.limits.proposals_max
             && !self.state.leaving.rejects_commands()
         {
             return self.state.forwards.forward(&mut self.cx, id, *leader, submitted);
@@ -190,7 +190,7 @@ impl Core<'_> {
         if is_duplicate {
             return;
         }
-        let id = self.state.proposals.assign_id(from, call);
+        let id = self.state.proposals.register_forwarded(from, call);
         // Only a member can vouch for a caller.
         let authorization = if Rank::of(&self.cx, Caller::Node(from)) < Rank::Member {
             self.cx.emit_event(Event::MessageDenied { from });
@@ -238,7 +238,7 @@ impl Core<'_> {
         if proposal.command().is_some() && !self.state.binary_versions.may_append_commands(&self.cx) {
             return Err(Rejection::Busy);
         }
-        if has_command(proposal) && !self.state.proposals.throttle.has_capacity() {
+        if has_nonempty_command(proposal) && !self.state.proposals.throttle.has_capacity() {
             return Err(Rejection::Busy);
         }
         self.check_accepts_changes()?;
@@ -256,7 +256,9 @@ impl Core<'_> {
 
     /// Queues an admitted proposal. On a full disk, the state machine is first asked whether the command grows the state.
     fn queue_proposal(&mut self, id: RequestId, submitted: Submitted) {
-        if full_disk::rejects_growth(&self.cx, &self.state.snapshots) && has_command(&submitted.proposal) {
+        if full_disk::rejects_growth(&self.cx, &self.state.snapshots)
+            && has_nonempty_command(&submitted.proposal)
+        {
             self.call_read_only(id, ReadOnlyCall::Grows(submitted));
         } else {
             self.state.proposals.push(&self.cx, id, submitted);

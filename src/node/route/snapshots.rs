@@ -296,7 +296,7 @@ impl Core<'_> {
             self.cx.handle_raft(raft::Input::Applied(snapshot.at.index));
             self.state.snapshots.task = None;
             self.state.snapshots.compact_with(&mut self.cx, snapshot, &SortedMap::new());
-            return self.state.reads.serve(&mut self.cx);
+            return self.state.reads.release_applied(&mut self.cx);
         }
         let (from, term) = self.effective_sender(*from, *term);
         if self.admit_received(from, term, snapshot).is_err() {
@@ -312,7 +312,7 @@ impl Core<'_> {
         self.cx.bytes_since_snapshot = 0;
         send_transfer_done(&mut self.cx, from, term, &snapshot);
         self.cx.handle_raft(raft::Input::Install { from, term, snapshot });
-        self.state.reads.serve(&mut self.cx);
+        self.state.reads.release_applied(&mut self.cx);
     }
 
     fn on_restored(&mut self, position: Position) {

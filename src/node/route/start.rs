@@ -79,14 +79,14 @@ impl Core<'_> {
             raft.keep_earlier_promises();
         }
         self.check_database(is_only_voter)?;
-        self.read_first_deadline()?;
+        self.read_initial_deadline()?;
         self.state.join.update_links_and_announcements(&mut self.cx);
         Ok(())
     }
 
     pub(super) fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
         self.host.forget_initial_state();
-        self.cx.access.read(&recovered.entries);
+        self.cx.access.track_entries(&recovered.entries);
         self.state.sightings.load_coexistence(&recovered.entries);
         self.cx.gate.log_end =
             recovered.entries.last().map_or(recovered.snapshot.at, |last_entry| last_entry.at);

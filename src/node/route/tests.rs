@@ -237,7 +237,7 @@ fn failed_audit_begins_a_snapshot_unless_the_state_is_known_to_be_unreadable() {
         node.core.state.snapshots.unreadable = unreadable;
         let core = node.core_mut();
         core.state.audits.begin_hashing(&mut core.cx, core.host.freeze(), None);
-        node.core_mut().handle_audited(None);
+        node.core_mut().handle_audit_digest(None);
         assert_eq!(node.core.state.snapshots.task.is_some(), unreadable.is_none());
     }
 }
@@ -253,7 +253,7 @@ fn leader_publishes_no_hash_of_a_state_that_a_snapshot_has_replaced() {
         if is_replaced {
             core.state.audits.handle_snapshot_restored(&mut core.cx);
         }
-        node.core_mut().handle_audited(Some(StateDigest { hash: Some(7), length: 0, row_bytes: 0 }));
+        node.core_mut().handle_audit_digest(Some(StateDigest { hash: Some(7), length: 0, row_bytes: 0 }));
         settle(&mut node);
         assert_eq!(node.indexes().unwrap().last, if is_replaced { last } else { last.next() });
     }

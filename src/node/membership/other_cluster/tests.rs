@@ -282,7 +282,7 @@ fn earlier_release_drops_cluster_time_message() {
     // It compares the question's number with its own, which names itself.
     let mut node = elected(start(formed(), Instant::ORIGIN));
     let Message::Forwarded { call, reply } = time(9, Duration::ZERO) else { unreachable!() };
-    node.core.state.forwards.handle_answer(&mut node.core.cx, id(9), call, *reply);
+    node.core.state.forwards.handle_reply(&mut node.core.cx, id(9), call, *reply);
     assert_eq!(settle(&mut node), []);
 }
 

@@ -48,12 +48,12 @@ impl Rank {
     }
 
     /// Returns the rank that a request needs.
-    pub(in crate::node) fn needed_for(request: &RemoteRequest) -> Rank {
+    pub(in crate::node) fn needed_for_request(request: &RemoteRequest) -> Rank {
         match request {
             // A node that has removed itself learns the outcome in this way.
             RemoteRequest::Members => Rank::Removed,
             RemoteRequest::Propose(proposal) => Rank::to_propose(proposal),
-            RemoteRequest::Node(request) => Rank::to_send_node_request(request),
+            RemoteRequest::Node(request) => Rank::needed_for_node_request(request),
             RemoteRequest::Query(_)
             | RemoteRequest::QueryStale(_)
             | RemoteRequest::Status
@@ -72,7 +72,7 @@ impl Rank {
         }
     }
 
-    fn to_send_node_request(request: &NodeRequest) -> Rank {
+    fn needed_for_node_request(request: &NodeRequest) -> Rank {
         match request {
             // To an independent restore, the nodes of production are removed members. Their commands must still recognize it.
             NodeRequest::Lineage => Rank::Removed,
@@ -146,7 +146,7 @@ impl Rank {
     ///
     /// A follower may be behind, and not know that its leader is a member. So only messages that make this node send
     /// data, or that the leader acts on, need a member.
-    pub(in crate::node) fn to_send(message: &PeerMessage) -> Rank {
+    pub(in crate::node) fn needed_for_message(message: &PeerMessage) -> Rank {
         match message {
             // Each of these has its own check, and is answered with the notice of the removal or a redirect.
             PeerMessage::Raft(_)

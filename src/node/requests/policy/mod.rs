@@ -41,7 +41,7 @@ pub(in crate::node) struct LoggedPolicy {
 
 impl LoggedPolicy {
     /// Reads entries that were appended to the log.
-    pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
+    pub(in crate::node) fn track_entries(&mut self, entries: &[Entry]) {
         for entry in entries {
             let Some(command) = entry.command() else { continue };
             let index = entry.at.index;
@@ -50,14 +50,14 @@ impl LoggedPolicy {
             }
             let control_entry = ControlEntry::read(command);
             if let Some(ControlEntry::Access(change)) = control_entry {
-                self.append(index, *change);
+                self.record_change(index, *change);
             } else if let Some(ControlEntry::InForce(_)) = control_entry {
                 self.last_activation_index = self.last_activation_index.max(index);
             }
         }
     }
 
-    pub(in crate::node) fn append(&mut self, index: LogIndex, change: Change) {
+    pub(in crate::node) fn record_change(&mut self, index: LogIndex, change: Change) {
         if !self.pending.contains_key(&index) {
             self.policy.apply(&change);
             self.pending.insert(index, change);
@@ -81,7 +81,7 @@ impl LoggedPolicy {
     }
 
     /// Records that the change at an index is applied.
-    pub(in crate::node) fn applied(&mut self, index: LogIndex) {
+    pub(in crate::node) fn on_change_applied(&mut self, index: LogIndex) {
         self.pending.remove(&index);
         self.revision += 1;
     }

@@ -6,7 +6,7 @@ use crate::application::access::{CertificateId, Principal, Revocation, Sender};
 use crate::base::shared_map::SharedMap;
 
 /// Number of the latest names, and of the latest certificates, that are certainly remembered.
-const GENERATION_SIZE: usize = 4096;
+const REMEMBERED_MIN: usize = 4096;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct SeenCallers {
@@ -27,8 +27,8 @@ impl SeenCallers {
         }
     }
 
-    pub(in crate::node) fn contains(&self, subject: &Revocation) -> bool {
-        match subject {
+    pub(in crate::node) fn contains(&self, name_or_certificate: &Revocation) -> bool {
+        match name_or_certificate {
             Revocation::Name(name) => self.names.contains(name),
             Revocation::Certificate(certificate) => self.certificates.contains(certificate),
         }
@@ -53,7 +53,7 @@ impl<T: Clone + Ord> RecentSet<T> {
         if self.newer.get(&item).is_some() {
             return;
         }
-        if self.newer.len() >= GENERATION_SIZE {
+        if self.newer.len() >= REMEMBERED_MIN {
             self.older = core::mem::take(&mut self.newer);
         }
         self.newer.insert(item, ());
@@ -71,10 +71,10 @@ mod tests {
     #[test]
     fn only_items_that_were_unused_for_long_are_forgotten() {
         let mut recent = RecentSet::default();
-        for item in 1..=3 * GENERATION_SIZE {
+        for item in 1..=3 * REMEMBERED_MIN {
             recent.insert(item);
             recent.insert(0);
         }
-        assert_eq!([0, 1, 2 * GENERATION_SIZE + 2].map(|item| recent.contains(&item)), [true, false, true]);
+        assert_eq!([0, 1, 2 * REMEMBERED_MIN + 2].map(|item| recent.contains(&item)), [true, false, true]);
     }
 }

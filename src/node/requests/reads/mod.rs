@@ -33,7 +33,7 @@ use crate::raft::Role;
 ///
 /// A round waits for one such timeout: a leader without a majority notices it by then, and a lost request is better
 /// retried.
-const APPLY_TIMEOUT_FACTOR: u32 = 4;
+const APPLY_WAIT_ELECTION_TIMEOUTS: u32 = 4;
 
 /// Recipient of a read index.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -82,7 +82,7 @@ pub(in crate::node) struct Reads {
 
 impl Reads {
     /// Returns the number of callers' reads that wait.
-    pub(in crate::node) fn waiting(&self) -> usize {
+    pub(in crate::node) fn waiting_count(&self) -> usize {
         self.waiting
     }
 
@@ -92,15 +92,15 @@ impl Reads {
     }
 
     /// Removes a caller's read from the counts, because it is answered or rejected.
-    fn release_quota(&mut self, request: &ReadRequest) {
+    fn remove_from_counts(&mut self, request: &ReadRequest) {
         self.waiting -= 1;
-        self.waiting_bytes -= request.length();
+        self.waiting_bytes -= request.query_bytes();
     }
 
     /// Queues a caller's read for the next round.
     pub(in crate::node) fn queue(&mut self, id: RequestId, request: ReadRequest) {
         self.waiting += 1;
-        self.waiting_bytes += request.length();
+        self.waiting_bytes += request.query_bytes();
         self.queued_readers.push(Reader::Caller(id, request));
     }
 
@@ -129,7 +129,7 @@ impl Reads {
         }
         let readers = core::mem::take(&mut self.queued_readers);
         if cx.is_leader() {
-            return Some(self.open_round(cx, readers, next_lease(cx)));
+            return Some(self.create_round(cx, readers, next_lease(cx)));
         }
         let leader = cx.leader();
         let is_forwarded = |reader: &Reader| leader.is_some() && matches!(reader, Reader::Caller(..));
@@ -138,24 +138,24 @@ impl Reads {
         if let Some(leader) = leader
             && !forwarded_readers.is_empty()
         {
-            let round_number = self.open_round(cx, forwarded_readers, None);
+            let round_number = self.create_round(cx, forwarded_readers, None);
             cx.send_to(leader, PeerMessage::ReadIndex(cx.call_id(round_number)));
         }
         None
     }
 
-    /// Ends a round: its reads can be answered when `index` is applied, and are rejected if there is none. Returns whether it
+    /// Ends a round: its reads can be answered when `read_index` is applied, and are rejected if there is none. Returns whether it
     /// was the round in progress.
     pub(in crate::node) fn end_round(
         &mut self,
         cx: &mut Context,
         round_number: u64,
-        index: Option<LogIndex>,
+        read_index: Option<LogIndex>,
     ) -> bool {
         let Some(round) = self.round.take_if(|round| round.number == round_number) else { return false };
-        if let Some(index) = index {
+        if let Some(read_index) = read_index {
             self.lease = round.lease.or(self.lease);
-            self.confirm(cx, round.readers, index);
+            self.confirm(cx, round.readers, read_index);
         } else {
             self.reject_reads(cx, round.readers);
         }
@@ -175,7 +175,7 @@ impl Reads {
         is_renewal_due(cx, lease.expires_at.saturating_since(cx.now))
     }
 
-    fn open_round(&mut self, cx: &mut Context, readers: Vec<Reader>, lease: Option<Lease>) -> u64 {
+    fn create_round(&mut self, cx: &mut Context, readers: Vec<Reader>, lease: Option<Lease>) -> u64 {
         cx.stats.read_rounds += 1;
         self.last_round_number += 1;
         let round_number = self.last_round_number;
@@ -199,14 +199,14 @@ impl Reads {
             }
         }
         if !reads.is_empty() {
-            let expires_at = cx.now + cx.election_timeout_max() * APPLY_TIMEOUT_FACTOR;
+            let expires_at = cx.now + cx.election_timeout_max() * APPLY_WAIT_ELECTION_TIMEOUTS;
             self.confirmed_reads.push(ConfirmedReads { index, reads, expires_at });
         }
-        self.serve(cx);
+        self.release_applied(cx);
     }
 
     /// Passes on the reads whose index is applied, to be answered.
-    pub(in crate::node) fn serve(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn release_applied(&mut self, cx: &mut Context) {
         if self.confirmed_reads.is_empty() {
             return;
         }
@@ -214,7 +214,7 @@ impl Reads {
         let ready_reads: Vec<ConfirmedReads> =
             self.confirmed_reads.extract_if(.., |confirmed| confirmed.index <= applied).collect();
         for (id, request) in ready_reads.into_iter().flat_map(|confirmed| confirmed.reads) {
-            self.release_quota(&request);
+            self.remove_from_counts(&request);
             cx.stats.reads += 1;
             cx.replies.push(id, request);
         }
@@ -224,7 +224,7 @@ impl Reads {
         for reader in readers {
             match reader {
                 Reader::Caller(id, request) => {
-                    self.release_quota(&request);
+                    self.remove_from_counts(&request);
                     cx.reject_request(id, Rejection::Unconfirmed);
                 }
                 Reader::Node(node, call) => cx.send_to(node, PeerMessage::ReadIndexAt { call, index: None }),

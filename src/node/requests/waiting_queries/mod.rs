@@ -30,7 +30,7 @@ use crate::node::{Limits, Rejection};
 /// Maximum number of queries that wait or are released. Further ones are answered at once.
 const WAITING_MAX: usize = 65_536;
 /// Maximum number of released queries that are repeated in one turn. A single change can release all.
-const REPEATED_PER_TURN: usize = 1000;
+const REPEATED_PER_TURN_MAX: usize = 1000;
 /// Maximum time for which a query waits. Its answer then tells the client how far it has seen all changes.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -83,7 +83,7 @@ impl WaitingQueries {
     /// Holds a query until a key with this prefix changes.
     pub(in crate::node) fn hold(&mut self, now: Instant, id: RequestId, query: Query, prefix: Bytes) {
         self.query_bytes += query.bytes.len();
-        let number = self.next_number();
+        let number = self.allocate_number();
         *self.count_by_prefix_length.entry(prefix.len()).or_default() += 1;
         let prefix = Prefix(prefix);
         self.by_prefix.insert((prefix.clone(), number), ());
@@ -115,7 +115,7 @@ impl WaitingQueries {
     pub(in crate::node) fn release(&mut self, numbers: &[u64], seen_index: LogIndex) {
         for number in numbers {
             if let Some(waiting) = self.remove(*number) {
-                let release_number = self.next_number();
+                let release_number = self.allocate_number();
                 let WaitingQuery { id, query, .. } = waiting;
                 self.released.insert(release_number, (id, Query { seen: Some(seen_index), ..query }));
             }
@@ -128,7 +128,7 @@ impl WaitingQueries {
 
     /// Takes the next released query, unless this turn has reached its limit.
     pub(in crate::node) fn take_released(&mut self) -> Option<(RequestId, Query)> {
-        if self.repeated_in_turn >= Knob::WatchesPerStep.or(REPEATED_PER_TURN) {
+        if self.repeated_in_turn >= Knob::WatchesPerStep.or(REPEATED_PER_TURN_MAX) {
             return None;
         }
         let (&first_number, _) = self.released.iter().next()?;
@@ -159,7 +159,7 @@ impl WaitingQueries {
         Some(waiting)
     }
 
-    fn next_number(&mut self) -> u64 {
+    fn allocate_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }

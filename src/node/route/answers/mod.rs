@@ -76,7 +76,7 @@ impl Core<'_> {
         let queued_backlog = self.cx.replies.backlog();
         let executor_backlog = executor.read_only_backlog();
         Backlog {
-            requests: reads.waiting()
+            requests: reads.waiting_count()
                 + metadata_cache.readers.len()
                 + queued_backlog.requests
                 + executor_backlog.requests,
@@ -103,7 +103,7 @@ impl Core<'_> {
         if self.cx.replies.reply_bytes >= self.cx.config.limits.answer_bytes_per_turn.max(1) {
             return false;
         }
-        let Some((id, request)) = self.cx.replies.take() else { return false };
+        let Some((id, request)) = self.cx.replies.pop() else { return false };
         let reply = match request {
             ReadRequest::State(query) => {
                 self.call_read_only(id, ReadOnlyCall::Query(query));
@@ -119,7 +119,7 @@ impl Core<'_> {
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             ReadRequest::Metadata => {
                 let State { metadata_cache, metadata_watchers: watchers, .. } = &mut self.state;
-                let Some(state) = metadata_cache.encoded(&self.cx, watchers, id) else {
+                let Some(state) = metadata_cache.encode_or_enqueue(&self.cx, watchers, id) else {
                     // The cache replies when a job has encoded the metadata.
                     return true;
                 };
@@ -215,7 +215,7 @@ impl Core<'_> {
             ReadOnlyCall::Query(query) => query,
             ReadOnlyCall::Grows(submitted) => return self.admit_unless_growing(id, submitted),
         };
-        let context = query.within(self.query_context());
+        let context = query.complete_context(self.query_context());
         let reply = match self.host.query(&query.bytes, &context, self.query_capabilities()) {
             QueryOutcome::Answer(answer) => Reply::Answer { applied: context.index, answer },
             QueryOutcome::WaitsForKey(watched_prefix) => {
@@ -290,8 +290,8 @@ impl Core<'_> {
     }
 
     /// Answers all waiting requests when the node halts, most of them with a rejection.
-    pub(in crate::node) fn abandon_answers(&mut self) {
-        while let Some((id, request)) = self.cx.replies.take() {
+    pub(in crate::node) fn flush_replies_on_halt(&mut self) {
+        while let Some((id, request)) = self.cx.replies.pop() {
             let reply = match request {
                 ReadRequest::Answered(reply) => *reply,
                 ReadRequest::State(..)

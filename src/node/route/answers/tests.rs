@@ -14,7 +14,7 @@ use crate::base::time::Instant;
 use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
 use crate::node::parts::node_core::Core;
 use crate::node::requests::metadata_cache::INLINE_PARTITIONS_MAX;
-use crate::node::requests::replies::{APPLIED_BYTES_MAX, ReadRequest};
+use crate::node::requests::replies::{COMMAND_ANSWER_BYTES_MAX, ReadRequest};
 use crate::node::tests::{config, hear, id, leader, replies, settle};
 use crate::node::{Caller, Durable, Input, Limits, Message, Node, Output, Rejection, Reply, Request};
 use crate::partition::metadata::command::Registration;
@@ -132,7 +132,7 @@ fn confirmed_reads_obey_per_turn_budget() {
     let context = context.expect("a round");
     hear(&mut node, 2, Body::HeartbeatResponse { commit: LogIndex::new(3), context });
     assert_answered(&replies(settle(&mut node)), 10..11);
-    assert_eq!((node.core.state.reads.waiting(), node.core.cx.replies.waiting()), (0, 2));
+    assert_eq!((node.core.state.reads.waiting_count(), node.core.cx.replies.waiting_count()), (0, 2));
     node.handle_timeout(node.core.cx.now);
     assert_answered(&replies(settle(&mut node)), 11..12);
 }
@@ -153,7 +153,7 @@ fn queries_beyond_limits_are_rejected_as_busy() {
     ask(&mut node, 12, Request::QueryStale { query: get() });
     ask(&mut node, 13, Request::Query { query: Bytes::new() });
     assert_eq!(replies(settle(&mut node))[0], (12, Reply::Rejected(Rejection::Busy)), "of a few bytes each");
-    assert_eq!(node.core.state.reads.waiting(), 2, "one that asks nothing has room");
+    assert_eq!(node.core.state.reads.waiting_count(), 2, "one that asks nothing has room");
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn command_replies_beyond_per_turn_budget_become_unknown() {
     let done = told.iter().filter(|(_, reply)| matches!(reply, Reply::Done { .. })).count();
     let unknown = told.iter().filter(|(_, reply)| *reply == Reply::Unknown).count();
     assert_eq!(done + unknown, 200);
-    let most = APPLIED_BYTES_MAX.div_ceil(VALUE_BYTES);
+    let most = COMMAND_ANSWER_BYTES_MAX.div_ceil(VALUE_BYTES);
     assert!(done <= most && done + 1 >= most, "{done} of {most}");
 }
 
@@ -192,7 +192,7 @@ fn encoded_metadata_is_cached_until_it_changes() {
         let Core { cx, state, .. } = node.core_mut();
         state
             .metadata_cache
-            .encoded(cx, &state.metadata_watchers, RequestId::new(1))
+            .encode_or_enqueue(cx, &state.metadata_watchers, RequestId::new(1))
             .expect("it is written here")
     };
     let first = encoded(&mut node);
