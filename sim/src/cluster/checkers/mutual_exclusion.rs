@@ -1,10 +1,11 @@
-//! Dijkstra 1965, mutual exclusion: a queue admits only the participants that its rule allows. (Ours: all recipes.)
+//! Dijkstra 1965, mutual exclusion: a queue admits only the participants that its rule allows. (Ours: beyond plain locks.)
 //!
-//! Locks, elections, semaphores and barriers are queues of keys. The key of a participant is its *entry*, or its *place*.
+//! Locks, elections, semaphores and barriers (the *recipes*) are queues of keys. The key of a participant is its *entry*. A
+//! participant that the queue's [`GrantRule`] lets proceed becomes a *holder*.
 //!
 //! In log order, a participant may proceed only when the earlier entries that block it are deleted, which also makes fencing
-//! tokens increase. In real time, their holders must have stopped relying on them by then. A clock that jumps or drifts
-//! during a lease can break that.
+//! tokens increase. In real time, the earlier holders must have stopped relying on their entries by then. A clock that jumps or
+//! drifts during a lease can break the second condition.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -18,7 +19,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// Time in which a participant relied on its place in a queue.
+/// The period in which a participant was a holder, and relied on its entry.
 #[derive(Clone, Debug)]
 pub struct Tenure {
     /// Key prefix of the queue.
@@ -27,11 +28,11 @@ pub struct Tenure {
     pub turn: GrantRule,
     /// Fencing token: the index at which its key was created.
     pub token: LogIndex,
-    /// Log index by which it had proceeded: that of the state which let it proceed, or a higher one that the log had reached.
+    /// Last index of the log when it proceeded. The state that let it proceed has this index or a lower one.
     pub since: LogIndex,
     /// Time when it learned that it may proceed, in nanoseconds.
     pub from: u64,
-    /// Time when it no longer relied on its place, in nanoseconds.
+    /// Time when it no longer relied on its entry, in nanoseconds.
     pub until: u64,
 }
 
@@ -42,7 +43,7 @@ pub struct MutualExclusion {
     departures: Vec<Departure>,
 }
 
-/// An attempt of a participant to remove its keys.
+/// A transaction by which a participant leaves its queue. It deletes the participant's entry, if that exists.
 struct Departure {
     keys: Range,
     /// Index of the transaction that deletes the keys.
@@ -62,14 +63,13 @@ const SHARED_KEY_SUFFIX: &[u8] = b"shared";
 /// Returns the entries of all queues, by their fencing tokens.
 fn queue_entries(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
     let mut entries = SortedMap::new();
-    for Change { at: index, key, before, after } in
-        changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes()))
-    {
-        if let Some(entry) = after.as_ref().or(before.as_ref())
-            && entry.session.is_some()
-        {
-            entries
-                .insert(entry.created, QueueEntry { key, deletion_index: after.is_none().then_some(*index) });
+    for change in changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes())) {
+        let Some(stored) = change.after.as_ref().or(change.before.as_ref()) else { continue };
+        // Only a key that is bound to a session is an entry.
+        if stored.session.is_some() {
+            let is_deletion = change.after.is_none();
+            let entry = QueueEntry { key: &change.key, deletion_index: is_deletion.then_some(change.at) };
+            entries.insert(stored.created, entry);
         }
     }
     entries
@@ -81,26 +81,26 @@ fn admits(grant_rule: GrantRule, other_count: usize, exclusive_count: usize) -> 
         GrantRule::First => other_count == 0,
         GrantRule::Shared => exclusive_count == 0,
         GrantRule::Permits(permits) => other_count < permits,
-        // The enum is not exhaustive. Barriers are checked in `check_log_order`.
+        // `check_log_order` checks barriers (`Participants`). The wildcard is for the `#[non_exhaustive]` enum.
         GrantRule::Participants(_) | GrantRule::Always | _ => true,
     }
 }
 
 /// Checks a holder against the entries that its queue had in the log when it proceeded.
 fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>>) -> Verdict {
-    let queue = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue));
-    let queue_at = |index: LogIndex| {
-        queue().filter(move |(token, entry)| {
+    let all_entries = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue));
+    let entries_at = |index: LogIndex| {
+        all_entries().filter(move |(token, entry)| {
             **token <= index && entry.deletion_index.is_none_or(|deletion_index| index < deletion_index)
         })
     };
-    // It may have proceeded only while its own entry was there.
+    // The holder has proceeded before its own entry was deleted, which bounds the index of the state that let it proceed.
     let own_entry = entries.get(&tenure.token);
     let grant_index_max = match own_entry.and_then(|entry| entry.deletion_index) {
         Some(deletion_index) => LogIndex::new(deletion_index.value() - 1).min(tenure.since),
         None => tenure.since,
     };
-    let entries_ahead = || queue_at(grant_index_max).filter(|(token, _)| **token < tenure.token);
+    let entries_ahead = || entries_at(grant_index_max).filter(|(token, _)| **token < tenure.token);
     let exclusive_count =
         entries_ahead().filter(|(_, entry)| !entry.key.ends_with(SHARED_KEY_SUFFIX)).count();
     if own_entry.is_none() || !admits(tenure.turn, entries_ahead().count(), exclusive_count) {
@@ -111,9 +111,11 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
         );
     }
     if let GrantRule::Participants(required_count) = tenure.turn {
-        let mut arrival_indexes =
-            queue().map(|(token, _)| *token).filter(|token| (tenure.token..=tenure.since).contains(token));
-        let was_full = arrival_indexes.any(|index| queue_at(index).count() >= required_count);
+        // A barrier can only become full when a participant arrives, and a token is the index of that arrival.
+        let mut arrival_indexes = all_entries()
+            .map(|(token, _)| *token)
+            .filter(|token| (tenure.token..=tenure.since).contains(token));
+        let was_full = arrival_indexes.any(|index| entries_at(index).count() >= required_count);
         if !was_full {
             return broken(Rule::MutualExclusion, format!("{tenure:?} passed a barrier that was never full"));
         }
@@ -127,7 +129,7 @@ impl MutualExclusion {
         self.tenures.push(tenure);
     }
 
-    /// Reads a transaction. One that scans and then deletes a range is how a participant leaves its queue.
+    /// Records a transaction if it is a [`Departure`]: its `then` branch scans a range, and deletes it.
     pub fn on_transaction(&mut self, index: LogIndex, transaction: &Transaction) {
         if let [Operation::Scan(_), Operation::Delete(range)] = &transaction.then[..] {
             self.departures.push(Departure { keys: range.clone(), index });
@@ -141,14 +143,14 @@ impl MutualExclusion {
         session_end_indexes: &BTreeSet<LogIndex>,
     ) -> usize {
         let entries = queue_entries(changes);
-        let deletion_indexes =
-            self.tenures.iter().filter_map(|tenure| entries.get(&tenure.token)?.deletion_index);
+        let holder_entries = self.tenures.iter().filter_map(|tenure| entries.get(&tenure.token));
+        let deletion_indexes = holder_entries.filter_map(|entry| entry.deletion_index);
         deletion_indexes.filter(|index| session_end_indexes.contains(index)).count()
     }
 
     /// Checks all holders against the changes of the log, which was read up to `last_read_index`.
     ///
-    /// `try_excuse` tells whether a wrong clock may have ended a lease early at this time.
+    /// `try_excuse(time)` returns whether a clock fault may have ended a lease early at that time, and counts the exemption.
     pub fn check(
         &self,
         changes: &[Change<Entry>],
@@ -179,7 +181,7 @@ impl MutualExclusion {
         self.departures.iter().any(|departure| departure.index < token && departure.keys.contains(key))
     }
 
-    /// Checks a holder against those that still relied on their places when it began.
+    /// Checks a holder against the holders that still relied on their entries when it proceeded.
     fn check_real_time(&self, tenure: &Tenure) -> Verdict {
         let overlaps = |other: &&Tenure| {
             other.queue == tenure.queue
@@ -243,7 +245,7 @@ mod tests {
         }
         let mode = if first == GrantRule::Shared { "shared" } else { "alone" };
         let changes = [change(4, mode, None), change(6, "shared", None), change(4, mode, Some(8))];
-        assert_eq!(checker.count_handovers(&changes, &BTreeSet::from([index(8)])), 1);
+        assert_eq!(checker.count_handovers(&changes, &[index(8)].into()), 1);
         checker.check(&changes, index(9), &mut |_| !are_clocks_even).is_ok()
     }
 

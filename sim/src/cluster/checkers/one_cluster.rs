@@ -1,8 +1,8 @@
 //! (Ours, formation) No two clusters with the same name acknowledge writes (split brain).
 //!
-//! Two mistakes can create a second cluster: a sole initial member loses its disk and bootstraps again, or a node that
-//! should join is started without peers and bootstraps instead. Most other checkers ignore the nodes of the second
-//! cluster, because they would compare two unrelated logs.
+//! Two mistakes can create a second cluster: a sole initial voter loses its disk and bootstraps again, or a node that
+//! should join is started without peers and bootstraps instead. The nodes of the second cluster are *foreign*. Most
+//! other checkers ignore them, because they would compare two unrelated logs.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -17,24 +17,23 @@ use crate::cluster::observe::questions::answers;
 /// Remembers which nodes have bootstrapped which cluster.
 #[derive(Default)]
 pub struct OneCluster {
-    /// Initial members of the first cluster.
+    /// Initial voters of the first cluster.
     first_cluster_voters: Option<VoterSet>,
     /// Nodes whose bootstrap is durable.
     bootstrapped: BTreeSet<u64>,
     /// Nodes that are still writing their bootstrap. If that write is lost, the node bootstraps the same cluster again.
     bootstrapping: BTreeSet<u64>,
-    /// Nodes of another cluster.
     foreign_nodes: BTreeSet<u64>,
     /// Whether the first cluster has acknowledged a write since a second one exists.
     has_first_cluster_acknowledged: bool,
     /// A node of the second cluster that has acknowledged a write.
     foreign_writer: Option<u64>,
-    /// Time before which the clusters cannot have found each other.
+    /// Until this time, both clusters may acknowledge writes, because they cannot have found each other.
     excused_until: Duration,
 }
 
 impl OneCluster {
-    /// Records a batch that `node` writes. It may bootstrap a cluster.
+    /// Records a batch that `node` writes. The batch bootstraps a cluster if its formation state (`standing`) is `Formed`.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         let Some(FormationState::Formed(initial_voters)) = &batch.standing else { return };
         let first_cluster_voters = self.first_cluster_voters.get_or_insert_with(|| initial_voters.clone());
@@ -68,7 +67,7 @@ impl OneCluster {
         self.foreign_nodes.contains(&node)
     }
 
-    /// Checks the answer of `node` to a request.
+    /// Checks the reply of `node` to a request.
     pub fn on_reply(&mut self, node: u64, reply: &Reply, now: Duration) -> Verdict {
         if self.foreign_nodes.is_empty() || now < self.excused_until || !acknowledges_write(reply) {
             return Ok(());
@@ -79,10 +78,10 @@ impl OneCluster {
             self.has_first_cluster_acknowledged = true;
         }
         if self.has_first_cluster_acknowledged
-            && let Some(node) = self.foreign_writer
+            && let Some(foreign_writer) = self.foreign_writer
         {
             let description =
-                format!("node {node} has founded a second cluster, and both acknowledge writes");
+                format!("node {foreign_writer} has founded a second cluster, and both acknowledge writes");
             return broken(Rule::OneCluster, description);
         }
         Ok(())
@@ -90,8 +89,12 @@ impl OneCluster {
 }
 
 fn acknowledges_write(reply: &Reply) -> bool {
-    matches!(reply, Reply::Done { .. } | Reply::Opened { .. } | Reply::Ordered { .. })
-        || answers(reply).iter().any(|(_, answer)| matches!(answer, Some(Answer::Produced { .. })))
+    // These replies confirm a command, a new session and a metadata command.
+    let acknowledges_entry =
+        matches!(reply, Reply::Done { .. } | Reply::Opened { .. } | Reply::Ordered { .. });
+    let acknowledges_records =
+        || answers(reply).iter().any(|(_tag, answer)| matches!(answer, Some(Answer::Produced { .. })));
+    acknowledges_entry || acknowledges_records()
 }
 
 #[cfg(test)]

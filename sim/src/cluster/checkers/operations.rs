@@ -9,23 +9,22 @@ use super::readiness::Readiness;
 use super::{Checkers, Exemption, Rule};
 
 impl Checkers {
-    /// Checks the health that `node` reports.
+    /// If `node` reports that it is ready, checks that it may do so. `process` is its running instance.
     pub fn check_readiness<S: StateMachine>(&mut self, node: u64, process: &Node<S>) {
         let Some(node_id) = NodeId::new(node) else { return };
         let Some(members) = process.membership() else { return };
         let Some(indexes) = process.indexes() else { return };
+        // The checkers follow only the first cluster.
         if self.one_cluster.is_foreign(node) {
             return;
         }
-        if process.health().ready.is_err() {
+        let reports_ready = process.health().ready.is_ok();
+        if !reports_ready {
             return;
         }
         let catch_up_verdict = self.readiness.check_caught_up(node_id, indexes.applied, self.now);
-        self.record_unless_excused(
-            self.readiness.trusts_deposed_leader(node_id, self.now),
-            Exemption::DeposedLeader,
-            catch_up_verdict,
-        );
+        let is_excused = self.readiness.trusts_deposed_leader(node_id, self.now);
+        self.record_unless_excused(is_excused, Exemption::DeposedLeader, catch_up_verdict);
         let predecessors = self.procedures.predecessors(node_id);
         self.record_check(
             Rule::Readiness,
@@ -46,7 +45,8 @@ impl Checkers {
         self.service.on_operator_stop(Some(node), self.replayed_log.metadata(), self.now);
     }
 
-    /// Records that an operator deletes the volume of a node. With `were_all_nodes_ready`, all nodes have just been ready.
+    /// Records that an operator wipes the disk of a node. With `were_all_nodes_ready`, the operator has just seen all nodes ready, so
+    /// all replicas were in sync.
     pub fn on_operator_wipe(&mut self, node: u64, were_all_nodes_ready: bool) {
         if were_all_nodes_ready && let Some(node_id) = NodeId::new(node) {
             self.procedures.on_ready_node_wiped(node_id, self.now);
@@ -55,7 +55,7 @@ impl Checkers {
         self.on_disk_wiped(node);
     }
 
-    /// Records that a node has joined at the address of another one.
+    /// Records that `node` has joined at the address of `predecessor`, and so replaces it.
     pub fn on_replacement(&mut self, node: NodeId, predecessor: u64) {
         if let Some(predecessor) = NodeId::new(predecessor) {
             self.procedures.record_replacement(node, predecessor);

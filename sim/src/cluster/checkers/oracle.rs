@@ -4,6 +4,9 @@
 //! needed. The checker replays the commands and queries in that order on a new state machine, and compares each result
 //! with the one that the client received. It also checks real-time order: a call that completed before another one
 //! started must come first in the log.
+//!
+//! A *ticket* is the unique ID with which a simulated client prefixes its command. The *database* is the application's own state
+//! machine, as opposed to the key-value store that may run beside it.
 
 use std::collections::BTreeSet;
 
@@ -28,10 +31,16 @@ struct LatestCall {
 }
 
 impl LatestCall {
+    /// Precedes every real call.
+    const NONE: LatestCall = LatestCall { called_ns: 0, ticket: Ticket { client: 0, operation: 0 } };
+
     fn of(operation: &Operation) -> LatestCall {
         LatestCall { called_ns: operation.called_ns, ticket: operation.ticket }
     }
 }
+
+/// Version of a state machine's rules until the cluster raises it.
+const FIRST_VERSION: u16 = 1;
 
 /// Compares the history of the clients with the log.
 pub(super) fn check<A: Application>(
@@ -39,31 +48,30 @@ pub(super) fn check<A: Application>(
     history: &History,
     applied_commands: &StateMachineSafety,
 ) -> Verdict {
+    // Releases are numbered from 1, so their count is the latest one.
     let latest_release = app.releases();
     let mut state_machine = app.machine_of(latest_release);
-    // The version of the state machine's rules, which starts at 1.
-    let mut version = 1;
+    let mut version = FIRST_VERSION;
     let mut executed_tickets = BTreeSet::new();
-    let mut queries = answered_queries(history);
+    let mut unchecked_queries = answered_queries(history);
     // A query is not checked if a forced recovery has lost the state that it read.
-    queries.retain(|index, _| !applied_commands.may_be_lost(*index));
-    for (_, queries) in
-        queries.iter_mut().filter(|(index, _)| is_missing_in_database(applied_commands, **index))
-    {
-        queries.retain(|query| !reads_database(app, query));
+    unchecked_queries.retain(|index, _| !applied_commands.may_be_lost(*index));
+    for (index, queries) in &mut unchecked_queries {
+        if is_missing_in_database(applied_commands, *index) {
+            queries.retain(|query| !reads_database(app, query));
+        }
     }
-    // Precedes every real call.
-    let mut latest_call = LatestCall { called_ns: 0, ticket: Ticket { client: 0, operation: 0 } };
+    let mut latest_call = LatestCall::NONE;
     for Executed { index, command: ticketed_command, version: entry_version, .. } in
         replay_order(app, applied_commands)
     {
         let index = *index;
         // The queries at lower indexes have seen the state before this command.
-        let later_queries = queries.split_off(&index);
-        check_queries(&state_machine, &queries, &mut latest_call)?;
-        queries = later_queries;
+        let later_queries = unchecked_queries.split_off(&index);
+        let earlier_queries = core::mem::replace(&mut unchecked_queries, later_queries);
+        check_queries(&state_machine, &earlier_queries, &mut latest_call)?;
         if is_modelled_transaction(ticketed_command) {
-            // The coordination workload has keys and rules of its own.
+            // The transactions of the coordination workload touch other keys, and have a checker of their own.
             continue;
         }
         let mut context = Context::new(index, FEATURE_LEVEL_FIRST);
@@ -73,7 +81,8 @@ pub(super) fn check<A: Application>(
             // Tells the state machine that its version was raised.
             state_machine.raised(&context);
         }
-        if has_key_value_store(app) && Ticket::unwrap(ticketed_command).is_none() {
+        let ticket_and_command = Ticket::unwrap(ticketed_command);
+        if has_key_value_store(app) && ticket_and_command.is_none() {
             // A command of another workload has no ticket and is not in `history`, but may change what the clients see.
             state_machine.apply_in(&context, ticketed_command);
             continue;
@@ -84,7 +93,7 @@ pub(super) fn check<A: Application>(
                 format!("index {index} holds what no client sent, or what stands elsewhere, too"),
             )
         };
-        let Some((ticket, command)) = Ticket::unwrap(ticketed_command) else { return unexplained_entry() };
+        let Some((ticket, command)) = ticket_and_command else { return unexplained_entry() };
         let Some(operation) = history.find(ticket) else { return unexplained_entry() };
         let was_sent = matches!(&operation.call, Call::Command(sent) if sent == command);
         let is_first_execution = executed_tickets.insert(ticket);
@@ -97,17 +106,18 @@ pub(super) fn check<A: Application>(
         }
         latest_call = latest_call.max(LatestCall::of(operation));
     }
-    check_queries(&state_machine, &queries, &mut latest_call)
+    check_queries(&state_machine, &unchecked_queries, &mut latest_call)
 }
 
-/// Returns the commands that have led to the final state. That is the log, unless the cluster has continued with the
-/// database of a survivor that was ahead of its log or behind it.
+/// Returns the commands that have led to the final state. Usually these are the commands of the log. After a
+/// forced recovery, the cluster may have adopted a survivor's database that was ahead of the survivor's log or behind it.
 fn replay_order<'a>(
     app: &'a impl Application,
     applied_commands: &'a StateMachineSafety,
 ) -> impl Iterator<Item = &'a Executed> {
     let (log_continues_at, ahead_of_log) = match &applied_commands.adopted_database {
         Some(database) => (database.log_continues_at, &database.ahead_of_log[..]),
+        // Without an adopted database, the whole log counts as `after_recovery`.
         None => (LogIndex::default(), &[][..]),
     };
     let before_recovery = applied_commands.in_log_order().filter(move |executed| {
@@ -126,22 +136,32 @@ fn is_missing_in_database(applied_commands: &StateMachineSafety, index: LogIndex
     applied_commands.adopted_database.as_ref().is_some_and(|database| database.lacks(index))
 }
 
-/// Checks whether a query is for the application's own state machine, and not for the key-value store beside it.
+/// Checks whether a query is for the database, and not for the key-value store beside it.
 fn reads_database(app: &impl Application, query: &Operation) -> bool {
-    let own_query_prefix = || own_query(&[]);
-    !has_key_value_store(app) || query.call.bytes().starts_with(&own_query_prefix())
+    if !has_key_value_store(app) {
+        return true;
+    }
+    let routing_prefix = own_query(b"");
+    query.call.bytes().starts_with(&routing_prefix)
+}
+
+/// Checks whether a command is for the database, and not for the key-value store beside it.
+fn writes_database(app: &impl Application, executed: &Executed) -> bool {
+    if !has_key_value_store(app) {
+        return true;
+    }
+    let command = match Ticket::unwrap(&executed.command) {
+        Some((_ticket, command)) => command,
+        None => &executed.command[..],
+    };
+    let routing_prefix = own_command(b"");
+    command.starts_with(&routing_prefix)
 }
 
 /// Checks whether the state machine of an application is a key-value store, or has one beside it.
 fn has_key_value_store(app: &impl Application) -> bool {
+    // Only such an application may enable the coordination workload.
     app.coordinates()
-}
-
-/// Checks whether a command is for the application's own state machine, and not for the key-value store beside it.
-fn writes_database(app: &impl Application, executed: &Executed) -> bool {
-    let command = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, command)| command);
-    let own_command_prefix = || own_command(&[]);
-    !has_key_value_store(app) || command.starts_with(&own_command_prefix())
 }
 
 /// Checks whether the client was answered for an earlier execution of its command, which was lost in a recovery.
@@ -170,10 +190,10 @@ fn answered_queries(history: &History) -> SortedMap<LogIndex, Vec<&Operation>> {
 /// Checks queries against the present state of the state machine. Queries at the same index commute.
 fn check_queries<M: StateMachine>(
     state_machine: &M,
-    queries: &SortedMap<LogIndex, Vec<&Operation>>,
+    queries_by_index: &SortedMap<LogIndex, Vec<&Operation>>,
     latest_call: &mut LatestCall,
 ) -> Verdict {
-    for (index, queries) in queries {
+    for (index, queries) in queries_by_index {
         let latest_before_index = *latest_call;
         for operation in queries {
             check_answer(
@@ -188,7 +208,7 @@ fn check_queries<M: StateMachine>(
     Ok(())
 }
 
-/// Checks the answer that the client of `operation` received.
+/// Checks the answer that the client of `operation` received, and that it did not arrive before `latest_call` began.
 fn check_answer(
     index: LogIndex,
     operation: &Operation,

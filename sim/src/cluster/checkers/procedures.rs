@@ -11,36 +11,37 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// Longest time between the leader's last contact with a ready node and the end of that node.
+/// Longest time for which a ready node may have been silent towards its leader when it is wiped.
 const LAST_CONTACT_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// It is a violation if nodes that are being removed transfer the leadership among themselves this often.
+/// Number of futile transfers that is a violation. A leadership transfer is *futile* if both nodes are being removed.
 const FUTILE_TRANSFERS_LIMIT: usize = 3;
 
 /// Default time for which a member must be silent before its replacement takes its vote, in milliseconds.
 const REPLACEMENT_SILENCE_MILLIS: usize = 30_000;
 
-/// Remembers which nodes replace which.
+/// Checks the procedures of an operator: the replacement and the removal of nodes.
 #[derive(Default)]
 pub struct Procedures {
-    /// The nodes that each joining node replaces.
+    /// The nodes that each joining node replaces: the previous node at its address, and the predecessors of that node.
     predecessors: SortedMap<NodeId, Vec<NodeId>>,
-    /// Time at which each replaced node was stopped while it was ready.
+    /// Time at which each ready node was stopped and wiped. A node is removed from this map when it loses its vote.
     wiped_at: SortedMap<NodeId, Duration>,
-    /// Terms in which a leader that is being removed has chosen a successor that is being removed, too.
+    /// Terms whose leaders have begun a futile transfer.
     futile_transfer_terms: BTreeSet<Term>,
 }
 
 impl Procedures {
-    /// Records that a node is stopped for good while it is ready.
+    /// Records that an operator stops a ready node, and wipes its disk.
     pub fn on_ready_node_wiped(&mut self, node: NodeId, now: Duration) {
         self.wiped_at.insert(node, now);
     }
 
-    /// Records that a node has joined at the address of another one.
+    /// Records that `node` has joined at the address of `predecessor`.
     pub fn record_replacement(&mut self, node: NodeId, predecessor: NodeId) {
-        let predecessors = self.predecessors(predecessor).iter().copied().chain([predecessor]).collect();
-        self.predecessors.insert(node, predecessors);
+        let mut all_predecessors = self.predecessors(predecessor).to_vec();
+        all_predecessors.push(predecessor);
+        self.predecessors.insert(node, all_predecessors);
     }
 
     /// Returns the nodes that a node replaces.
@@ -48,7 +49,7 @@ impl Procedures {
         self.predecessors.get(&node).map_or(&[], Vec::as_slice)
     }
 
-    /// Checks a leadership transfer between two nodes that are being removed. A leader may not know of the removal yet.
+    /// Counts a futile transfer. A few are tolerated, because a leader may not know of the removals yet.
     pub fn check_futile_transfer(&mut self, term: Term) -> Verdict {
         self.futile_transfer_terms.insert(term);
         if self.futile_transfer_terms.len() < FUTILE_TRANSFERS_LIMIT {
@@ -63,28 +64,31 @@ impl Procedures {
         )
     }
 
-    /// Checks the committed membership: a replacement waits for the former member, and never enlarges the quorum.
+    /// Checks the committed membership: no node votes beside its predecessor, and a wiped node loses its vote only after the
+    /// required silence.
     pub fn check_members(&mut self, members: &Membership, now: Duration) -> Verdict {
         let is_voter = |node: &NodeId| members.voters().contains(node);
-        if let Some((node, predecessors)) = self
-            .predecessors
-            .iter()
-            .find(|(node, predecessors)| is_voter(node) && predecessors.iter().any(is_voter))
-        {
-            return broken(
-                Rule::Procedures,
-                format!("node {node} votes next to one of its predecessors {predecessors:?}"),
-            );
+        for (node, predecessors) in &self.predecessors {
+            if is_voter(node) && predecessors.iter().any(is_voter) {
+                return broken(
+                    Rule::Procedures,
+                    format!("node {node} votes next to one of its predecessors {predecessors:?}"),
+                );
+            }
         }
+        // A run may lower the default with a knob.
         let required_silence =
             Duration::from_millis(to_u64(Knob::ReplacementMillis.or(REPLACEMENT_SILENCE_MILLIS)));
-        let mut demoted_nodes = self.wiped_at.extract_if(.., |node, _| !is_voter(node));
-        match demoted_nodes.find(|(_, at)| now + LAST_CONTACT_AGE_MAX < *at + required_silence) {
-            None => Ok(()),
-            Some((node, at)) => broken(
-                Rule::Procedures,
-                format!("node {node} has lost its vote after {:?} of silence", now - at),
-            ),
+        let demoted_nodes = self.wiped_at.extract_if(.., |node, _| !is_voter(node));
+        for (node, wiped_at) in demoted_nodes {
+            let time_since_wipe = now.saturating_sub(wiped_at);
+            if time_since_wipe + LAST_CONTACT_AGE_MAX < required_silence {
+                return broken(
+                    Rule::Procedures,
+                    format!("node {node} has lost its vote after {time_since_wipe:?} of silence"),
+                );
+            }
         }
+        Ok(())
     }
 }

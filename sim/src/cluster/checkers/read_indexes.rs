@@ -12,14 +12,14 @@ use super::{Rule, Verdict, broken};
 /// Remembers the commit index of the cluster at the start of each read.
 #[derive(Default)]
 pub struct ReadIndexes {
-    /// Commit index at the arrival of each read, by node and request.
+    /// Commit index when each read of a client arrived, by node and request.
     commit_at_client_read: SortedMap<(u64, RequestId), LogIndex>,
-    /// The same for the requests for a read index that followers send.
+    /// Commit index when a follower first sent each of its requests for a read index.
     commit_at_follower_request: SortedMap<CallId, LogIndex>,
 }
 
 impl ReadIndexes {
-    /// Records that a process of `node` started. Its requests have new IDs.
+    /// Records that a process of `node` started. The reads of its previous process are never answered.
     pub fn on_start(&mut self, node: u64) {
         self.commit_at_client_read.retain(|(owner, _), _| *owner != node);
     }
@@ -31,35 +31,45 @@ impl ReadIndexes {
         }
     }
 
-    /// Checks an output of `node`.
+    /// Checks an output of `node`. `commit_index` is the highest commit index of any node.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other output concerns reads")]
     pub fn on_output(&mut self, node: u64, output: &Output, commit_index: LogIndex) -> Verdict {
-        let (commit_at_start, served_index, action) = match output {
-            Output::Send { message: message @ Message::ReadIndex(call), .. } if !message.is_probe() => {
-                self.commit_at_follower_request.entry(*call).or_insert(commit_index);
-                return Ok(());
+        match output {
+            // A readiness probe uses the same message, but serves no read.
+            Output::Send { message: message @ Message::ReadIndex(call_id), .. } if !message.is_probe() => {
+                self.commit_at_follower_request.entry(*call_id).or_insert(commit_index);
+                Ok(())
             }
-            Output::Send { message: Message::ReadIndexAt { call, index }, .. } => {
-                (self.commit_at_follower_request.get(call).copied(), *index, "grants the read index")
+            Output::Send {
+                message: Message::ReadIndexAt { call: call_id, index: Some(read_index) }, ..
+            } => {
+                let Some(commit_at_start) = self.commit_at_follower_request.get(call_id) else {
+                    return Ok(());
+                };
+                check_not_stale(node, "grants the read index", *read_index, *commit_at_start)
             }
             Output::Reply { id, reply: Reply::Answer { applied, .. } | Reply::Metadata { applied, .. } } => {
-                (self.commit_at_client_read.remove(&(node, *id)), Some(*applied), "answers a read at index")
+                let Some(commit_at_start) = self.commit_at_client_read.remove(&(node, *id)) else {
+                    return Ok(());
+                };
+                check_not_stale(node, "answers a read at index", *applied, commit_at_start)
             }
-            _ => return Ok(()),
-        };
-        if let Some(commit_at_start) = commit_at_start
-            && let Some(served_index) = served_index
-            && served_index < commit_at_start
-        {
-            return broken(
-                Rule::ReadIndexes,
-                format!(
-                    "node {node} {action} {served_index}, but {commit_at_start} was committed before the read began"
-                ),
-            );
+            _ => Ok(()),
         }
-        Ok(())
     }
+}
+
+/// Checks the index at which `node` serves a read. `action` describes how it does so, for the violation.
+fn check_not_stale(node: u64, action: &str, served_index: LogIndex, commit_at_start: LogIndex) -> Verdict {
+    if served_index >= commit_at_start {
+        return Ok(());
+    }
+    broken(
+        Rule::ReadIndexes,
+        format!(
+            "node {node} {action} {served_index}, but {commit_at_start} was committed before the read began"
+        ),
+    )
 }
 
 #[cfg(test)]

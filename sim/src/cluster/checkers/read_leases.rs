@@ -18,12 +18,18 @@ use super::{Rule, Verdict, broken};
 pub struct ReadLeases {
     /// Time at which each node last heard from the leader of each term.
     last_contact_at: SortedMap<(u64, Term), Duration>,
-    /// Latest term in which each node has voted.
+    /// Latest term in which each node has voted, for itself or for another node.
     last_vote_terms: SortedMap<u64, Term>,
-    /// Terms whose leaders have asked a successor to campaign.
+    /// Terms whose leaders have begun a leadership transfer.
     transferred_terms: BTreeSet<Term>,
-    /// Term and membership of each leader that held a lease at the end of its last step.
-    leases: SortedMap<u64, (Term, Membership)>,
+    /// The lease of each leader that held one at the end of its last step.
+    leases: SortedMap<u64, Lease>,
+}
+
+/// The term and the membership under which a leader holds a read lease.
+struct Lease {
+    term: Term,
+    members: Membership,
 }
 
 impl ReadLeases {
@@ -36,9 +42,9 @@ impl ReadLeases {
 
     /// Records a message that `node` sends.
     pub fn on_send(&mut self, node: u64, message: &Message) {
-        if matches!(&message.body, Body::Vote(_))
-            || matches!(&message.body, Body::VoteResponse(response) if response.granted)
-        {
+        let votes_for_itself = matches!(&message.body, Body::Vote(_));
+        let grants_vote = matches!(&message.body, Body::VoteResponse(response) if response.granted);
+        if votes_for_itself || grants_vote {
             self.last_vote_terms.insert(node, message.term);
         }
         if message.body == Body::TimeoutNow {
@@ -46,18 +52,18 @@ impl ReadLeases {
         }
     }
 
-    /// Checks whether the leader of a term has asked a successor to campaign.
+    /// Checks whether the leader of a term has begun a leadership transfer.
     pub fn has_transferred(&self, term: Term) -> bool {
         self.transferred_terms.contains(&term)
     }
 
     /// Checks the lease that `leader` holds after a step, with its term and its members. `lease` is `None` if it holds none.
-    /// Nodes that last heard from it before `heard_since` may vote for another node.
+    /// A node that last heard from the leader before `contact_cutoff` may vote for another node.
     pub fn check_lease(
         &mut self,
         leader: u64,
         lease: Option<(Term, &Membership)>,
-        heard_since: Duration,
+        contact_cutoff: Duration,
     ) -> Verdict {
         let Some((term, members)) = lease else {
             self.leases.remove(&leader);
@@ -68,13 +74,13 @@ impl ReadLeases {
         if self.transferred_terms.contains(&term) {
             return violation("after a leadership transfer");
         }
-        let (previous_term, previous_members) =
-            self.leases.entry(leader).or_insert_with(|| (term, members.clone()));
-        if *previous_term != term || previous_members != members {
-            let is_sole_voter = members.is_quorum(&NodeId::new(leader).into_iter().collect());
-            let is_same_term = *previous_term == term;
-            *previous_term = term;
-            *previous_members = members.clone();
+        let last_lease =
+            self.leases.entry(leader).or_insert_with(|| Lease { term, members: members.clone() });
+        if last_lease.term != term || last_lease.members != *members {
+            let only_leader = BTreeSet::from_iter(NodeId::new(leader));
+            let is_sole_voter = members.is_quorum(&only_leader);
+            let is_same_term = last_lease.term == term;
+            *last_lease = Lease { term, members: members.clone() };
             if is_same_term && !is_sole_voter {
                 return violation("across a membership change");
             }
@@ -85,9 +91,10 @@ impl ReadLeases {
                 || self
                     .last_contact_at
                     .get(&(node.value(), term))
-                    .is_some_and(|contact_at| *contact_at >= heard_since);
-            has_recent_contact
-                && self.last_vote_terms.get(&node.value()).is_none_or(|voted_term| *voted_term <= term)
+                    .is_some_and(|contact_at| *contact_at >= contact_cutoff);
+            let has_voted_since =
+                self.last_vote_terms.get(&node.value()).is_some_and(|vote_term| *vote_term > term);
+            has_recent_contact && !has_voted_since
         };
         let promising_nodes: BTreeSet<NodeId> = members.members().filter(has_promised).collect();
         if members.is_quorum(&promising_nodes) {
@@ -102,17 +109,18 @@ impl ReadLeases {
     }
 }
 
-/// Checks the election of `node` against the nodes that have a lease at that moment, and the terms of these leases.
+/// Checks that no other node has a lease of an earlier term when `node` is elected in `term`. `leases` has the nodes that hold a
+/// lease at that time, each with the term of its lease.
 pub fn check_election(node: u64, term: Term, leases: &[(u64, Term)]) -> Verdict {
-    match leases.iter().find(|(holder, lease_term)| *holder != node && *lease_term < term) {
-        None => Ok(()),
-        Some((holder, lease_term)) => {
+    for &(holder, lease_term) in leases {
+        if holder != node && lease_term < term {
             let description = format!(
                 "node {node} leads term {term} while node {holder} still answers reads alone, by its lease of term {lease_term}"
             );
-            broken(Rule::ReadLeases, description)
+            return broken(Rule::ReadLeases, description);
         }
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -13,33 +13,49 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// Longest time for which a successful catch-up check counts: six seconds, on the slowest clock.
+/// Longest time for which a node counts as caught up after it has probed its leader for the commit index. The library allows six
+/// probe intervals of about a second, which last longer on a slow clock.
 pub(super) const CATCH_UP_VALIDITY: Duration = Duration::from_secs(11);
 
 /// Remembers what each node must have caught up with.
 #[derive(Default)]
 pub struct Readiness {
-    /// The times at which the commit index of the cluster has advanced, and its new values. Of those older than
-    /// [`CATCH_UP_VALIDITY`], only the newest is kept.
-    commits: VecDeque<(Duration, LogIndex)>,
+    /// The advances of the cluster's commit index, oldest first. Of those that are overdue, only the newest is kept.
+    commits: VecDeque<Commit>,
     /// Commit index of the cluster when the process of each node started.
     commit_at_start: SortedMap<u64, LogIndex>,
     /// Time at which each node last took a commit index from a deposed leader.
     deposed_leader_contact_at: SortedMap<u64, Duration>,
 }
 
+/// An advance of the cluster's commit index.
+struct Commit {
+    index: LogIndex,
+    committed_at: Duration,
+}
+
+impl Commit {
+    /// Checks whether every ready node must have applied it by now.
+    fn is_overdue(&self, now: Duration) -> bool {
+        self.committed_at + CATCH_UP_VALIDITY <= now
+    }
+}
+
 impl Readiness {
     /// Records that the commit index of the cluster has advanced.
     pub fn on_commit(&mut self, index: LogIndex, now: Duration) {
-        self.commits.push_back((now, index));
-        while self.commits.get(1).is_some_and(|(at, _)| *at + CATCH_UP_VALIDITY <= now) {
+        self.commits.push_back(Commit { index, committed_at: now });
+        while let Some(second_oldest) = self.commits.get(1)
+            && second_oldest.is_overdue(now)
+        {
             self.commits.pop_front();
         }
     }
 
     /// Records that a process of `node` started.
     pub fn on_start(&mut self, node: u64) {
-        self.commit_at_start.insert(node, self.commits.back().map(|(_, index)| *index).unwrap_or_default());
+        let commit_index = self.commits.back().map(|commit| commit.index).unwrap_or_default();
+        self.commit_at_start.insert(node, commit_index);
     }
 
     /// Records that `node` takes the commit index of a leader that has a successor. The node cannot know of the successor.
@@ -56,9 +72,7 @@ impl Readiness {
     pub fn check_caught_up(&self, node: NodeId, applied_index: LogIndex, now: Duration) -> Verdict {
         let commit_at_start = self.commit_at_start.get(&node.value()).copied().unwrap_or_default();
         let required_index = match self.commits.front() {
-            Some((committed_at, index)) if *committed_at + CATCH_UP_VALIDITY <= now => {
-                commit_at_start.max(*index)
-            }
+            Some(oldest) if oldest.is_overdue(now) => commit_at_start.max(oldest.index),
             Some(_) | None => commit_at_start,
         };
         if applied_index >= required_index {
@@ -72,7 +86,8 @@ impl Readiness {
         )
     }
 
-    /// Checks the role and the replicas of a node that reports that it is ready. It replaces the nodes in `predecessors`.
+    /// Checks the role and the replicas of a node that reports that it is ready. `predecessors` are the nodes that
+    /// it replaces.
     pub fn check_role_and_replicas(
         node: NodeId,
         members: &Membership,
@@ -80,29 +95,32 @@ impl Readiness {
         predecessors: &[NodeId],
     ) -> Verdict {
         let violation = |reason: String| readiness_violation(node, &reason);
-        if let Some(former_member) =
-            predecessors.iter().find(|former_member| members.is_voter(**former_member))
-        {
-            return violation(format!("its predecessor {former_member} is a voter"));
+        if let Some(predecessor) = predecessors.iter().find(|predecessor| members.is_voter(**predecessor)) {
+            return violation(format!("its predecessor {predecessor} is a voter"));
         }
-        let is_out_of_sync = |record: &Partition| record.leader.is_some() && !record.in_sync.contains(&node);
-        let is_being_added = |record: &Partition| {
-            record.reassignment.as_ref().is_some_and(|reassignment| !reassignment.original.contains(&node))
+        let is_node_out_of_sync =
+            |partition: &Partition| partition.leader.is_some() && !partition.in_sync.contains(&node);
+        let is_node_being_added = |partition: &Partition| {
+            partition.reassignment.as_ref().is_some_and(|reassignment| !reassignment.original.contains(&node))
         };
-        if let Some(partition_description) = describe_matching_partition(metadata, node, |record| {
-            is_out_of_sync(record) && !is_being_added(record)
-        }) {
-            return violation(format!("it is not in sync for {partition_description}"));
+        let needs_catch_up =
+            |partition: &Partition| is_node_out_of_sync(partition) && !is_node_being_added(partition);
+        if let Some(description) = describe_matching_partition(metadata, node, needs_catch_up) {
+            return violation(format!("it is not in sync for {description}"));
         }
-        let non_draining_members =
-            metadata.nodes().filter(|(other, record)| members.contains(*other) && !record.is_draining);
-        let is_newest_member = non_draining_members.map(|(candidate, _)| candidate).max() == Some(node);
-        if is_newest_member
-            && let Some(partition_description) = members.removed().iter().find_map(|former_member| {
-                describe_matching_partition(metadata, *former_member, is_out_of_sync)
-            })
-        {
-            return violation(format!("a removed member still has a replica of {partition_description}"));
+        // Only the member with the highest ID stays unready until the replicas of removed members are recreated.
+        let staying_members =
+            metadata.nodes().filter(|(id, registration)| members.contains(*id) && !registration.is_draining);
+        let has_highest_id = staying_members.map(|(id, _)| id).max() == Some(node);
+        if !has_highest_id {
+            return Ok(());
+        }
+        for removed_member in members.removed() {
+            if let Some(description) =
+                describe_matching_partition(metadata, *removed_member, is_node_out_of_sync)
+            {
+                return violation(format!("a removed member still has a replica of {description}"));
+            }
         }
         Ok(())
     }
@@ -112,16 +130,20 @@ fn readiness_violation(node: NodeId, reason: &str) -> Verdict {
     broken(Rule::Readiness, format!("node {node} is ready, although {reason}"))
 }
 
-/// Finds a partition of a node, and describes it.
+/// Describes the first partition that has a replica on `node` and satisfies `predicate`.
 fn describe_matching_partition(
     metadata: &Metadata,
     node: NodeId,
     predicate: impl Fn(&Partition) -> bool,
 ) -> Option<String> {
-    let mut partitions = metadata.partitions_of(node).filter_map(|id| Some((id, metadata.partition(id)?)));
-    partitions
-        .find(|(_, partition)| predicate(partition))
-        .map(|(id, partition)| format!("{id}: {partition:?}"))
+    for id in metadata.partitions_of(node) {
+        if let Some(partition) = metadata.partition(id)
+            && predicate(partition)
+        {
+            return Some(format!("{id}: {partition:?}"));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -10,16 +10,23 @@ use rivven_cluster::primitives::{saturating_u32, to_u64};
 
 use super::{Rule, Verdict, broken};
 
-/// Maximum number of outputs at once: one message to each peer for each of some hundred inputs.
+/// Maximum number of outputs of one step. It allows for several hundred inputs that each cause a message to every peer.
 const OUTPUTS_MAX: u64 = 100_000;
-/// Maximum size of the entries in one batch, in bytes: what a leader may hold uncommitted, and one more command.
+/// Maximum size of the Raft entries in one write batch: what a leader may hold uncommitted, and one more command.
 const BATCH_BYTES_MAX: usize = 33 * 1024 * 1024;
 
 /// Maximum work of one step, in units of [`effort::UNIT`]: about 20 ms.
 const EFFORT_MAX: u64 = 200_000;
 
-/// Default for the bytes of a journal that its readers may retain.
-const READER_RETAINED_BYTES: usize = 16 << 20;
+/// Default for the bytes by which readers may keep a journal above its target size. A run may lower it with a knob.
+const READER_RETAINED_BYTES: usize = 16 * 1024 * 1024;
+
+/// Segments of deleted records that need not be reclaimed, beyond the size of the retained records.
+const UNRECLAIMED_SEGMENTS: u64 = 3;
+/// Lowest allowance for the active segment and the preallocated ones.
+const PREALLOCATED_SEGMENTS_MIN: u64 = 9;
+/// Segments that may be preallocated beyond those that the log has used between two snapshots.
+const PREALLOCATED_SEGMENTS_MARGIN: u64 = 5;
 
 /// The size of a data directory, and what the documented formula for it depends on, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +35,7 @@ pub(crate) struct LogUsage {
     pub(crate) used: u64,
     /// Size of the records in all partitions.
     pub(crate) records: u64,
-    /// Size of a snapshot.
+    /// Size of the state in a snapshot.
     pub(crate) state: u64,
     /// Size of the entries after which a snapshot is due.
     pub(crate) snapshot_bytes: u64,
@@ -39,7 +46,7 @@ pub(crate) struct LogUsage {
 }
 
 impl LogUsage {
-    /// What a batch takes in addition to its records.
+    /// Space that a record batch takes in addition to its records.
     pub(crate) const BATCH_OVERHEAD_BYTES: u64 = 64;
 }
 
@@ -63,10 +70,12 @@ pub(super) fn check_effort(node: u64, effort: u64) -> Verdict {
     )
 }
 
-/// Checks the bytes by which a journal exceeds its size. Beyond the default, a receiver of the state may retain at most what the node
-/// has sent (`sent_bytes`), plus the row after each chunk.
+/// Checks the bytes by which the journal of a disk-backed state machine exceeds its target size. `sent_bytes` is how much of its
+/// state the node has sent to other nodes.
 pub(super) fn check_journal(node: u64, excess_bytes: u64, sent_bytes: u64) -> Verdict {
-    let limit_bytes = to_u64(Knob::ReaderBytes.or(READER_RETAINED_BYTES)) + 2 * sent_bytes;
+    // A state transfer may retain what was sent, and as much again for the row that follows each chunk.
+    let transfer_bytes = 2 * sent_bytes;
+    let limit_bytes = to_u64(Knob::ReaderBytes.or(READER_RETAINED_BYTES)) + transfer_bytes;
     if excess_bytes <= limit_bytes {
         return Ok(());
     }
@@ -88,13 +97,15 @@ pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
         segment: segment_bytes,
         segments_per_snapshot,
     } = usage;
+    // The Raft log grows until a snapshot is due, or to twice the state if that is larger.
     let entry_bytes = snapshot_bytes.max(2 * state_bytes).next_multiple_of(segment_bytes);
-    // Deleted records that are not reclaimed yet take as much as the retained ones, plus three segments.
-    let live_bytes = 2 * record_bytes + 3 * segment_bytes + entry_bytes;
-    // The active and the preallocated segments.
-    let extra_segments = (segments_per_snapshot + 5).max(9);
-    // A simulated segment holds only a few writes, so up to half of it stays unused. The last term is for two snapshots.
-    let limit_bytes = 2 * live_bytes + extra_segments * segment_bytes + 2 * state_bytes;
+    let unreclaimed_bytes = record_bytes + UNRECLAIMED_SEGMENTS * segment_bytes;
+    // A simulated segment holds only a few writes, so up to half of it stays unused.
+    let filled_segment_bytes = 2 * (record_bytes + unreclaimed_bytes + entry_bytes);
+    let preallocated_segments =
+        (segments_per_snapshot + PREALLOCATED_SEGMENTS_MARGIN).max(PREALLOCATED_SEGMENTS_MIN);
+    let two_snapshots_bytes = 2 * state_bytes;
+    let limit_bytes = filled_segment_bytes + preallocated_segments * segment_bytes + two_snapshots_bytes;
     if directory_bytes <= limit_bytes {
         return Ok(());
     }

@@ -1,8 +1,8 @@
 //! (Ours) A leader drops only records that the retention of its topic allows.
 //!
-//! A leader applies the retention that it knows. It may drop records and then learn of a longer retention before the
-//! next batch passes the drop to the disk. So each drop is compared with all retentions that the topic had since
-//! before the previous batch.
+//! A leader applies the retention that it knows. It may drop records, and then learn of a longer retention before its
+//! next write passes the drop to the disk. So a drop is compared with every retention that the leader has known since the
+//! step before its previous write. Each change of a topic's settings raises the topic's *version*.
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
@@ -13,7 +13,7 @@ use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::sorted_map::SortedMap;
 
-/// Tolerance for the time between appending a batch and writing it, and for clocks with a resolution of one second.
+/// Tolerance for the time between appending records and writing them, and for clocks with a resolution of one second.
 const AGE_TOLERANCE: Duration = Duration::from_secs(6);
 
 /// The retention of the topics over time.
@@ -23,17 +23,16 @@ pub(super) struct RetentionHistory {
     retentions: SortedMap<TopicId, SortedMap<u32, Retention>>,
     /// Version of each topic that each node knew at its last check.
     known_versions: SortedMap<(u64, TopicId), u32>,
-    /// Oldest version of each topic whose retention can explain a drop of each node: the entry of `known_versions` when the node
-    /// wrote its last batch.
+    /// What `known_versions` held when each node last wrote. An older version cannot explain a drop of that node.
     versions_at_last_write: SortedMap<(u64, TopicId), u32>,
-    /// Nodes that have written a batch since their last check.
+    /// Nodes that have written to their disks since their last check.
     nodes_with_new_write: BTreeSet<u64>,
     /// Topics that have changed on each node since its last check.
     changed_topics: BTreeSet<(u64, TopicId)>,
 }
 
 impl RetentionHistory {
-    /// Records that a process of `node` started. It knows whatever versions its disk holds.
+    /// Records that a process of `node` started. It may know older versions than its previous process.
     pub(super) fn on_start(&mut self, node: u64) {
         self.known_versions.retain(|(owner, _), _| *owner != node);
         self.versions_at_last_write.retain(|(owner, _), _| *owner != node);
@@ -41,7 +40,7 @@ impl RetentionHistory {
         self.nodes_with_new_write.remove(&node);
     }
 
-    /// Records that `node` writes a batch.
+    /// Records that `node` writes to its disk.
     pub(super) fn on_write(&mut self, node: u64) {
         self.nodes_with_new_write.insert(node);
     }
@@ -66,7 +65,7 @@ impl RetentionHistory {
         self.retentions.entry(id).or_default().insert(version, retention);
     }
 
-    /// Records the topic versions that `node` knows, after its drops were checked.
+    /// Records the topic versions that `node` knows at the end of a step, after its drops were checked.
     pub(super) fn on_drained(&mut self, node: u64, metadata: &Metadata) {
         let has_new_write = self.nodes_with_new_write.remove(&node);
         if has_new_write {
@@ -85,8 +84,10 @@ impl RetentionHistory {
         self.changed_topics.range(all_topic_keys(node)).map(|(_, id)| *id).collect()
     }
 
-    /// Checks whether the retention of the topic, as `node` knows it, allows a drop that leaves `remaining_bytes` bytes. `youngest_age`
-    /// is the age of the youngest dropped batch, if known.
+    /// Checks whether a retention that `node` has recently known allows a drop that leaves `remaining_bytes`.
+    ///
+    /// `current_version` is the topic's version on that node. `youngest_age` is the age of the youngest dropped record; if it is
+    /// `None`, the records count as old enough.
     pub(super) fn allows_drop(
         &self,
         node: u64,
@@ -95,23 +96,24 @@ impl RetentionHistory {
         remaining_bytes: u64,
         youngest_age: Option<Duration>,
     ) -> bool {
-        let oldest_version = self.versions_at_last_write.get(&(node, id)).copied().unwrap_or(0);
-        let allows = |Retention { bytes, seconds }: &Retention| {
-            let is_old = |limit: u32| {
-                youngest_age.is_none_or(|youngest_age| {
-                    youngest_age + AGE_TOLERANCE >= Duration::from_secs(limit.into())
-                })
-            };
-            seconds.is_some_and(is_old) || bytes.is_some_and(|limit| remaining_bytes >= limit)
+        let Some(retentions) = self.retentions.get(&id) else { return false };
+        let oldest_version = match self.versions_at_last_write.get(&(node, id)) {
+            Some(version) => current_version.min(*version),
+            // Without a version from the last write, all earlier versions count.
+            None => u32::MIN,
         };
-        self.retentions.get(&id).is_some_and(|retentions| {
-            retentions
-                .range(oldest_version.min(current_version)..=current_version)
-                .any(|(_, retention)| allows(retention))
+        let is_old_enough = |retention_seconds: u32| {
+            youngest_age
+                .is_none_or(|age| age + AGE_TOLERANCE >= Duration::from_secs(retention_seconds.into()))
+        };
+        let is_enough_left = |retention_bytes: u64| remaining_bytes >= retention_bytes;
+        retentions.range(oldest_version..=current_version).any(|(_, retention)| {
+            retention.seconds.is_some_and(is_old_enough) || retention.bytes.is_some_and(is_enough_left)
         })
     }
 }
 
+/// Returns the range of map keys that covers all topics of a node.
 fn all_topic_keys(node: u64) -> RangeInclusive<(u64, TopicId)> {
     (node, TopicId::new(0))..=(node, TopicId::new(u64::MAX))
 }

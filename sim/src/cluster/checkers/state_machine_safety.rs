@@ -2,6 +2,8 @@
 //!
 //! All nodes must also get the same results. Each node applies the commands in order and without gaps, and resumes
 //! from its snapshot after a restart.
+//!
+//! In a *forced recovery*, the cluster continues with one node, the *survivor*. The commands that the survivor lacks are lost.
 
 use std::ops::Bound;
 
@@ -20,15 +22,15 @@ use crate::kit::report::brief;
 /// Remembers the commands that were applied.
 #[derive(Default)]
 pub struct StateMachineSafety {
-    /// Applied command at each index, with its answer and the version of the rules.
+    /// Applied command at each index, with its answer and the version of the state machine.
     commands_by_index: SortedMap<LogIndex, Executed>,
     /// The indexes that each running node has applied since it started or installed a snapshot.
     applied_ranges: SortedMap<u64, IndexRange>,
-    /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
+    /// Index of each command that has a [`Ticket`], by the hash of the command. No two such commands are equal.
     indexes_by_command_hash: SortedMap<u128, LogIndex>,
     /// Index of a snapshot that a node has installed in this step. It may have applied earlier commands before that.
     installed_snapshots: SortedMap<u64, LogIndex>,
-    /// Range of indexes whose commands were lost when the cluster continued with one node.
+    /// Indexes whose commands were lost in a forced recovery.
     lost_range: Option<IndexRange>,
     /// `None` unless the cluster has continued with a database that does not match the survivor's log.
     pub(super) adopted_database: Option<AdoptedDatabase>,
@@ -44,32 +46,32 @@ struct IndexRange {
     last: LogIndex,
 }
 
-/// The database with which the cluster has continued after a forced recovery, if the survivor was fetching its state. The
-/// *rows* of that database may be ahead of the survivor's log, or behind it.
+/// The on-disk state machine with which the cluster has continued after a forced recovery. If the survivor was fetching that
+/// database from another node, it may be ahead of the survivor's log, or behind it.
 pub(super) struct AdoptedDatabase {
-    /// Index up to which the rows and the survivor's log have the same commands.
+    /// Index up to which the database and the survivor's log have the same commands.
     common_prefix_end: LogIndex,
     /// Index at which the log continues after the recovery.
     pub(super) log_continues_at: LogIndex,
-    /// The commands that the rows contain and the survivor's log lacks.
+    /// The commands that the database contains and the survivor's log lacks.
     pub(super) ahead_of_log: Vec<Executed>,
 }
 
 impl AdoptedDatabase {
-    /// Returns whether the command of the log at this index has not reached the rows.
+    /// Returns whether the command of the log at this index has not reached the database.
     pub(super) fn lacks(&self, index: LogIndex) -> bool {
         self.common_prefix_end < index && index < self.log_continues_at
     }
 }
 
-/// Puts commands and their results into words, for a violation. By default, their bytes are shown.
+/// Describes commands and their answers, for a violation. If a method returns `None`, the bytes are shown.
 pub trait Describe {
     /// Describes a command.
     fn command_text(&self, _command: &[u8]) -> Option<String> {
         None
     }
 
-    /// Describes the result of a command.
+    /// Describes the answer to a command.
     fn answer_text(&self, _command: &[u8], _answer: &[u8]) -> Option<String> {
         None
     }
@@ -91,19 +93,20 @@ impl StateMachineSafety {
         StateMachineSafety { is_without_tickets: true, ..StateMachineSafety::default() }
     }
 
-    /// Records that `node` started. Its state machine begins after its snapshot.
+    /// Records that the state machine of `node` starts anew: after a snapshot, or at the beginning of the log.
     pub fn on_start(&mut self, node: u64, snapshot_index: Option<LogIndex>) {
         let start = snapshot_index.unwrap_or_default();
         self.installed_snapshots.remove(&node);
         self.applied_ranges.insert(node, IndexRange { after: start, last: start });
     }
 
-    /// Records that the cluster continues with one node, which has the committed log up to `common_prefix_end`. The commands
-    /// after that, up to `last_lost_index`, are lost.
+    /// Records a forced recovery whose survivor has the committed log up to `common_prefix_end`. The later commands,
+    /// up to `last_lost_index`, are lost.
     pub fn on_recovery(&mut self, common_prefix_end: LogIndex, last_lost_index: LogIndex) {
         if let Some(database) = &mut self.adopted_database
             && database.common_prefix_end > common_prefix_end
         {
+            // The adopted database keeps some of the commands that the log loses.
             database.ahead_of_log = self
                 .commands_by_index
                 .range(common_prefix_end.next()..=database.common_prefix_end)
@@ -111,14 +114,16 @@ impl StateMachineSafety {
                 .collect();
             database.common_prefix_end = common_prefix_end;
         }
-        for lost in self.commands_by_index.split_off(&common_prefix_end.next()).into_values() {
+        let lost_commands = self.commands_by_index.split_off(&common_prefix_end.next());
+        for lost in lost_commands.into_values() {
             self.indexes_by_command_hash.remove(&xxh3_128(&lost.command));
         }
         self.applied_ranges.clear();
         self.lost_range = Some(IndexRange { after: common_prefix_end, last: last_lost_index });
     }
 
-    /// Records that the survivor's database ends at `last_database_index`, whatever its log has before `log_continues_at`.
+    /// Records that the survivor's database ends at `last_database_index`, and replaces its log before `log_continues_at`.
+    /// [`Self::on_recovery`] follows.
     pub(super) fn adopt_database(&mut self, last_database_index: LogIndex, log_continues_at: LogIndex) {
         self.adopted_database = Some(AdoptedDatabase {
             common_prefix_end: last_database_index,
@@ -132,7 +137,7 @@ impl StateMachineSafety {
         self.lost_range.is_some_and(|lost| lost.after < index && index <= lost.last)
     }
 
-    /// Checks whether an operation is a command that was executed, and not lost since.
+    /// Checks whether an operation is a command that was applied, and not lost since.
     pub fn has_applied(&self, operation: &Operation) -> bool {
         let Call::Command(command) = &operation.call else { return false };
         self.index_of(&operation.ticket.wrap(command)).is_some()
@@ -174,15 +179,16 @@ impl StateMachineSafety {
             return violation(format!("node {node} left out the command at index {skipped_index}"));
         }
         *last_applied_index = index;
-        let is_new = !self.commands_by_index.contains_key(&index);
-        let has_passed = |range: &IndexRange| range.after < index && index < range.last;
-        if is_new
-            && let Some((other_node, _)) = self.applied_ranges.iter().find(|(_, range)| has_passed(range))
+        let is_first_to_apply = !self.commands_by_index.contains_key(&index);
+        let has_passed_index = |range: &IndexRange| range.after < index && index < range.last;
+        if is_first_to_apply
+            && let Some((other_node, _)) =
+                self.applied_ranges.iter().find(|(_, range)| has_passed_index(range))
         {
             return violation(format!("node {other_node} left out the command at index {index}"));
         }
         let first_applied = self.commands_by_index.entry(index).or_insert_with(|| applied.clone());
-        // A survivor does not apply the commands that its adopted rows replace, so it has no answer to them.
+        // A survivor does not apply the commands that its adopted database replaces, so its answers to them are empty.
         let is_replaced_by_adopted_database =
             self.adopted_database.as_ref().is_some_and(|database| index < database.log_continues_at)
                 && applied.answer.is_empty();
@@ -199,7 +205,7 @@ impl StateMachineSafety {
             ));
         }
         if self.is_without_tickets || Ticket::unwrap(command).is_none() {
-            // Programs may send equal commands twice. The rule about transactions checks which ones are executed.
+            // Without a ticket, clients may send equal commands. The checker of transactions detects their duplicates.
             return Ok(());
         }
         let first_index = *self.indexes_by_command_hash.entry(xxh3_128(command)).or_insert(index);
@@ -234,18 +240,22 @@ impl StateMachineSafety {
     }
 }
 
-/// Returns whether two nodes have rejected the same transaction in different words: release 0.1.0 as malformed, and a later
+/// Returns whether two nodes have rejected the same transaction for different reasons: release 0.1.0 as malformed, and a later
 /// release for the feature level.
 fn are_equivalent_rejections(one: &Executed, other: &Executed) -> bool {
     let is_old_and_new_rejection = |by_first_release: &Executed, by_later_release: &Executed| {
-        is_answer_of_first_release(&by_first_release.answer)
-            && matches!(decode_answer::<Transacted>(&by_later_release.answer), Ok(Err(refusal)) if is_refused_for_feature_level(&refusal))
+        if !is_answer_of_first_release(&by_first_release.answer) {
+            return false;
+        }
+        let Ok(Err(refusal)) = decode_answer::<Transacted>(&by_later_release.answer) else { return false };
+        is_refused_for_feature_level(&refusal)
     };
-    (one.version, &one.command) == (other.version, &other.command)
+    one.version == other.version
+        && one.command == other.command
         && (is_old_and_new_rejection(one, other) || is_old_and_new_rejection(other, one))
 }
 
-/// Describes what `node` executed differently than a node before it.
+/// Describes how the `current` command of `node` differs from what the first node has applied at the same index.
 fn describe_difference(
     app: &impl Describe,
     node: u64,

@@ -1,7 +1,7 @@
 //! (Ours, steps) A step stays within its budgets, so that no backlog keeps a node from its heartbeats.
 //!
-//! A step consists of the inputs of one batch and the outputs up to the end of the drain. In production, only a huge backlog
-//! exhausts a budget. Runs lower the budgets, and this checker counts what each step has done.
+//! In a *step*, a node handles a batch of inputs, and then returns all its outputs. In production, only a huge backlog exhausts a
+//! budget. A run lowers the default budgets with [`Knob`]s, and this checker counts what each step has done.
 
 use core::time::Duration;
 
@@ -18,11 +18,11 @@ use rivven_cluster::time::Instant;
 
 use super::{Rule, Verdict, broken};
 
-/// Budget for applied entries, each with the partitions that it examines.
+/// Default budget for the applied entries plus the partitions that they examine.
 const APPLIED_ENTRIES_MAX: usize = 2048;
-/// Budget for the entries in appends.
+/// Default budget for the entries that a leader sends to its followers.
 const SENT_ENTRIES_MAX: usize = 4096;
-/// Entries that each follower gets beyond that budget.
+/// Entries that each follower still gets when the budget for sent entries is exhausted.
 const SENT_ENTRIES_OVER_BUDGET: usize = 16;
 /// First bytes of the results that the node itself returns, such as its health. They are short, and have no budget.
 const NODE_QUERY_PREFIX: &[u8] = b"\0\xf1node query";
@@ -34,8 +34,9 @@ const BATCHING_DELAY: Duration = Duration::from_millis(2);
 pub struct Steps {
     /// Budget for the bytes of query results; `None` if it is not known.
     answer_bytes_max: Option<usize>,
-    /// Whether an executor thread runs the state machine. The result of its task then comes on top of each budget.
+    /// Whether an executor thread runs the state machine. A step may then also handle the results of an executor task.
     has_executor: bool,
+    /// The step in progress of each node.
     current_steps: SortedMap<u64, Step>,
 }
 
@@ -53,8 +54,13 @@ struct Step {
     answer_bytes: BudgetUse,
     /// Entries that were sent to each follower.
     sent_entries: SortedMap<NodeId, BudgetUse>,
-    /// The metadata changes that were applied, each with its index.
-    metadata_changes: Vec<(LogIndex, Vec<Delta>)>,
+    /// The metadata commands that were applied.
+    metadata_changes: Vec<MetadataChange>,
+}
+
+struct MetadataChange {
+    index: LogIndex,
+    deltas: Vec<Delta>,
 }
 
 #[derive(Clone, Copy)]
@@ -64,7 +70,7 @@ struct LogState {
     first_in_memory: Option<LogIndex>,
 }
 
-/// A sum of items. One item may exceed a budget, so the largest one does not count.
+/// The sizes of the answers or appends in a step. A single one may exceed a budget, so the largest does not count.
 #[derive(Clone, Copy, Default)]
 struct BudgetUse {
     sum: usize,
@@ -72,9 +78,9 @@ struct BudgetUse {
 }
 
 impl BudgetUse {
-    fn add(&mut self, item: usize) {
-        self.sum += item;
-        self.largest = self.largest.max(item);
+    fn add(&mut self, size: usize) {
+        self.sum += size;
+        self.largest = self.largest.max(size);
     }
 
     fn sum_without_largest(self) -> usize {
@@ -119,8 +125,9 @@ impl Steps {
                 ..
             } => step.sent_entries.entry(*to).or_default().add(entries.len()),
             Output::Event(Event::Metadata { at, deltas }) => {
-                step.metadata_changes.push((*at, deltas.clone()))
+                step.metadata_changes.push(MetadataChange { index: *at, deltas: deltas.clone() });
             }
+            // `Standing` reports a new role, term or leader. The message confirms the last chunk of a snapshot.
             Output::Event(Event::Standing(_))
             | Output::Send {
                 message: Message::Transfer(SnapshotMessage::Received { is_done: true, .. }),
@@ -139,64 +146,63 @@ impl Steps {
         process: &Node<S>,
         local_time: Instant,
     ) -> Verdict {
-        let after =
+        let current_log =
             process.indexes().map(|indexes| LogState { indexes, first_in_memory: process.first_entry() });
-        // Takes the completed step, and begins the next one.
-        let step = self
-            .current_steps
-            .insert(node, Step { previous_log: after, ..Step::default() })
-            .unwrap_or_default();
+        let next_step = Step { previous_log: current_log, ..Step::default() };
+        let step = self.current_steps.insert(node, next_step).unwrap_or_default();
         let violation =
             |description: String| broken(Rule::Resources, format!("in one step, node {node} {description}"));
-        let effective_budget = |budget: usize| if self.has_executor { 2 * budget + 1 } else { budget };
-        if self
-            .answer_bytes_max
-            .is_some_and(|limit| step.answer_bytes.sum_without_largest() > effective_budget(limit))
+        if let Some(budget) = self.answer_bytes_max
+            && step.answer_bytes.sum_without_largest() > self.effective_budget(budget)
         {
             return violation(format!("returns {} bytes of query results", step.answer_bytes.sum));
         }
-        // A new cluster holds its first commands until it has its feature level.
+        // A new cluster holds its first commands back until it has reached the latest feature level.
         let has_ready_commands =
             process.commands_waiting() > 0 && process.metadata().feature_level() == FEATURE_LEVEL;
         if has_ready_commands
             && process.halted().is_none()
-            && process.deadline() > Some(local_time + BATCHING_DELAY)
+            && process.deadline().is_some_and(|deadline| deadline > local_time + BATCHING_DELAY)
         {
             return violation("leaves commands waiting without a deadline".to_owned());
         }
         let Some(before) = step.previous_log else { return Ok(()) };
-        let Some(after) = after else { return Ok(()) };
-        // A node that changes its role or installs a snapshot also works while it handles the inputs.
+        let Some(after) = current_log else { return Ok(()) };
+        // A node that changes its role or installs a snapshot also works while it handles the inputs, beyond the budgets.
         if step.has_changed_role_or_restored || before.first_in_memory != after.first_in_memory {
             return Ok(());
         }
-        let before = before.indexes;
-        let after = after.indexes;
-        let applied_count = after.applied.value().saturating_sub(before.applied.value());
+        let applied_count = after.indexes.applied.value().saturating_sub(before.indexes.applied.value());
         // Partitions are counted only if the step has applied a single metadata command, and another entry after it.
         let examined_count = match &step.metadata_changes[..] {
-            [(at, deltas)] if *at < after.applied && !self.has_executor => {
-                count_examined_partitions(process.metadata(), deltas)
+            [change] if change.index < after.indexes.applied && !self.has_executor => {
+                count_examined_partitions(process.metadata(), &change.deltas)
             }
             _ => 0,
         };
-        if to_usize(applied_count) + examined_count
-            > effective_budget(Knob::AppliedPerStep.or(APPLIED_ENTRIES_MAX))
-        {
+        let apply_budget = self.effective_budget(Knob::AppliedPerStep.or(APPLIED_ENTRIES_MAX));
+        if to_usize(applied_count) + examined_count > apply_budget {
             return violation(format!(
                 "applies {applied_count} entries, and examines {examined_count} partitions"
             ));
         }
+        // The limit leaves a margin of a factor of two.
+        let sent_entries_max = 2 * (Knob::SentPerStep.or(SENT_ENTRIES_MAX) + SENT_ENTRIES_OVER_BUDGET);
         // Each input and each proposal has a budget of its own. So only a step with one Raft message and no new entry is checked.
-        let limit = 2 * (Knob::SentPerStep.or(SENT_ENTRIES_MAX) + SENT_ENTRIES_OVER_BUDGET);
-        let has_one_budget = step.input_count == 1 && step.raft_input_count == 1 && before.last == after.last;
+        let has_one_budget =
+            step.input_count == 1 && step.raft_input_count == 1 && before.indexes.last == after.indexes.last;
         if has_one_budget
-            && let Some((to, sent)) =
-                step.sent_entries.iter().find(|(_, sent)| sent.sum_without_largest() > limit)
+            && let Some((follower, sent)) =
+                step.sent_entries.iter().find(|(_, sent)| sent.sum_without_largest() > sent_entries_max)
         {
-            return violation(format!("sends {} entries to node {to}", sent.sum));
+            return violation(format!("sends {} entries to node {follower}", sent.sum));
         }
         Ok(())
+    }
+
+    /// Returns the most that a step may use of a budget. An executor task adds a second budget, and a tolerance of one.
+    fn effective_budget(&self, budget: usize) -> usize {
+        if self.has_executor { 2 * budget + 1 } else { budget }
     }
 }
 

@@ -38,20 +38,20 @@ struct Disk {
     damage_count: usize,
 }
 
-/// Summary of a disk's state, used to compare states.
+/// Summary of a disk's state. Its hash is cheap to update, however long the log is.
 #[derive(Default)]
 struct DiskSummary {
     boot: BootId,
     formation_state: FormationState,
     hard_state: HardState,
     log_start: LogStart,
-    /// For each entry of the log, the sum of the entry hashes up to it. The sums include `compacted_sum`.
+    /// For each entry of the log, the wrapping sum of the entry hashes up to and including it, plus `compacted_sum`.
     prefix_sums: VecDeque<u64>,
     /// Sum of the hashes of the entries that compaction has dropped.
     compacted_sum: u64,
 }
 
-/// Index at which a log begins, and the hash of the snapshot there.
+/// Index and hash of the snapshot after which a log begins.
 #[derive(Default)]
 struct LogStart {
     index: u64,
@@ -88,7 +88,7 @@ impl Stored {
         self.disks.entry(node).or_default().is_reverted = true;
     }
 
-    /// Records one more damage of the disk of `node`.
+    /// Records that a fault has silently corrupted the disk of `node`.
     pub fn on_damage(&mut self, node: u64) {
         self.disks.entry(node).or_default().damage_count += 1;
     }
@@ -101,11 +101,11 @@ impl Stored {
         let recovered_hash = disk.newest.hash();
         let was_ever_written = disk.previous_hashes.contains_key(&recovered_hash)
             || recovered_hash == DiskSummary::default().hash();
-        let damage_count = core::mem::take(&mut disk.damage_count).max(1);
+        // Each damage may cost one batch. The loss of one batch is tolerated even if no damage was recorded.
+        let lost_batches_max = core::mem::take(&mut disk.damage_count).max(1);
         let previous_hash_of = |state_hash: &u128| disk.previous_hashes.get(state_hash).copied();
-        // Each damage may cost one batch, so the durable state and its `damage_count` predecessors are acceptable.
         let mut recent_hashes =
-            core::iter::successors(Some(disk.durable_hash), previous_hash_of).take(1 + damage_count);
+            core::iter::successors(Some(disk.durable_hash), previous_hash_of).take(1 + lost_batches_max);
         let is_recent = recent_hashes.any(|state_hash| state_hash == recovered_hash);
         let is_reverted = core::mem::take(&mut disk.is_reverted);
         disk.durable_hash = recovered_hash;
@@ -123,12 +123,13 @@ impl Stored {
     }
 }
 
-/// Returns the index and the hash of the snapshot with which a log begins.
-fn log_start(snapshot: &Snapshot) -> LogStart {
-    let Snapshot { at, membership, state } = snapshot;
-    // The state can be large, so it is hashed in place.
-    let snapshot_hash = xxh3_64_with_seed(state, xxh3_64(&codec::encode(&(at, membership))));
-    LogStart { index: at.index.value(), snapshot_hash }
+impl LogStart {
+    fn of(snapshot: &Snapshot) -> LogStart {
+        let Snapshot { at: position, membership, state } = snapshot;
+        // The state can be large, so it is not encoded with the rest. The hash of the rest seeds the hash of the state.
+        let header_hash = xxh3_64(&codec::encode(&(position, membership)));
+        LogStart { index: position.index.value(), snapshot_hash: xxh3_64_with_seed(state, header_hash) }
+    }
 }
 
 impl DiskSummary {
@@ -139,7 +140,9 @@ impl DiskSummary {
             hard_state: durable.hard_state,
             ..DiskSummary::default()
         };
-        summary.restart_at(durable.snapshot.as_ref());
+        if let Some(snapshot) = &durable.snapshot {
+            summary.reset_log(snapshot);
+        }
         summary.append(&durable.entries);
         summary
     }
@@ -150,21 +153,28 @@ impl DiskSummary {
         if let Some(formation_state) = &batch.standing {
             self.formation_state = formation_state.clone();
         }
-        self.restart_at(batch.snapshot.as_ref());
+        if let Some(snapshot) = &batch.snapshot {
+            self.reset_log(snapshot);
+        }
         if let Some(snapshot) = &batch.compact {
-            while self.log_start.index < snapshot.at.index.value() {
-                self.log_start.index += 1;
-                self.compacted_sum = self.prefix_sums.pop_front().unwrap_or(self.compacted_sum);
-            }
-            self.log_start = log_start(snapshot);
+            self.compact_log(snapshot);
         }
         self.append(&batch.entries);
     }
 
-    /// Restarts the log at a snapshot, if there is one.
-    fn restart_at(&mut self, snapshot: Option<&Snapshot>) {
-        let Some(snapshot) = snapshot else { return };
-        self.log_start = log_start(snapshot);
+    /// Drops the entries that a snapshot contains.
+    fn compact_log(&mut self, snapshot: &Snapshot) {
+        for _index in self.log_start.index..snapshot.at.index.value() {
+            if let Some(sum) = self.prefix_sums.pop_front() {
+                self.compacted_sum = sum;
+            }
+        }
+        self.log_start = LogStart::of(snapshot);
+    }
+
+    /// Replaces the whole log with a snapshot.
+    fn reset_log(&mut self, snapshot: &Snapshot) {
+        self.log_start = LogStart::of(snapshot);
         self.prefix_sums = VecDeque::new();
         self.compacted_sum = 0;
     }
@@ -172,16 +182,17 @@ impl DiskSummary {
     /// Adds entries, each of which replaces those from its index on.
     fn append(&mut self, entries: &[Entry]) {
         for entry in entries {
-            let position = entry.at.index.value().saturating_sub(self.log_start.index + 1);
-            self.prefix_sums.truncate(to_usize(position));
+            let first_index = self.log_start.index + 1;
+            let kept_count = entry.at.index.value().saturating_sub(first_index);
+            self.prefix_sums.truncate(to_usize(kept_count));
             let previous_sum = self.prefix_sums.back().copied().unwrap_or(self.compacted_sum);
             self.prefix_sums.push_back(previous_sum.wrapping_add(xxh3_64(&codec::encode(entry))));
         }
     }
 
     fn hash(&self) -> u128 {
-        let sum = self.prefix_sums.back().map(|sum| sum.wrapping_sub(self.compacted_sum));
-        let log = (self.log_start.index, self.log_start.snapshot_hash, self.prefix_sums.len(), sum);
+        let entries_hash = self.prefix_sums.back().map(|sum| sum.wrapping_sub(self.compacted_sum));
+        let log = (self.log_start.index, self.log_start.snapshot_hash, self.prefix_sums.len(), entries_hash);
         xxh3_128(&codec::encode(&(self.boot, &self.formation_state, self.hard_state, log)))
     }
 }

@@ -1,4 +1,4 @@
-//! (Ours, survivor) The only survivor of a recovery or a restore leads every partition of which it has a replica.
+//! (Ours, survivor) The only survivor of a forced recovery or a restore leads every partition of which it has a replica.
 //!
 //! It must do so without operator action, because no better copy will ever appear. Its logs are checked like those of
 //! any other leader; see [`Records::on_recovery`](super::Records::on_recovery).
@@ -14,48 +14,57 @@ use super::{Rule, Verdict, broken};
 /// Remembers the partitions that still need a leader.
 #[derive(Default)]
 pub struct Survivor {
-    /// The survivor and the replicas that it has, until its metadata is checked for the first time.
-    unchecked_holdings: Option<(u64, Holdings)>,
+    /// Set from a recovery until the survivor's metadata is checked for the first time.
+    unchecked_recovery: Option<Recovery>,
+    /// Partitions of which the survivor has a replica, and that have had no leader since the recovery.
     leaderless_partitions: BTreeSet<PartitionId>,
+}
+
+struct Recovery {
+    survivor: u64,
+    /// Which replicas the survivor has, and which it lacks.
+    holdings: Holdings,
 }
 
 impl Survivor {
     /// Records that the cluster continues with `node` alone.
     pub fn on_recovery(&mut self, node: u64, holdings: &Holdings) {
-        self.unchecked_holdings = Some((node, holdings.clone()));
+        self.unchecked_recovery = Some(Recovery { survivor: node, holdings: holdings.clone() });
     }
 
-    /// Checks the metadata of `node`.
+    /// Checks the metadata of `node` at the end of a step. No partition of the survivor may have needed an unclean election.
     pub fn on_drained(&mut self, node: u64, metadata: &Metadata) -> Verdict {
-        if let Some((_, holdings)) = self.unchecked_holdings.take_if(|(survivor, _)| *survivor == node) {
+        if let Some(recovery) = self.unchecked_recovery.take_if(|recovery| recovery.survivor == node) {
             let is_missing = |id: &PartitionId| {
-                let name = metadata.topic(id.topic).map(|topic| &topic.spec.name);
-                holdings.missing.iter().any(|(topic, number)| Some(topic) == name && *number == id.number)
+                let Some(topic) = metadata.topic(id.topic) else { return false };
+                recovery
+                    .holdings
+                    .missing
+                    .iter()
+                    .any(|(name, number)| *name == topic.spec.name && *number == id.number)
             };
             self.leaderless_partitions =
                 metadata.all_partitions().map(|(id, _)| id).filter(|id| !is_missing(id)).collect();
         }
         // A new node has no metadata yet. That does not mean that the partitions were deleted.
-        if metadata.nodes().next().is_none() {
+        let has_metadata = metadata.nodes().next().is_some();
+        if !has_metadata {
             return Ok(());
         }
-        let mut uncleanly_elected = None;
-        self.leaderless_partitions.retain(|id| {
-            let Some(partition) = metadata.partition(*id) else { return false };
-            let has_leader = partition.leader.is_some();
-            if has_leader && partition.why == Why::Unclean {
-                uncleanly_elected.get_or_insert(*id);
-            }
-            !has_leader
-        });
-        match uncleanly_elected {
-            None => Ok(()),
-            Some(id) => {
-                let description =
-                    format!("the node that is left holds {id}, and led it only when it was told to");
-                broken(Rule::Survivor, description)
-            }
+        let has_unclean_leader = |id: &PartitionId| {
+            metadata
+                .partition(*id)
+                .is_some_and(|partition| partition.leader.is_some() && partition.why == Why::Unclean)
+        };
+        let uncleanly_elected = self.leaderless_partitions.iter().copied().find(has_unclean_leader);
+        self.leaderless_partitions
+            .retain(|id| metadata.partition(*id).is_some_and(|partition| partition.leader.is_none()));
+        if let Some(id) = uncleanly_elected {
+            let description =
+                format!("the node that is left holds {id}, and led it only when it was told to");
+            return broken(Rule::Survivor, description);
         }
+        Ok(())
     }
 
     /// Returns a partition that still needs a leader.

@@ -1,4 +1,7 @@
 //! (Ours) The join tokens: each admits as many nodes as it has uses, until it expires or is revoked.
+//!
+//! An *admission* records that a node has used a token, and is pending while the node joins. The types here mirror private types
+//! of the cluster state, so that they decode the same bytes.
 
 use core::time::Duration;
 
@@ -7,18 +10,22 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
-/// First byte of a control entry.
+/// First byte of a *control entry*, a log entry that the library applies itself.
 const CONTROL_TAG: u8 = 6;
-/// Kind of a control entry about tokens.
+/// Kind of a control entry that holds a [`Change`].
 const ENROLLMENT_KIND: u32 = 4;
 /// Maximum number of valid tokens, and of pending admissions.
 const TABLE_CAPACITY: usize = 64;
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Time for which an expired token stays in the table.
+const EXPIRED_TOKEN_RETENTION: Duration = DAY;
+const ADMISSION_LIFETIME: Duration = DAY;
+
+/// Identifies a token, or the key pair of a joining node.
 pub(crate) type Key = [u8; 32];
 
-/// The join tokens and the pending admissions. This type and those below mirror private types of the cluster state, so that they
-/// decode the same bytes.
+/// The join tokens and the pending admissions.
 #[derive(Clone, Default, Deserialize, PartialEq)]
 pub(crate) struct Enrollment {
     pub(crate) tokens: SortedMap<Key, Token>,
@@ -43,8 +50,11 @@ pub(crate) struct Token {
 #[derive(Clone, Deserialize, PartialEq)]
 pub(crate) struct Admission {
     pub(crate) newcomer: JoiningNode,
+    /// Copied from the token.
     authority: [u8; 20],
+    /// The node's certificate, once it is signed.
     certificate: Option<Vec<u8>>,
+    /// Cluster time at which it expires.
     pub(crate) expires: Duration,
 }
 
@@ -52,7 +62,7 @@ pub(crate) struct Admission {
 pub(crate) struct JoiningNode {
     /// Key of the token that the node has shown.
     pub(crate) token: Key,
-    /// Identifies the node's own key.
+    /// Identifies the node's own key pair.
     pub(crate) key: Key,
     pub(crate) address: String,
     /// ID of the member that it replaces, if any.
@@ -61,12 +71,8 @@ pub(crate) struct JoiningNode {
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Change {
-    Create {
-        key: Key,
-        authority: [u8; 20],
-        uses: u32,
-        lifetime: Duration,
-    },
+    /// Creates a token.
+    Create { key: Key, authority: [u8; 20], uses: u32, lifetime: Duration },
     /// Revokes the token with this public ID.
     Revoke(String),
     /// Admits a joining node under this node ID.
@@ -81,14 +87,15 @@ pub(crate) enum Change {
     Amend(u64, JoiningNode),
 }
 
-/// Decodes the change in an entry, if that is about tokens.
+/// Decodes the change in a log entry. Returns `None` for any other kind of entry.
 pub(super) fn decode_change(entry: &[u8]) -> Option<Change> {
     let control = entry.strip_prefix(&[CONTROL_TAG])?;
     let ((_time, kind), header_bytes) = codec::decode_prefix::<(ClusterTime, u32)>(control).ok()?;
     if kind != ENROLLMENT_KIND {
         return None;
     }
-    codec::decode_prefix(&control[header_bytes..]).ok().map(|(change, _)| change)
+    let (change, _decoded_bytes) = codec::decode_prefix(&control[header_bytes..]).ok()?;
+    Some(change)
 }
 
 impl Enrollment {
@@ -96,10 +103,9 @@ impl Enrollment {
         self.tokens.iter().find(|(key, _)| id_of(key) == public_id).map(|(_, token)| token)
     }
 
-    /// Applies a change. Returns whether the tables had capacity for it.
+    /// Applies a change at the cluster time `now`. Returns `false` only if a table had no capacity for it.
     pub(crate) fn apply(&mut self, now: Duration, change: Change) -> bool {
-        // An expired token stays in the table for a day.
-        self.tokens.retain(|_, token| now.saturating_sub(token.expires) < DAY);
+        self.tokens.retain(|_, token| now.saturating_sub(token.expires) < EXPIRED_TOKEN_RETENTION);
         self.admissions.retain(|_, admission| now < admission.expires);
         let is_valid = |token: &Token| token.uses_left > 0 && now < token.expires;
         let valid_token_count = self.tokens.values().filter(|token| is_valid(token)).count();
@@ -113,7 +119,7 @@ impl Enrollment {
                 self.tokens.entry(key).or_insert(token);
             }
             Change::Admit(node_id, joining_node) => {
-                let is_new_id = self.last.is_none_or(|last_id| node_id > last_id);
+                let is_new_id = self.last.is_none_or(|highest_id| node_id > highest_id);
                 let is_new_key =
                     self.admissions.values().all(|admission| admission.newcomer.key != joining_node.key);
                 if is_new_id
@@ -127,7 +133,7 @@ impl Enrollment {
                         newcomer: joining_node,
                         authority: token.authority,
                         certificate: None,
-                        expires: now + DAY,
+                        expires: now + ADMISSION_LIFETIME,
                     };
                     self.admissions.insert(node_id, admission);
                     self.last = Some(node_id);
@@ -139,6 +145,7 @@ impl Enrollment {
                 {
                     token.is_revoked = true;
                     token.expires = now;
+                    // Cancels the token's admissions, unless they have their certificates already.
                     self.admissions.retain(|_, admission| {
                         admission.certificate.is_some() || admission.newcomer.token != *key
                     });
@@ -150,14 +157,17 @@ impl Enrollment {
                 }
             }
             Change::Amend(node_id, joining_node) => {
-                if let Some(admission) = self.admissions.get_mut(&node_id)
-                    && (admission.newcomer != joining_node || admission.expires - now < DAY / 2)
-                {
-                    admission.newcomer = joining_node;
-                    admission.expires = now + DAY;
+                if let Some(admission) = self.admissions.get_mut(&node_id) {
+                    let is_renewal_due = admission.expires - now < ADMISSION_LIFETIME / 2;
+                    if admission.newcomer != joining_node || is_renewal_due {
+                        admission.newcomer = joining_node;
+                        admission.expires = now + ADMISSION_LIFETIME;
+                    }
                 }
             }
-            Change::Close(node_id) => _ = self.admissions.remove(&node_id),
+            Change::Close(node_id) => {
+                self.admissions.remove(&node_id);
+            }
             Change::Tick => {}
         }
         true

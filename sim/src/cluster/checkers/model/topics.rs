@@ -1,4 +1,7 @@
-//! (Ours) The topics, as the manual defines their commands.
+//! (Ours) A reference model of the topics. It applies each command as the manual defines it, and compares its own result with the
+//! library's [`Metadata`] after that command.
+//!
+//! The *assignments* of a command list the nodes with a replica, for each new partition.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +36,7 @@ pub(crate) struct Topic {
 }
 
 impl Topics {
+    /// Copies the topics of the library's metadata.
     pub(crate) fn of(metadata: &Metadata) -> Topics {
         let to_model = |library_topic: &metadata::Topic| Topic {
             spec: library_topic.spec.clone(),
@@ -54,7 +58,7 @@ impl Topics {
         self.0.iter().find(|(_, topic)| topic.spec.name == name).map(|(id, topic)| (*id, topic))
     }
 
-    /// Applies a command, and compares the result and the topics with the library's.
+    /// Applies a command, and compares the result and the topics with the library's. `metadata` already includes the command.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command changes a topic")]
     pub(super) fn apply_command(&mut self, committed_command: &Ordered, metadata: &Metadata) -> Verdict {
         let Ordered { at: position, command, answer: library_result, .. } = committed_command;
@@ -68,21 +72,23 @@ impl Topics {
         // The outcome by the model; `None` if the command must be refused.
         let model_outcome = match command {
             Command::CreateTopic { spec, assignments } => {
+                // The ID of a topic is the log index of the command that creates it.
                 self.create(TopicId::new(position.index.value()), spec, assignments, metadata)
             }
-            Command::DeleteTopic { topic } => self.0.remove(topic).map(|_| Outcome::Changed),
-            Command::AddPartitions { topic, from: previous_count, assignments } => self
+            Command::DeleteTopic { topic: id } => self.0.remove(id).map(|_| Outcome::Changed),
+            Command::AddPartitions { topic: id, from: previous_count, assignments } => self
                 .0
-                .get_mut(topic)
+                .get_mut(id)
                 .and_then(|topic| topic.add_partitions(*previous_count, assignments, metadata)),
-            Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention } => {
-                match self.0.get_mut(topic) {
+            Command::ConfigureTopic { topic: id, version, min_in_sync, recovery, retention } => {
+                match self.0.get_mut(id) {
                     Some(topic) if topic.version == *version => topic.configure(TopicSpec {
                         min_in_sync: min_in_sync.unwrap_or(topic.spec.min_in_sync),
                         recovery: recovery.unwrap_or(topic.spec.recovery),
                         retention: retention.unwrap_or(topic.spec.retention),
                         ..topic.spec.clone()
                     }),
+                    // The version is stale, or the topic is unknown.
                     Some(_) | None => None,
                 }
             }
@@ -102,14 +108,17 @@ impl Topics {
         )
     }
 
-    /// Returns the topic whose version has changed without a metadata command, with its new replication factor. Only a change of
-    /// that factor does so.
+    /// Returns the topic whose replication factor has changed, with the new factor. That change is the only one that raises the
+    /// version of a topic without a metadata command.
     pub(super) fn find_factor_change(&self, metadata: &Metadata) -> Option<(TopicId, u16)> {
-        let mut topics = metadata.topics();
-        let (id, changed_topic) = topics.find(|(id, library_topic)| {
-            self.get(*id).is_some_and(|model_topic| model_topic.version != library_topic.version)
-        })?;
-        Some((id, changed_topic.spec.replicas))
+        for (id, library_topic) in metadata.topics() {
+            if let Some(model_topic) = self.get(id)
+                && model_topic.version != library_topic.version
+            {
+                return Some((id, library_topic.spec.replicas));
+            }
+        }
+        None
     }
 
     /// Applies the change of a replication factor, and checks that it is valid, and that nothing else has changed.
@@ -135,7 +144,7 @@ impl Topics {
         )
     }
 
-    /// Checks that the reason of a refusal is true. If several are, the manual does not say which one is returned.
+    /// Checks that the reason of a refusal is true. If several reasons apply, the manual allows any of them.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command changes a topic")]
     fn is_valid_refusal(&self, command: &Command, refusal: &Refusal, metadata: &Metadata) -> bool {
         match command {
@@ -147,33 +156,26 @@ impl Topics {
                 Refusal::MinInSync { .. } => is_valid_min_in_sync_refusal(refusal, spec.min_in_sync, spec),
                 _ => is_valid_placement_refusal(refusal, spec, assignments, metadata),
             },
-            Command::DeleteTopic { topic } => *refusal == Refusal::TopicUnknown(*topic),
-            Command::AddPartitions { topic, from: previous_count, assignments } => {
-                match (self.get(*topic), refusal) {
-                    (None, _) => *refusal == Refusal::TopicUnknown(*topic),
-                    (Some(topic), Refusal::PartitionCountStale { current }) => {
-                        to_usize(*current) == topic.partitions && current != previous_count
-                    }
-                    (Some(topic), _) => {
-                        is_valid_placement_refusal(refusal, &topic.spec, assignments, metadata)
-                    }
+            Command::DeleteTopic { topic: id } => *refusal == Refusal::TopicUnknown(*id),
+            Command::AddPartitions { topic: id, from: previous_count, assignments } => {
+                let Some(topic) = self.get(*id) else { return *refusal == Refusal::TopicUnknown(*id) };
+                if let Refusal::PartitionCountStale { current: current_count } = refusal {
+                    return to_usize(*current_count) == topic.partitions && current_count != previous_count;
                 }
+                is_valid_placement_refusal(refusal, &topic.spec, assignments, metadata)
             }
-            Command::ConfigureTopic { topic, version, min_in_sync, .. } => {
-                match (self.get(*topic), refusal) {
-                    (None, _) => *refusal == Refusal::TopicUnknown(*topic),
-                    (Some(topic), Refusal::TopicVersionStale { current }) => {
-                        *current == topic.version && current != version
-                    }
-                    (Some(topic), _) => min_in_sync
-                        .is_some_and(|minimum| is_valid_min_in_sync_refusal(refusal, minimum, &topic.spec)),
+            Command::ConfigureTopic { topic: id, version, min_in_sync, .. } => {
+                let Some(topic) = self.get(*id) else { return *refusal == Refusal::TopicUnknown(*id) };
+                if let Refusal::TopicVersionStale { current: current_version } = refusal {
+                    return *current_version == topic.version && current_version != version;
                 }
+                min_in_sync.is_some_and(|minimum| is_valid_min_in_sync_refusal(refusal, minimum, &topic.spec))
             }
             _ => true,
         }
     }
 
-    /// Returns the outcome of the creation of a topic, or `None` if it must be refused.
+    /// Creates a topic. Returns `None` if that must be refused.
     fn create(
         &mut self,
         id: TopicId,
@@ -236,11 +238,10 @@ fn is_valid_name(name: &str) -> bool {
             .all(|character| matches!(character, 'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-'))
 }
 
-/// Checks that a node is registered, and from [`DRAIN_BLOCKS_REPLICAS`] on that it is not draining.
+/// Checks that a node is registered, and that no drain keeps new replicas from it.
 fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
-    metadata.node(node).is_some_and(|registration| {
-        !registration.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS
-    })
+    let Some(registration) = metadata.node(node) else { return false };
+    !registration.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS
 }
 
 /// Checks that each assignment has the right number of distinct nodes, and that enough of them are active.
@@ -249,15 +250,15 @@ fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata)
         metadata.node(**node).is_some_and(|registration| registration.state == NodeState::Active)
     };
     let is_valid_assignment = |nodes: &Vec<NodeId>| {
-        let accepting_nodes =
-            BTreeSet::from_iter(nodes.iter().filter(|node| accepts_replicas(metadata, **node)));
+        let distinct_count = BTreeSet::from_iter(nodes).len();
         let required_active_count = if metadata.feature_level() >= INACTIVE_REPLICAS_LEVEL {
             nodes.len() / 2 + 1
         } else {
             nodes.len()
         };
         nodes.len() == usize::from(spec.replicas)
-            && accepting_nodes.len() == nodes.len()
+            && distinct_count == nodes.len()
+            && nodes.iter().all(|node| accepts_replicas(metadata, *node))
             && nodes.iter().filter(is_active).count() >= required_active_count
     };
     !assignments.is_empty() && assignments.iter().all(is_valid_assignment)
@@ -280,11 +281,12 @@ fn is_valid_placement_refusal(
     let is_listed = |node: &NodeId| assignments.iter().any(|nodes| nodes.contains(node));
     match refusal {
         Refusal::NoPartitions => assignments.is_empty(),
-        Refusal::Assignment { number, replicas } => {
-            let is_wrong = |nodes: &Vec<NodeId>| {
+        Refusal::Assignment { number: position, replicas: replication_factor } => {
+            let is_invalid_assignment = |nodes: &Vec<NodeId>| {
                 nodes.len() != usize::from(spec.replicas) || BTreeSet::from_iter(nodes).len() != nodes.len()
             };
-            *replicas == spec.replicas && assignments.get(to_usize(*number)).is_some_and(is_wrong)
+            *replication_factor == spec.replicas
+                && assignments.get(to_usize(*position)).is_some_and(is_invalid_assignment)
         }
         Refusal::NodeUnknown(node) => is_listed(node) && metadata.node(*node).is_none(),
         Refusal::NodeIsNotActive(node) => {

@@ -1,17 +1,17 @@
-//! (Ours) The answers that producers and consumers receive, compared with the committed records.
+//! (Ours) The responses that producers and consumers receive, compared with the committed records.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId};
-use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::partition::metadata::{Metadata, Partition};
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replicas::Replicas;
 
-use super::{ClientResponse, Records, Verdict, committing_leader, violation};
+use super::{BatchMeta, ClientResponse, Records, Verdict, committing_leader, violation};
 use crate::cluster::app::formats::decode_records;
 
-/// Stands for the node in a violation, if it is not known which one has answered.
+/// Node ID in the text of a violation, if the node that has responded is not known.
 const UNKNOWN_NODE: u64 = 0;
 /// A bound that is above every leader epoch.
 const AFTER_ALL_EPOCHS: LeaderEpoch = LeaderEpoch::new(u64::MAX);
@@ -35,7 +35,7 @@ impl ClientResponse {
 }
 
 impl Records {
-    /// Records an answer of `node`, which is checked when the node has returned all its outputs.
+    /// Records a response of `node`, which is checked when the node has returned all its outputs.
     pub fn queue_response(&mut self, node: u64, response: ClientResponse) {
         self.queued_responses.push((node, response));
     }
@@ -47,7 +47,7 @@ impl Records {
 
     /// Checks that the end which `node` reports covers all that earlier leaders have committed (KIP-207).
     ///
-    /// An answer can wait in a mailbox until the node leads in a later epoch, so `request_epoch` takes precedence over the present one.
+    /// A response can be delayed until the node leads in a later epoch, so `request_epoch` takes precedence over the current epoch.
     pub fn check_end(
         &self,
         node: u64,
@@ -57,16 +57,19 @@ impl Records {
     ) -> Verdict {
         let Some(current_epoch) = self.leader_epochs.get(&(node, id)) else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
-        let epoch = request_epoch.as_ref().unwrap_or(current_epoch);
-        match committed.batches.range(end..).find(|(_, (_, commit_epoch))| commit_epoch < epoch) {
-            Some((first_offset, _)) if !self.has_unknown_baseline(id) => violation(format!(
+        let epoch = request_epoch.unwrap_or(*current_epoch);
+        if let Some((first_offset, _)) =
+            committed.batches.range(end..).find(|(_, batch)| batch.commit_epoch < epoch)
+            && !self.has_unknown_baseline(id)
+        {
+            return violation(format!(
                 "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first_offset}"
-            )),
-            Some(_) | None => Ok(()),
+            ));
         }
+        Ok(())
     }
 
-    /// Checks an answer that arrived over the network. If no leader is known to have committed its records, it is
+    /// Checks a response that arrived over the network. If no leader is known to have committed its records, it is
     /// checked again at the end of the run.
     pub fn on_client_response(&mut self, response: ClientResponse) {
         if let ClientResponse::Unwritten(value) = response {
@@ -79,7 +82,7 @@ impl Records {
         }
     }
 
-    /// Checks the answers of `node` since its last check.
+    /// Checks the responses of `node` since its last check.
     pub(super) fn check_queued_responses(
         &mut self,
         node: u64,
@@ -93,13 +96,14 @@ impl Records {
             if metadata.partition(id).is_none() {
                 continue;
             }
-            // `follows_baseline` forgets the state of a replica that is not back in sync after an unclean election.
+            // After an unclean election, a replica has no checked state until it is in sync again.
             let has_missed_unclean_election =
                 self.baseline_epochs.contains_key(&id) && !self.checked_states.contains_key(&(node, id));
             if has_missed_unclean_election {
                 continue;
             }
             if replicas.replica(id).is_none() {
+                // The node no longer has the replica, so its last commit may be unchecked.
                 self.unconfirmed_responses.push(response);
                 continue;
             }
@@ -112,7 +116,7 @@ impl Records {
         Ok(())
     }
 
-    /// Checks the unconfirmed answers again, and forgets those that are now confirmed or excused. Describes the first one that
+    /// Checks the unconfirmed responses again, and forgets those that are now confirmed or excused. Describes the first one that
     /// the committed records still contradict.
     ///
     /// A leader may have crashed before its last commit was checked. While its partition cannot commit, it is therefore enough that
@@ -129,7 +133,7 @@ impl Records {
                 continue;
             }
             let Some(partition) = metadata.partition(id) else { continue };
-            let Err(violation) = self.check_response(UNKNOWN_NODE, &response) else { continue };
+            let Err(mismatch) = self.check_response(UNKNOWN_NODE, &response) else { continue };
             let may_predate_unclean_election = self
                 .baseline_epochs
                 .get(&id)
@@ -137,23 +141,29 @@ impl Records {
             if may_predate_unclean_election {
                 continue;
             }
-            let is_on_all_electable_replicas =
-                self.end_if_written_before(id, &response, AFTER_ALL_EPOCHS).is_some_and(|end| {
-                    let lacks_records =
-                        |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
-                    !partition.in_sync.iter().chain(&partition.eligible).any(lacks_records)
-                });
-            if !is_on_all_electable_replicas
-                || committing_leader(metadata, running_nodes, id, partition).is_some()
-            {
-                first_violation.get_or_insert(violation.to_string());
+            let may_be_committed_unseen = self.is_on_all_electable_replicas(id, partition, &response)
+                && committing_leader(metadata, running_nodes, id, partition).is_none();
+            if !may_be_committed_unseen {
+                first_violation.get_or_insert(mismatch.to_string());
             }
             self.unconfirmed_responses.push(response);
         }
         first_violation
     }
 
-    /// Returns the offset after the records of an answer, if they were written in a leader epoch before `epoch_bound`. Of an
+    /// Checks whether the log of each replica that is in sync or eligible reaches beyond the records of a response.
+    fn is_on_all_electable_replicas(
+        &self,
+        id: PartitionId,
+        partition: &Partition,
+        response: &ClientResponse,
+    ) -> bool {
+        let Some(end) = self.end_if_written_before(id, response, AFTER_ALL_EPOCHS) else { return false };
+        let lacks_records = |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
+        !partition.in_sync.iter().chain(&partition.eligible).any(lacks_records)
+    }
+
+    /// Returns the offset after the records of a response, if they were written in a leader epoch before `epoch_bound`. Of an
     /// acknowledged batch, only the first record counts.
     fn end_if_written_before(
         &self,
@@ -161,21 +171,18 @@ impl Records {
         response: &ClientResponse,
         epoch_bound: LeaderEpoch,
     ) -> Option<Offset> {
-        let partition_batches = self.written_records.range(
-            (id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), epoch_bound),
-        );
-        let mut earlier_batches = partition_batches
+        let partition_keys =
+            (id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), epoch_bound);
+        let mut earlier_batches = self
+            .written_records
+            .range(partition_keys)
             .filter(|((.., epoch), _)| *epoch < epoch_bound)
             .map(|((_, first_offset, _), encoded_records)| (*first_offset, encoded_records));
         if let ClientResponse::Record { offset, value, .. } = response {
-            let contains_record = |(first_offset, encoded_records): (Offset, &Bytes)| {
-                let Some(position) = offset.value().checked_sub(first_offset.value()) else { return false };
-                // Decodes the batch up to the record at `offset`.
-                let Ok(record_count) = u32::try_from(position + 1) else { return false };
-                let Some(records) = decode_records(encoded_records, record_count) else { return false };
-                records.last().is_some_and(|record| record.value == value)
-            };
-            earlier_batches.any(contains_record).then(|| offset.next())
+            let was_written = earlier_batches.any(|(first_offset, encoded_records)| {
+                batch_has_record(first_offset, encoded_records, *offset, value)
+            });
+            was_written.then(|| offset.next())
         } else if let ClientResponse::Read { batches, .. } = response {
             let last_batch = batches.last()?;
             let was_written = earlier_batches.any(|(first_offset, encoded_records)| {
@@ -183,14 +190,14 @@ impl Records {
             });
             was_written.then(|| last_batch.end())
         } else if let ClientResponse::Acknowledged { first: first_offset, .. } = response {
-            let was_written = earlier_batches.any(|(written_first, _)| written_first == *first_offset);
+            let was_written = earlier_batches.any(|(written_offset, _)| written_offset == *first_offset);
             was_written.then(|| first_offset.next())
         } else {
             None
         }
     }
 
-    /// Checks that no record is committed of which its producer has reported that it was not written.
+    /// Checks that no committed record was reported to its producer as not written.
     pub fn check_unwritten(&self) -> Verdict {
         for (id, committed) in &self.committed {
             if let Some(offset) =
@@ -202,7 +209,7 @@ impl Records {
         Ok(())
     }
 
-    /// Compares an answer of `node` with the records that are committed so far.
+    /// Compares a response of `node` with the records that are committed so far.
     pub(super) fn check_response(&mut self, node: u64, response: &ClientResponse) -> Verdict {
         let Some(id) = response.partition() else { return Ok(()) };
         if self.has_unknown_baseline(id) {
@@ -212,32 +219,38 @@ impl Records {
         let deleted_before = self.deleted_before(id);
         let committed = self.committed.entry(id).or_default();
         match response {
-            // An end is checked when it is reported, because more is committed later.
+            // `check_unwritten` and `check_end` cover the first two, and the third claims nothing.
             ClientResponse::Unwritten(_) | ClientResponse::End { .. } | ClientResponse::MayDelete { .. } => {
                 Ok(())
             }
-            // A client derives these from two answers, between which the partition may have lost records.
+            // A client derives these from two responses, between which the partition may have lost records.
             ClientResponse::Diverged(_) | ClientResponse::Reordered(_) | ClientResponse::Skipped { .. }
                 if may_have_lost =>
             {
                 Ok(())
             }
-            ClientResponse::Trimmed { start, .. } | ClientResponse::Deleted { start, .. }
-                if *start <= deleted_before =>
-            {
-                Ok(())
-            }
-            ClientResponse::Skipped { offset, time, found, .. } => {
-                // If a deleted record had its timestamp from a fast clock, the remaining records can have earlier ones.
-                let mut skipped_timestamps = committed.timestamps.range(deleted_before.min(*found)..*found);
-                if *offset < deleted_before && skipped_timestamps.all(|(_, timestamp)| timestamp < time) {
+            ClientResponse::Trimmed { start, .. } | ClientResponse::Deleted { start, .. } => {
+                if *start <= deleted_before {
                     return Ok(());
                 }
-                violation(format!("a search by time has skipped a record of {id} before {found}"))
+                violation(format!(
+                    "a consumer of {id} has skipped to {start}, but no node has deleted so much"
+                ))
             }
-            ClientResponse::Trimmed { start, .. } | ClientResponse::Deleted { start, .. } => violation(
-                format!("a consumer of {id} has skipped to {start}, but no node has deleted so much"),
-            ),
+            ClientResponse::Skipped {
+                offset: sought_offset, time: sought_time, found: found_offset, ..
+            } => {
+                // The search is right if the sought record is deleted, and the remaining records before the result have earlier
+                // timestamps. They can, if the sought timestamp came from a fast clock.
+                let skipped_offsets = deleted_before.min(*found_offset)..*found_offset;
+                let mut skipped_timestamps = committed.timestamps.range(skipped_offsets);
+                if *sought_offset < deleted_before
+                    && skipped_timestamps.all(|(_, timestamp)| timestamp < sought_time)
+                {
+                    return Ok(());
+                }
+                violation(format!("a search by time has skipped a record of {id} before {found_offset}"))
+            }
             ClientResponse::Diverged(_) => {
                 violation(format!("a consumer of {id} has found another log, although no record was lost"))
             }
@@ -246,14 +259,14 @@ impl Records {
             }
             ClientResponse::Acknowledged { first: first_offset, stamp, .. } => {
                 match committed.batches.get(first_offset) {
-                    Some((meta, _)) if meta.stamp == Some(*stamp) => Ok(()),
+                    Some(batch) if batch.meta.stamp == Some(*stamp) => Ok(()),
                     found => violation(format!(
                         "node {node} has acknowledged {stamp:?} at {first_offset} of {id}, where {found:?} is committed"
                     )),
                 }
             }
             ClientResponse::Record { offset, value, .. } => match self.committed_value(id, *offset) {
-                Some(committed) if committed == *value => Ok(()),
+                Some(committed_value) if committed_value == *value => Ok(()),
                 found => violation(format!(
                     "a client saw {value:?} at {offset} of {id}, where {found:?} is committed"
                 )),
@@ -261,12 +274,10 @@ impl Records {
             ClientResponse::Read { from, batches, .. } => {
                 check_contiguous(id, *from, batches)?;
                 let is_committed = |batch: &&Batch| {
-                    let written = self.written_records.get(&(id, batch.first, batch.epoch));
-                    let meta = committed.batches.get(&batch.first);
-                    let has_same_meta = meta.is_some_and(|(meta, _)| {
-                        (meta.epoch, meta.count, meta.stamp) == (batch.epoch, batch.count, batch.stamp)
-                    });
-                    has_same_meta && written == Some(&batch.records)
+                    let Some(committed_batch) = committed.batches.get(&batch.first) else { return false };
+                    let read_meta = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
+                    let written_records = self.written_records.get(&(id, batch.first, batch.epoch));
+                    committed_batch.meta == read_meta && written_records == Some(&batch.records)
                 };
                 match batches.iter().find(|batch| !is_committed(batch)) {
                     None => Ok(()),
@@ -282,21 +293,34 @@ impl Records {
 
     /// Returns the value of the committed record at an offset.
     fn committed_value(&self, id: PartitionId, offset: Offset) -> Option<Bytes> {
-        let (first_offset, (meta, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
-        let encoded_records = self.written_records.get(&(id, *first_offset, meta.epoch))?;
-        let records = decode_records(encoded_records, meta.count)?;
+        let (first_offset, batch) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
+        let encoded_records = self.written_records.get(&(id, *first_offset, batch.meta.epoch))?;
+        let records = decode_records(encoded_records, batch.meta.count)?;
         let position = usize::try_from(offset.value() - first_offset.value()).ok()?;
         records.get(position).map(|record| record.value.clone())
     }
 }
 
+/// Checks whether the batch that begins at `first_offset` has a record with this offset and value.
+fn batch_has_record(first_offset: Offset, encoded_records: &Bytes, offset: Offset, value: &Bytes) -> bool {
+    if offset < first_offset {
+        return false;
+    }
+    // Decodes the batch up to the record at `offset`.
+    let Ok(record_count) = u32::try_from(offset.value() - first_offset.value() + 1) else { return false };
+    let Some(records) = decode_records(encoded_records, record_count) else { return false };
+    records.last().is_some_and(|record| record.value == *value)
+}
+
 /// Checks that a consumer receives all records from the offset that it asked for, without a gap.
-fn check_contiguous(id: PartitionId, from: Offset, batches: &[Batch]) -> Verdict {
-    let mut next_offset = from;
+fn check_contiguous(id: PartitionId, requested_offset: Offset, batches: &[Batch]) -> Verdict {
+    let mut next_offset = requested_offset;
     for batch in batches {
         // The first batch may begin before the requested offset.
-        let spans_start = next_offset == from && batch.first < from && batch.end() > from;
-        if batch.first != next_offset && !spans_start {
+        let is_first_batch = next_offset == requested_offset;
+        let spans_requested_offset =
+            is_first_batch && batch.first < requested_offset && batch.end() > requested_offset;
+        if batch.first != next_offset && !spans_requested_offset {
             return violation(format!(
                 "a consumer of {id} has asked for {next_offset}, and got {}",
                 batch.first

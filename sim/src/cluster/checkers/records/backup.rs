@@ -1,6 +1,8 @@
 //! (Ours) A backup of a running cluster has everything that was committed before it began, unless the cluster has deleted it.
 
-use rivven_cluster::id::LogIndex;
+use bytes::Bytes;
+use rivven_cluster::id::{LogIndex, PartitionId};
+use rivven_cluster::partition::log::Entry;
 use rivven_cluster::partition::metadata::{Holding, Metadata};
 
 use super::Records;
@@ -8,7 +10,7 @@ use super::restored::{CommittedAtStart, Restored};
 use crate::cluster::checkers::{Rule, Verdict, broken};
 
 impl Records {
-    /// Records that a backup begins while the log is committed up to `index`.
+    /// Records that a backup begins while the Raft log is committed up to `index`.
     pub fn on_backup_start(&mut self, index: LogIndex) {
         self.committed_at_backup_start = CommittedAtStart {
             index,
@@ -16,7 +18,7 @@ impl Records {
         };
     }
 
-    /// Checks the last backup. `newest_metadata` is the latest metadata of the cluster.
+    /// Checks a node that was restored from the last backup. `newest_metadata` is that of the running cluster.
     pub fn check_backup(&self, restored: &Restored, newest_metadata: Option<&Metadata>) -> Verdict {
         let violation =
             |description: String| broken(Rule::Survivor, format!("a backup of the cluster {description}"));
@@ -26,37 +28,41 @@ impl Records {
                 restored.last, self.committed_at_backup_start.index
             ));
         }
-        for (id, end) in &self.committed_at_backup_start.ends {
-            if restored.gaps.contains(id) || self.unclean_partitions.contains(id) {
+        for (id, committed_end) in &self.committed_at_backup_start.ends {
+            let may_lack_records = restored.gaps.contains(id) || self.unclean_partitions.contains(id);
+            if may_lack_records {
                 continue;
             }
             let Some(partition) = restored.metadata.partition(*id) else {
-                if newest_metadata.is_some_and(|newest_metadata| newest_metadata.partition(*id).is_some()) {
+                let still_exists = newest_metadata.is_some_and(|metadata| metadata.partition(*id).is_some());
+                if still_exists {
                     return violation(format!("lacks partition {id}"));
                 }
                 continue;
             };
             let deleted_before = self.deleted_before(*id);
-            let is_complete = partition.holding(restored.node) == Holding::Complete;
-            let log = match restored.logs.get(*id) {
-                Some(log) if is_complete && log.start() <= deleted_before && *end <= log.end() => log,
-                Some(_) | None => {
-                    return violation(format!(
-                        "lacks some of the records of {id} from offset {deleted_before} to {end}"
-                    ));
-                }
+            let lacks_records = || {
+                violation(format!(
+                    "lacks some of the records of {id} from offset {deleted_before} to {committed_end}"
+                ))
             };
-            let differing_batch = log.batches().find(|batch| {
-                let was_written =
-                    self.written_records.get(&(*id, batch.first, batch.epoch)) == Some(&batch.records);
-                let committed =
-                    self.committed.get(id).and_then(|committed| committed.batches.get(&batch.first));
-                !was_written || committed.is_some_and(|(meta, _)| meta.epoch != batch.epoch)
-            });
-            if let Some(batch) = differing_batch {
+            let is_complete_by_metadata = partition.holding(restored.node) == Holding::Complete;
+            let Some(log) = restored.logs.get(*id) else { return lacks_records() };
+            if !is_complete_by_metadata || log.start() > deleted_before || log.end() < *committed_end {
+                return lacks_records();
+            }
+            if let Some(batch) = log.batches().find(|batch| self.contradicts_history(*id, batch)) {
                 return violation(format!("has other records at offset {} of {id}", batch.first));
             }
         }
         Ok(())
+    }
+
+    /// Checks whether no node has written a batch, or a batch of another epoch is committed at its offset.
+    fn contradicts_history(&self, id: PartitionId, batch: &Entry<Bytes>) -> bool {
+        let was_written = self.written_records.get(&(id, batch.first, batch.epoch)) == Some(&batch.records);
+        let committed_batch =
+            self.committed.get(&id).and_then(|committed| committed.batches.get(&batch.first));
+        !was_written || committed_batch.is_some_and(|committed| committed.meta.epoch != batch.epoch)
     }
 }

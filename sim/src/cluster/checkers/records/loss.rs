@@ -1,6 +1,8 @@
-//! KIP-966, "unclean recovery": the records that may be missing after an unclean election or a recovery.
+//! KIP-966, "unclean recovery": the records that may be missing after an unclean election or a forced recovery.
+//!
+//! Both move the *baseline* of a partition: the committed records with which replicas and responses are compared.
 
-use rivven_cluster::id::PartitionId;
+use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::partition::log::Logs;
 use rivven_cluster::partition::replica::Replica;
 use rivven_cluster::sorted_map::SortedMap;
@@ -8,32 +10,31 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{CommittedRecords, Records, StartBounds, SupersededBaseline, batches_by_offset};
 
 impl Records {
-    /// Returns whether a replica is compared with the baseline. After an unclean election, the replica must know of the election
-    /// and be in sync again; until then, its earlier checks are forgotten.
-    ///
-    /// The first check of the winner moves the baseline.
-    pub(super) fn follows_baseline(&mut self, node: u64, id: PartitionId, replica: &Replica) -> bool {
-        let partition = &replica.view().partition;
+    /// Moves the baseline if this is the first check of a replica since it has won an unclean election.
+    pub(super) fn detect_unclean_election(&mut self, node: u64, id: PartitionId, replica: &Replica) {
+        let is_uncleanly_elected = replica.view().partition.is_recovering;
         if let Some(epoch) = replica.leads()
-            && partition.is_recovering
+            && is_uncleanly_elected
             && self.baseline_epochs.get(&id).is_none_or(|baseline_epoch| *baseline_epoch < epoch)
         {
             self.baseline_epochs.insert(id, epoch);
             self.move_baseline(node, id, replica);
         }
+    }
+
+    /// Returns whether a replica must agree with the baseline. After an unclean election, a replica is exempt until it knows
+    /// of the election and is in sync again.
+    pub(super) fn follows_baseline(&self, node: u64, id: PartitionId, replica: &Replica) -> bool {
+        let Some(baseline_epoch) = self.baseline_epochs.get(&id) else { return true };
+        let partition = &replica.view().partition;
         let is_in_sync = partition.in_sync.iter().any(|member| member.value() == node);
-        let is_checked =
-            self.baseline_epochs.get(&id).is_none_or(|epoch| *epoch <= partition.leader_epoch && is_in_sync);
-        if !is_checked {
-            self.forget_checks(node, id);
-        }
-        is_checked
+        *baseline_epoch <= partition.leader_epoch && is_in_sync
     }
 
     /// Discards the committed records that the winner of an unclean election lacks.
-    fn move_baseline(&mut self, node: u64, id: PartitionId, winner: &Replica) {
-        let log = winner.log();
-        let batches_in_log = self.log(node, id).map(batches_by_offset);
+    fn move_baseline(&mut self, winner_node: u64, id: PartitionId, winner: &Replica) {
+        let winner_log = winner.log();
+        let batches_in_log = self.log(winner_node, id).map(batches_by_offset).unwrap_or_default();
         let committed = self.committed.entry(id).or_default();
         let start_bounds = self.start_bounds.get(&id).copied().unwrap_or_default();
         self.superseded_baselines.push(SupersededBaseline {
@@ -42,58 +43,54 @@ impl Records {
             leader_start: start_bounds.leader_start,
         });
         // Keeps the gapless run of committed batches that the winner has on its disk, from the start of its log.
-        let mut kept_end = log.start;
-        committed.batches.retain(|first_offset, (meta, _)| {
-            let batch_end = first_offset.plus(meta.count.into());
-            let is_in_log =
-                batches_in_log.as_ref().is_some_and(|batches| batches.get(first_offset) == Some(meta));
-            let is_kept = *first_offset <= kept_end && batch_end <= log.durable && is_in_log;
+        let mut kept_end = winner_log.start;
+        committed.batches.retain(|_, batch| {
+            let is_contiguous = batch.first_offset <= kept_end;
+            let is_kept = is_contiguous && batch.end() <= winner_log.durable && batch.is_in(&batches_in_log);
             if is_kept {
-                kept_end = batch_end;
+                kept_end = batch.end();
             }
             is_kept
         });
-        committed.offsets_by_sequence.retain(|_, first_offset| (log.start..kept_end).contains(first_offset));
-        committed.offsets_by_value.retain(|_, offset| (log.start..kept_end).contains(offset));
+        let kept_offsets = winner_log.start..kept_end;
+        committed.offsets_by_sequence.retain(|_, first_offset| kept_offsets.contains(first_offset));
+        committed.offsets_by_value.retain(|_, offset| kept_offsets.contains(offset));
         committed.last_record_numbers.clear();
         committed.end = kept_end;
-        // Other replicas may have deleted the records that they share with the winner.
-        let leader_start = self
-            .deleted_before
-            .get(&id)
-            .map_or(log.start, |deleted_before| kept_end.min(*deleted_before).max(log.start));
+        // Other replicas may have deleted records that the winner keeps, so their logs may start anywhere in the kept range.
+        let deleted_before = self.deleted_before(id);
+        let leader_start = deleted_before.min(kept_end).max(winner_log.start);
         self.start_bounds.insert(id, StartBounds { leader_start, ..StartBounds::default() });
         self.committed_at_backup_start.ends.remove(&id);
-        for node in Vec::from_iter(self.logs.keys().copied()) {
+        let nodes: Vec<u64> = self.logs.keys().copied().collect();
+        for node in nodes {
             self.forget_checks(node, id);
         }
     }
 
     /// Forgets what was checked of a replica, so that its next check starts from the beginning.
-    fn forget_checks(&mut self, node: u64, id: PartitionId) {
+    pub(super) fn forget_checks(&mut self, node: u64, id: PartitionId) {
         self.checked_ends.remove(&(node, id));
         self.checked_states.remove(&(node, id));
         self.dropped_batches.remove(&(node, id));
         self.leader_epochs.remove(&(node, id));
     }
 
-    /// Records that the cluster continues with `node` alone. The committed records that it has must stay; the others
-    /// are lost.
+    /// Records a forced recovery or a restore, after which the cluster continues with `node` alone. The committed records that
+    /// are in its `logs` must stay; the others are lost.
     pub fn on_recovery(&mut self, node: u64, logs: &Logs<()>) {
         for (id, committed) in &mut self.committed {
-            let log = logs.get(*id);
-            let is_complete = match log {
-                Some(log) => committed.truncate_to_match(log),
-                None => false,
+            let Some(log) = logs.get(*id) else {
+                self.lost_in_recovery.insert(*id);
+                *committed = CommittedRecords::default();
+                continue;
             };
-            if !is_complete {
+            let is_log_complete = committed.truncate_to_match(log);
+            if !is_log_complete {
                 self.lost_in_recovery.insert(*id);
             }
-            if log.is_none() {
-                *committed = CommittedRecords::default();
-            }
         }
-        // A partition that was added after the backup can be added again. It then starts at the first epoch again.
+        // A partition that the survivor lacks can be created again, and then reuses offsets and leader epochs.
         self.written_records.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.appended_at.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.logs = SortedMap::from([(node, logs.clone().without_tombstones())]);
@@ -101,7 +98,7 @@ impl Records {
         self.undo_unclean_elections(logs);
         self.baseline_epochs.clear();
         for start_bounds in self.start_bounds.values_mut() {
-            start_bounds.acknowledged_start = Default::default();
+            start_bounds.acknowledged_start = Offset::default();
         }
         self.checked_ends.clear();
         self.checked_states.clear();
@@ -110,25 +107,27 @@ impl Records {
         self.queued_responses.clear();
     }
 
-    /// Brings back the committed records and the deletions that unclean elections gave up, if the survivor has them.
+    /// Restores the committed records and the deletions that unclean elections discarded, if the survivor's `logs` have them.
     fn undo_unclean_elections(&mut self, logs: &Logs<()>) {
-        for SupersededBaseline { id, committed: mut superseded, leader_start } in
-            core::mem::take(&mut self.superseded_baselines)
-        {
+        for mut superseded in core::mem::take(&mut self.superseded_baselines) {
+            let id = superseded.id;
             let Some(log) = logs.get(id) else { continue };
+            // The survivor's log may start as late as that of a leader before the election.
+            let restored_start = log.start().min(superseded.leader_start);
             let start_bounds = self.start_bounds.entry(id).or_default();
-            start_bounds.leader_start = log.start().min(leader_start).max(start_bounds.leader_start);
-            let is_complete = superseded.truncate_to_match(log);
+            start_bounds.leader_start = restored_start.max(start_bounds.leader_start);
+            let is_log_complete = superseded.committed.truncate_to_match(log);
+            let restored = superseded.committed;
             let committed = self.committed.entry(id).or_default();
-            if committed.end < superseded.end {
+            if committed.end < restored.end {
                 let replaces_committed_batch = committed
                     .batches
                     .iter()
-                    .any(|(first_offset, batch)| superseded.batches.get(first_offset) != Some(batch));
-                if replaces_committed_batch || !is_complete {
+                    .any(|(first_offset, batch)| restored.batches.get(first_offset) != Some(batch));
+                if replaces_committed_batch || !is_log_complete {
                     self.lost_in_recovery.insert(id);
                 }
-                *committed = superseded;
+                *committed = restored;
             }
         }
     }
@@ -140,9 +139,10 @@ impl Records {
 
     /// Records that the disk of `node` was emptied.
     pub fn on_disk_wiped(&mut self, node: u64) {
-        for (partition, _) in self.logs.remove(&node).unwrap_or_default().iter() {
-            self.wiped_replicas.insert((partition, node));
-            self.partitions_with_lost_disk.insert(partition);
+        let Some(wiped_logs) = self.logs.remove(&node) else { return };
+        for (id, _) in wiped_logs.iter() {
+            self.wiped_replicas.insert((id, node));
+            self.partitions_with_lost_disk.insert(id);
         }
     }
 }

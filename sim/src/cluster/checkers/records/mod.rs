@@ -3,11 +3,14 @@
 //! ```text
 //!   write batches ─► log of each replica ─┐                                       ┌─ followers, new leaders
 //!                                         ├─► committed records ◄─ compared with ─┤
-//!   high watermarks of leaders ───────────┘                                       └─ answers to producers, consumers
+//!   high watermarks of leaders ───────────┘                                       └─ responses to clients
 //! ```
 //!
-//! The *baseline* of a partition is the sequence of committed records with which replicas and answers are compared. An unclean
+//! The *baseline* of a partition is the sequence of committed records with which replicas and responses are compared. An unclean
 //! election moves it: the committed records become those that its winner has, and all rules continue.
+//!
+//! A *batch* is a record batch. Its *stamp* is its producer ID and sequence number, as for Kafka's idempotent producer. A
+//! *write* is what a node submits to its disk at once.
 
 use core::ops::{Range, RangeInclusive};
 use core::time::Duration;
@@ -45,23 +48,23 @@ mod starts;
 /// Seconds for which a leader ignores that its wall clock is wrong.
 const CLOCK_TRUST_SECONDS: u64 = 90;
 
-/// Bounds for the start of each replica of a partition that is in sync or eligible.
+/// Bounds for the log start offset of each replica of a partition that is in sync or eligible.
 #[derive(Clone, Copy, Debug, Default)]
 struct StartBounds {
-    /// Highest start that was acknowledged to a client.
+    /// Lower bound: the highest log start that was acknowledged to a client.
     acknowledged_start: Offset,
-    /// Highest start that any leader has had.
+    /// Upper bound: the highest log start that any leader has had.
     leader_start: Offset,
 }
 
-/// The records of all partitions, as the checker knows them.
+/// The records of all partitions, as the checker knows them. A node is a `u64` in the keys of the maps.
 #[derive(Default)]
 pub struct Records {
-    /// Whether producers may send the same value twice. Only the sequence number of a batch then shows that it is a duplicate.
+    /// Whether producers may send the same value twice. Only the stamp of a batch then shows that it is a duplicate.
     pub(super) allows_duplicate_values: bool,
-    /// Time in which a producer may repeat a batch.
+    /// Time after its first attempt in which a producer may retry a batch.
     pub(super) retry_window: Duration,
-    /// Partition logs of each node, with all writes that the node has submitted to its disk.
+    /// Partition logs of each node, with all writes that the node has submitted to its disk. They hold only batch headers.
     logs: SortedMap<u64, Logs<()>>,
     /// Encoded records of each batch that any node has written, by the first offset and the leader epoch of the batch.
     written_records: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
@@ -70,7 +73,7 @@ pub struct Records {
     appended_at: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node, by the producer ID and the sequence number.
     sent_at: SortedMap<(PartitionId, ProducerId, u64), Duration>,
-    /// Time at which each batch without a producer ID first reached a node, by its records.
+    /// Time at which each batch without a stamp first reached a node, by its encoded records.
     unstamped_sent_at: SortedMap<(PartitionId, Bytes), Duration>,
     /// Time of the latest write of each node.
     last_write_at: SortedMap<u64, Duration>,
@@ -84,8 +87,8 @@ pub struct Records {
     wall_clocks: SortedMap<u64, WallSeconds>,
     /// The baseline of each partition.
     committed: SortedMap<PartitionId, CommittedRecords>,
-    /// Epoch and high watermark that each leader last sent to a follower, until its replica is checked.
-    sent_watermarks: SortedMap<(PartitionId, u64), (LeaderEpoch, Offset)>,
+    /// High watermark that each leader last sent to a follower, until the leader's replica is checked.
+    sent_watermarks: SortedMap<(PartitionId, u64), SentWatermark>,
     /// Highest offset up to which each node has ever written each partition.
     written_ends: SortedMap<(PartitionId, u64), Offset>,
     /// Offset up to which each node's log was compared with `committed`.
@@ -104,7 +107,7 @@ pub struct Records {
     baseline_epochs: SortedMap<PartitionId, LeaderEpoch>,
     /// What was committed and deleted before each unclean election. A backup or a stale replica can bring it back.
     superseded_baselines: Vec<SupersededBaseline>,
-    /// Whether a node of an earlier release takes part. It does not show whether it has won an unclean election.
+    /// Whether a node of an earlier release takes part. Such a node does not expose whether it has won an unclean election.
     has_old_release: bool,
     /// Partitions that lost records when the cluster continued with one node. Clients that received those records may
     /// still report them.
@@ -115,9 +118,9 @@ pub struct Records {
     wiped_replicas: BTreeSet<(PartitionId, u64)>,
     /// Lowest `min_in_sync` that each partition ever had.
     lowest_min_in_sync: SortedMap<PartitionId, usize>,
-    /// Answers to producers and consumers, each with the node that gave it. They wait for the next check of that node.
+    /// Responses to producers and consumers, each with the node that gave it. They wait for the next check of that node.
     queued_responses: Vec<(u64, ClientResponse)>,
-    /// Answers for records that no known leader has committed yet. At the end of the run, one must have.
+    /// Responses with records that no leader is known to have committed. The records must be committed by the end of the run.
     unconfirmed_responses: Vec<ClientResponse>,
     /// Values that producers have reported as not written.
     unwritten_values: BTreeSet<Bytes>,
@@ -125,7 +128,8 @@ pub struct Records {
     deleted_before: SortedMap<PartitionId, Offset>,
     /// Bounds for the log start of the replicas that may be elected.
     start_bounds: SortedMap<PartitionId, StartBounds>,
-    /// Producer IDs that have sent a [`Question::Fencing`]. Their records must be committed in the order in which they were sent.
+    /// Producers whose batches make the leader reject their earlier ones ([`Question::Fencing`]). Their records must be committed
+    /// in the order in which they were sent.
     fencing_producers: BTreeSet<ProducerId>,
     /// Highest offset up to which a client has read each partition, and then asked to delete it.
     deletable_before: SortedMap<PartitionId, Offset>,
@@ -133,6 +137,12 @@ pub struct Records {
     reassignment_targets: SortedMap<(u64, PartitionId), Vec<NodeId>>,
     /// What the backup in progress must contain.
     committed_at_backup_start: restored::CommittedAtStart,
+}
+
+/// A high watermark in a fetch response.
+struct SentWatermark {
+    leader_epoch: LeaderEpoch,
+    high_watermark: Offset,
 }
 
 /// What the checks of a replica depend on, apart from its log.
@@ -150,7 +160,7 @@ pub struct ReplicaState {
     pub min_in_sync: usize,
 }
 
-/// An answer that a producer or a consumer received.
+/// A response that a producer or a consumer received, or what it concludes from several.
 #[derive(Clone, Debug)]
 pub enum ClientResponse {
     /// A batch is acknowledged: it is on every replica in sync.
@@ -177,7 +187,7 @@ pub enum ClientResponse {
         partition: PartitionId,
         /// Offset after the last committed record.
         end: Offset,
-        /// The epoch in which the node led when the request arrived, if it did and the request was part of an exchange.
+        /// The epoch in which the node led when the request arrived. Known only for a request about many partitions (an *exchange*).
         request_epoch: Option<LeaderEpoch>,
     },
     /// A record is committed.
@@ -234,16 +244,35 @@ pub enum ClientResponse {
 struct CommittedRecords {
     /// Offset after the last committed record.
     end: Offset,
-    /// Batches by their first offset, with the leader epoch in which each was committed.
-    batches: SortedMap<Offset, (BatchMeta, LeaderEpoch)>,
+    /// Batches by their first offset.
+    batches: SortedMap<Offset, CommittedBatch>,
     /// Timestamp of each batch as a consumer sees it: zero if it has none.
     timestamps: SortedMap<Offset, WallSeconds>,
     /// First offset of each batch, by its producer and sequence number.
     offsets_by_sequence: SortedMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
     offsets_by_value: SortedMap<Bytes, Offset>,
-    /// Number of the last committed record of each simulated producer. [`origin_of`] reads both numbers from a value.
+    /// Number of the last committed record, by simulated producer. A record's value contains both: see [`origin_of`].
     last_record_numbers: SortedMap<u64, u64>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct CommittedBatch {
+    first_offset: Offset,
+    meta: BatchMeta,
+    /// Leader epoch in which it was committed. That may be later than the epoch in which it was appended.
+    commit_epoch: LeaderEpoch,
+}
+
+impl CommittedBatch {
+    /// Returns the offset after its last record.
+    fn end(&self) -> Offset {
+        self.first_offset.plus(self.meta.count.into())
+    }
+
+    fn is_in(&self, batches_in_log: &SortedMap<Offset, BatchMeta>) -> bool {
+        batches_in_log.get(&self.first_offset) == Some(&self.meta)
+    }
 }
 
 /// What was committed and deleted in a partition before an unclean election.
@@ -271,7 +300,7 @@ impl BatchMeta {
     }
 }
 
-/// Returns the range of the map keys `(id, node)` of all nodes.
+/// Returns the range of map keys that covers a partition on all nodes.
 fn all_node_keys(id: PartitionId) -> RangeInclusive<(PartitionId, u64)> {
     (id, u64::MIN)..=(id, u64::MAX)
 }
@@ -332,7 +361,8 @@ impl Records {
             self.last_write_completed_at = self.now_for_age_checks;
         }
         let Input::Request { request, .. } = input else { return };
-        for (_, partition, question) in questions(request) {
+        // A request holds one *question* for each of its partitions.
+        for (_tag, partition, question) in questions(request) {
             if let PartitionRequest::Produce(produce) = question.plain()
                 && let Some(now) = self.now_for_age_checks
             {
@@ -354,7 +384,8 @@ impl Records {
     pub fn on_fetch_response(&mut self, node: u64, deliveries: &[Delivery]) {
         for Delivery { partition, fetched, .. } in deliveries {
             if let Answer::Matches { high_watermark, .. } = fetched.answer {
-                self.sent_watermarks.insert((*partition, node), (fetched.fetch.leader_epoch, high_watermark));
+                let sent = SentWatermark { leader_epoch: fetched.fetch.leader_epoch, high_watermark };
+                self.sent_watermarks.insert((*partition, node), sent);
             }
         }
     }
@@ -384,12 +415,13 @@ impl Records {
         }
     }
 
-    /// Checks a batch that `node` writes.
-    pub fn on_write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
+    /// Checks a write of `node`, and applies it to the checker's copy of the node's logs.
+    pub fn on_write(&mut self, node: u64, write: &WriteBatch) -> Verdict {
         let mut verdict = Ok(());
         self.retention_history.on_write(node);
+        // A tombstone log belongs to a partition, but holds none of its records.
         let is_tombstone_change = |change: &Change| change.partition.tombstones_of().is_some();
-        for change in batch.logs.iter().filter(|change| !is_tombstone_change(change)) {
+        for change in write.logs.iter().filter(|change| !is_tombstone_change(change)) {
             // After the first violation, the changes are still recorded.
             if verdict.is_ok() {
                 verdict = self.check_append(node, change);
@@ -399,7 +431,7 @@ impl Records {
             self.checked_states.remove(&(node, change.partition));
             let checked_end = self.checked_ends.entry((node, change.partition)).or_default();
             match change.what {
-                What::Truncate(to) | What::Restart(to) => *checked_end = (*checked_end).min(to),
+                What::Truncate(new_end) | What::Restart(new_end) => *checked_end = new_end.min(*checked_end),
                 What::Remove => *checked_end = Offset::default(),
                 What::Trim(start) => {
                     let deleted_before = self.deleted_before.entry(change.partition).or_default();
@@ -420,7 +452,7 @@ impl Records {
     /// Keeps the batches that a trim drops, since a leader may commit and drop a batch before its next check.
     fn remember_dropped_batches(&mut self, node: u64, change: &Change) {
         let id = change.partition;
-        let log = self.logs.get(&node).and_then(|logs| logs.get(change.partition));
+        let log = self.logs.get(&node).and_then(|logs| logs.get(id));
         if let What::Trim(start) = &change.what
             && let Some(log) = log
         {
@@ -432,7 +464,8 @@ impl Records {
     /// Returns whether `timestamp` is far too early and the node has no later record: then a new node with a wrong clock
     /// has written it. This is a known issue: see `docs/known-issues.md#topics`.
     fn is_from_wrong_clock(&self, node: u64, timestamp: WallSeconds, now: Duration) -> bool {
-        let is_early = u64::from(timestamp.0) + CLOCK_TRUST_SECONDS < WALL_START_SECONDS + now.as_secs();
+        let true_wall_seconds = WALL_START_SECONDS + now.as_secs();
+        let is_early = u64::from(timestamp.0) + CLOCK_TRUST_SECONDS < true_wall_seconds;
         let is_later = |batch: &Entry<()>| batch.time > timestamp && batch.time != WallSeconds::UNKNOWN;
         let has_later_batch = |logs: &Logs<()>| logs.iter().any(|(_, log)| log.batches().any(is_later));
         is_early && !self.logs.get(&node).is_some_and(has_later_batch)
@@ -444,53 +477,58 @@ impl Records {
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return };
         let has_time = |batch: &&Entry<()>| batch.time != WallSeconds::UNKNOWN;
         let last_timed_offset = log.batches().filter(has_time).map(|batch| batch.first).max();
-        for batch in log.batches().filter(|batch| last_timed_offset.is_none_or(|offset| batch.first > offset))
-        {
+        let is_trailing = |batch: &&Entry<()>| last_timed_offset.is_none_or(|offset| batch.first > offset);
+        for batch in log.batches().filter(is_trailing) {
             self.appended_at.insert((id, batch.first, batch.epoch), None);
         }
     }
 
-    /// Checks log matching: batches of the same leader epoch at the same offset are equal.
+    /// Checks that a leader's timestamp for an appended batch agrees with its clock, and records the time of the append.
+    fn check_append_time(&mut self, node: u64, id: PartitionId, batch: &Batch, now: Duration) -> Verdict {
+        let is_from_wrong_clock = self.is_from_wrong_clock(node, batch.time, now);
+        if is_from_wrong_clock {
+            self.forget_ages_of_untimed_batches(node, id);
+        }
+        let is_leader = self.leader_epochs.get(&(node, id)) == Some(&batch.epoch);
+        // Since its latest reading, a wall clock can have advanced by at most the duration of the run, which is `now`.
+        let is_far_behind_batch = |wall_time: &WallSeconds| {
+            wall_time.plus(now + Duration::from_secs(CLOCK_TRUST_SECONDS)) < batch.time
+        };
+        if is_leader
+            && batch.time != WallSeconds::UNKNOWN
+            && self.wall_clocks.get(&node).is_some_and(is_far_behind_batch)
+        {
+            return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
+        }
+        let sent_at = match batch.stamp {
+            Some(stamp) => self.sent_at.get(&(id, stamp.producer, stamp.sequence)),
+            None => self.unstamped_sent_at.get(&(id, batch.records.clone())),
+        };
+        let has_write_just_completed = self.last_write_completed_at == Some(now);
+        let appended_at = if is_from_wrong_clock {
+            None
+        } else if has_write_just_completed && let Some(sent_at) = sent_at {
+            // A batch that had to wait for the previous write is as old as its request, but no older than that write.
+            let previous_write_at = self.last_write_at.get(&node).copied().unwrap_or_default();
+            Some(previous_write_at.max(*sent_at))
+        } else {
+            Some(now)
+        };
+        let recorded_append_time =
+            self.appended_at.entry((id, batch.first, batch.epoch)).or_insert(appended_at);
+        if is_leader && is_from_wrong_clock {
+            // A follower may have written the batch first, and missed the wrong clock because it has later timestamps.
+            *recorded_append_time = None;
+        }
+        Ok(())
+    }
+
+    /// Checks log matching: batches of the same leader epoch at the same offset are equal, and a log has no gaps.
     fn check_append(&mut self, node: u64, change: &Change) -> Verdict {
         let What::Append(batch) = &change.what else { return Ok(()) };
         let id = change.partition;
         if let Some(now) = self.now_for_age_checks {
-            // These checks of the timestamp and the age need the simulated time.
-            let is_from_wrong_clock = self.is_from_wrong_clock(node, batch.time, now);
-            if is_from_wrong_clock {
-                self.forget_ages_of_untimed_batches(node, id);
-            }
-            let is_leader = self.leader_epochs.get(&(node, id)) == Some(&batch.epoch);
-            // Since its latest reading, a wall clock can have advanced by at most the duration of the run.
-            let is_far_behind_batch = |wall_time: &WallSeconds| {
-                wall_time.plus(now + Duration::from_secs(CLOCK_TRUST_SECONDS)) < batch.time
-            };
-            if is_leader
-                && batch.time != WallSeconds::UNKNOWN
-                && self.wall_clocks.get(&node).is_some_and(is_far_behind_batch)
-            {
-                return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
-            }
-            // A batch that had to wait for the previous write is as old as its request, but no older than that write.
-            let sent_at = match batch.stamp {
-                Some(stamp) => self.sent_at.get(&(id, stamp.producer, stamp.sequence)),
-                None => self.unstamped_sent_at.get(&(id, batch.records.clone())),
-            };
-            let has_write_just_completed = self.last_write_completed_at == self.now_for_age_checks;
-            let appended_at = match sent_at {
-                _ if is_from_wrong_clock => None,
-                Some(sent_at) if has_write_just_completed => {
-                    let previous_write_at = self.last_write_at.get(&node).copied().unwrap_or_default();
-                    Some(previous_write_at.max(*sent_at))
-                }
-                Some(_) | None => Some(now),
-            };
-            let recorded_append_time =
-                self.appended_at.entry((id, batch.first, batch.epoch)).or_insert(appended_at);
-            if is_leader && is_from_wrong_clock {
-                // A follower that has later records may write the batch before its leader.
-                *recorded_append_time = None;
-            }
+            self.check_append_time(node, id, batch, now)?;
         }
         let first_written_records = self
             .written_records
@@ -513,23 +551,24 @@ impl Records {
         Ok(())
     }
 
-    /// Checks the replicas of `node` and its answers since the last check.
+    /// Checks the replicas of `node`, and its responses since the last check, after it has returned all its outputs.
     pub fn on_drained(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
         self.retention_history.record_changed_topics(node, metadata);
         for (id, replica) in replicas.iter() {
             self.sent_watermarks.remove(&(id, node));
             let view = replica.view();
-            let log = replica.log();
+            let log_extent = replica.log();
             let state = ReplicaState {
                 leads: replica.leads(),
                 high_watermark: replica.high_watermark(),
-                durable: log.durable,
-                start: log.start,
+                durable: log_extent.durable,
+                start: log_extent.start,
                 min_in_sync: view.min_in_sync,
             };
             self.track_log_start(node, id, replica);
-            let is_on_baseline = self.follows_baseline(node, id, replica);
-            if !is_on_baseline {
+            self.detect_unclean_election(node, id, replica);
+            if !self.follows_baseline(node, id, replica) {
+                self.forget_checks(node, id);
                 continue;
             }
             let needs_check = self.remember_state(node, id, state);
@@ -553,7 +592,7 @@ impl Records {
         self.check_queued_responses(node, replicas, metadata)
     }
 
-    /// Checks the replicas of a node of an earlier release, which shows only these states. Its answers are checked at the end
+    /// Checks the replicas of a node of an earlier release, which exposes only these states. Its responses are checked at the end
     /// of the run.
     pub fn check_old_release(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) -> Verdict {
         self.has_old_release = true;
@@ -569,7 +608,7 @@ impl Records {
         Ok(())
     }
 
-    /// Records the state of a replica. Returns whether it has to be checked.
+    /// Remembers the state of a replica. Returns whether it has to be checked: it has changed, and its baseline is known.
     fn remember_state(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> bool {
         let previous = self.checked_states.insert((node, id), state);
         if previous == Some(state) || self.has_unknown_baseline(id) {
@@ -589,19 +628,20 @@ impl Records {
             return Ok(());
         }
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
-        let (batches_in_log, start) =
-            self.log(node, id).map(|log| (batches_by_offset(log), log.start())).unwrap_or_default();
-        let is_missing = |(first_offset, (meta, commit_epoch)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
-            let is_untrimmed = first_offset.plus(meta.count.into()) > start;
-            *commit_epoch < epoch && is_untrimmed && batches_in_log.get(first_offset) != Some(meta)
-        };
-        match committed.batches.iter().find(is_missing) {
-            None => Ok(()),
-            Some((first_offset, (meta, _))) => violation(format!(
-                "node {node} leads {id} in epoch {epoch}, and has {:?} at {first_offset}, where {meta:?} is committed",
-                batches_in_log.get(first_offset)
-            )),
+        let log = self.log(node, id);
+        let batches_in_log = log.map(batches_by_offset).unwrap_or_default();
+        let log_start = log.map(Log::start).unwrap_or_default();
+        for batch in committed.batches.values() {
+            let is_required = batch.commit_epoch < epoch && batch.end() > log_start;
+            if is_required && !batch.is_in(&batches_in_log) {
+                let CommittedBatch { first_offset, meta, .. } = batch;
+                return violation(format!(
+                    "node {node} leads {id} in epoch {epoch}, and has {:?} at {first_offset}, where {meta:?} is committed",
+                    batches_in_log.get(first_offset)
+                ));
+            }
         }
+        Ok(())
     }
 
     /// Checks that a leader drops only records that the retention of its topic allows. A node that became or ceased
@@ -614,16 +654,16 @@ impl Records {
         topic_version: u32,
         replica: &Replica,
     ) -> Verdict {
-        let is_leader = replica.leads().is_some() && self.leader_epochs.contains_key(&(node, id));
-        if !is_leader {
+        let is_still_leader = replica.leads().is_some() && self.leader_epochs.contains_key(&(node, id));
+        if !is_still_leader {
             return Ok(());
         }
         let Some(dropped) = self.dropped_batches.get(&(node, id)) else { return Ok(()) };
         let deletable_before = self.deletable_before.get(&id).copied().unwrap_or_default();
-        // A client has asked to delete the batches up to there, so retention need not allow it.
-        let dropped: Vec<&Entry<()>> =
+        // Retention need not allow a deletion that a client has asked for.
+        let dropped_by_retention: Vec<&Entry<()>> =
             dropped.iter().filter(|batch| deletable_before < batch.end()).collect();
-        if dropped.is_empty() {
+        if dropped_by_retention.is_empty() {
             return Ok(());
         }
         let sent_at = |batch: &&Entry<()>| {
@@ -631,18 +671,21 @@ impl Records {
             self.sent_at.get(&(id, stamp.producer, stamp.sequence))
         };
         if let Some(now) = self.now_for_age_checks
-            && let Some(last_sent_at) = dropped.iter().filter_map(sent_at).max()
+            && let Some(last_sent_at) = dropped_by_retention.iter().filter_map(sent_at).max()
             && now < *last_sent_at + self.retry_window
         {
             return violation(format!(
                 "node {node} has dropped a batch of {id} that its producer may still repeat"
             ));
         }
-        let appended_at = |batch: &&Entry<()>| *self.appended_at.get(&(id, batch.first, batch.epoch))?;
-        let last_appended_at = dropped.iter().filter_map(appended_at).max();
-        let youngest_age = match (self.now_for_age_checks, last_appended_at) {
-            (Some(now), Some(last_appended_at)) => Some(now.saturating_sub(last_appended_at)),
-            (None, _) | (_, None) => None,
+        let appended_at =
+            |batch: &&Entry<()>| self.appended_at.get(&(id, batch.first, batch.epoch)).copied().flatten();
+        let youngest_age = if let Some(now) = self.now_for_age_checks
+            && let Some(last_appended_at) = dropped_by_retention.iter().filter_map(appended_at).max()
+        {
+            Some(now.saturating_sub(last_appended_at))
+        } else {
+            None
         };
         let Some(log) = self.log(node, id) else { return Ok(()) };
         let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
@@ -669,21 +712,20 @@ impl Records {
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
         // The later of the epochs in which the node leads now or led at its last check; `None` for a follower. A former leader
         // may have committed records before it learned that it was replaced.
-        let leader_epoch = state.leads.max(previous_epoch);
+        let leader_epoch = state.leads.into_iter().chain(previous_epoch).max();
         // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
         let checkable_end = state.high_watermark.min(state.durable).min(log.end());
-        let unchecked_from = self.checked_ends.get(&(node, id)).copied().unwrap_or_default();
-        if checkable_end <= unchecked_from {
+        let checked_end = self.checked_ends.get(&(node, id)).copied().unwrap_or_default();
+        if checkable_end <= checked_end {
             return Ok(());
         }
         // The log of a follower may restart beyond the records that its disk still holds.
-        let unchecked_from =
-            if leader_epoch.is_some() { unchecked_from } else { unchecked_from.max(state.start) };
+        let unchecked_from = if leader_epoch.is_some() { checked_end } else { checked_end.max(state.start) };
         let committed = self.committed.entry(id).or_default();
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > unchecked_from && batch.end() <= checkable_end) {
             let meta = BatchMeta::of(batch);
-            if let Some((committed_meta, _)) = committed.batches.get(&batch.first) {
+            if let Some(CommittedBatch { meta: committed_meta, .. }) = committed.batches.get(&batch.first) {
                 if *committed_meta == meta {
                     continue;
                 }
@@ -698,9 +740,9 @@ impl Records {
             }
             // A follower may be checked before its leader. A high watermark that the leader has sent then shows the commit.
             let mut sent_watermarks = self.sent_watermarks.range(all_node_keys(id)).map(|(_, sent)| sent);
-            let covering_watermark =
-                sent_watermarks.find(|(epoch, watermark)| batch.epoch <= *epoch && batch.end() <= *watermark);
-            let Some(commit_epoch) = leader_epoch.or(covering_watermark.map(|(epoch, _)| *epoch)) else {
+            let covering_watermark = sent_watermarks
+                .find(|sent| batch.epoch <= sent.leader_epoch && batch.end() <= sent.high_watermark);
+            let Some(commit_epoch) = leader_epoch.or(covering_watermark.map(|sent| sent.leader_epoch)) else {
                 return violation(format!(
                     "node {node}, which follows in {id}, holds {} to be committed, and no leader does",
                     batch.first
@@ -711,10 +753,8 @@ impl Records {
                 .range(all_node_keys(id))
                 .filter(|(_, written_end)| **written_end >= batch.end())
                 .count();
-            let lacks_copies = self
-                .lowest_min_in_sync
-                .get(&id)
-                .is_some_and(|lowest_min_in_sync| copy_count < *lowest_min_in_sync);
+            let lacks_copies =
+                self.lowest_min_in_sync.get(&id).is_some_and(|required| copy_count < *required);
             if lacks_copies && !self.lost_in_recovery.contains(&id) {
                 return violation(format!(
                     "node {node} commits {} of {id} with only {copy_count} copies",
@@ -747,18 +787,19 @@ impl Records {
             return Some(unconfirmed);
         }
         for (id, partition) in metadata.all_partitions() {
-            let end_at = |node: &NodeId| self.log_end(node.value(), id);
             let Some(leader) = committing_leader(metadata, running_nodes, id, partition) else { continue };
-            if let Some(node) = partition.in_sync.iter().find(|node| end_at(node) != end_at(&leader)) {
-                let replica_end = end_at(node);
-                let leader_end = end_at(&leader);
-                return Some(format!(
-                    "node {node} has {id} up to {replica_end}, its leader {leader} up to {leader_end}"
-                ));
+            let leader_end = self.log_end(leader.value(), id);
+            for node in &partition.in_sync {
+                let replica_end = self.log_end(node.value(), id);
+                if replica_end != leader_end {
+                    return Some(format!(
+                        "node {node} has {id} up to {replica_end}, its leader {leader} up to {leader_end}"
+                    ));
+                }
             }
             let checked_end = self.checked_ends.get(&(leader.value(), id)).copied().unwrap_or_default();
-            if checked_end < end_at(&leader) && !self.has_unknown_baseline(id) {
-                return Some(format!("of {id} {checked_end} are committed, and {} written", end_at(&leader)));
+            if checked_end < leader_end && !self.has_unknown_baseline(id) {
+                return Some(format!("of {id} {checked_end} are committed, and {leader_end} written"));
             }
         }
         None
@@ -776,7 +817,7 @@ impl Records {
         sum
     }
 
-    /// Returns the partitions of a topic to which any node has written.
+    /// Returns the numbers of the partitions of a topic to which any node has written.
     pub fn written_partitions(&self, topic: TopicId) -> BTreeSet<u32> {
         self.written_records.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
     }
@@ -824,9 +865,9 @@ impl Records {
             return None;
         }
         let log = self.log(leader.value(), id)?;
-        let start = self.deleted_before(id);
+        let deleted_before = self.deleted_before(id);
         let mut values = Vec::new();
-        for batch in log.batches().filter(|batch| start <= batch.first) {
+        for batch in log.batches().filter(|batch| deleted_before <= batch.first) {
             let Some(encoded_records) = self.written_records.get(&(id, batch.first, batch.epoch)) else {
                 continue;
             };
@@ -843,13 +884,9 @@ impl CommittedRecords {
     /// is missing.
     fn truncate_to_match(&mut self, log: &Log<()>) -> bool {
         let batches_in_log = batches_by_offset(log);
-        let is_missing = |(first_offset, (meta, _)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
-            first_offset.plus(meta.count.into()) > log.start()
-                && batches_in_log.get(first_offset) != Some(meta)
-        };
-        let Some(end) = self.batches.iter().find(is_missing).map(|(first_offset, _)| *first_offset) else {
-            return true;
-        };
+        let is_missing = |batch: &&CommittedBatch| batch.end() > log.start() && !batch.is_in(&batches_in_log);
+        let Some(missing_batch) = self.batches.values().find(is_missing) else { return true };
+        let end = missing_batch.first_offset;
         self.batches.split_off(&end);
         self.timestamps.split_off(&end);
         self.offsets_by_sequence.retain(|_, first_offset| *first_offset < end);
@@ -860,9 +897,16 @@ impl CommittedRecords {
     }
 
     /// Adds a committed batch. No batch of a producer may be committed twice.
-    fn add(&mut self, id: PartitionId, first_offset: Offset, meta: BatchMeta, epoch: LeaderEpoch) -> Verdict {
-        self.end = self.end.max(first_offset.plus(meta.count.into()));
-        self.batches.insert(first_offset, (meta, epoch));
+    fn add(
+        &mut self,
+        id: PartitionId,
+        first_offset: Offset,
+        meta: BatchMeta,
+        commit_epoch: LeaderEpoch,
+    ) -> Verdict {
+        let batch = CommittedBatch { first_offset, meta, commit_epoch };
+        self.end = self.end.max(batch.end());
+        self.batches.insert(first_offset, batch);
         let Some(stamp) = meta.stamp else { return Ok(()) };
         match self.offsets_by_sequence.insert((stamp.producer, stamp.sequence), first_offset) {
             None => Ok(()),
@@ -873,18 +917,17 @@ impl CommittedRecords {
     }
 
     /// Adds the values of a committed batch. No record may be committed twice, even if another producer sends it
-    /// again. A batch that `is_from_fencing_producer` must not have a record that was sent before a committed one of its producer.
+    /// again. With `is_from_fencing_producer`, the records of each producer must be committed in the order in which it sent them.
     fn add_values(
         &mut self,
         id: PartitionId,
         first_offset: Offset,
-        count: u32,
+        record_count: u32,
         encoded_records: Option<&Bytes>,
         is_from_fencing_producer: bool,
     ) -> Verdict {
-        let records = encoded_records
-            .and_then(|encoded_records| decode_records(encoded_records, count))
-            .unwrap_or_default();
+        let records =
+            encoded_records.and_then(|encoded| decode_records(encoded, record_count)).unwrap_or_default();
         for (record, position_in_batch) in records.into_iter().zip(0..) {
             let value = record.value;
             let offset = first_offset.plus(position_in_batch);
@@ -919,8 +962,8 @@ fn committing_leader(
 ) -> Option<NodeId> {
     let min_in_sync = partition.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
     let is_running = |node: &NodeId| running_nodes.contains(&node.value());
-    let are_enough = partition.in_sync.len() >= min_in_sync && partition.in_sync.iter().all(is_running);
-    if are_enough { partition.leader.filter(is_running) } else { None }
+    let can_commit = partition.in_sync.len() >= min_in_sync && partition.in_sync.iter().all(is_running);
+    if can_commit { partition.leader.filter(is_running) } else { None }
 }
 
 fn batches_by_offset(log: &Log<()>) -> SortedMap<Offset, BatchMeta> {

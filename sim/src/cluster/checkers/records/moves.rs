@@ -3,6 +3,7 @@
 //! The copies are counted in the logs that the nodes have written, whatever the metadata says about them.
 
 use rivven_cluster::id::{NodeId, PartitionId};
+use rivven_cluster::partition::log::Log;
 use rivven_cluster::partition::metadata::Metadata;
 
 use super::{Records, Rule, Verdict, broken};
@@ -14,15 +15,11 @@ impl Records {
             |id: &PartitionId| !self.has_unknown_baseline(*id) && !self.lost_in_recovery.contains(id);
         for (id, committed) in self.committed.iter().filter(|(id, _)| is_checked(id)) {
             let Some(partition) = newest_metadata.partition(*id) else { continue };
-            if partition.is_recovering {
-                continue;
-            }
-            // The winner of an unclean election may lead before the checker has seen that entry.
-            if self
-                .baseline_epochs
-                .get(id)
-                .is_some_and(|baseline_epoch| partition.leader_epoch < *baseline_epoch)
-            {
+            // The winner of an unclean election may move the baseline before that election is in `newest_metadata`.
+            let predates_baseline =
+                self.baseline_epochs.get(id).is_some_and(|epoch| partition.leader_epoch < *epoch);
+            let is_unclean_election_in_progress = partition.is_recovering || predates_baseline;
+            if is_unclean_election_in_progress {
                 continue;
             }
             for node in partition.in_sync.iter().chain(&partition.eligible) {
@@ -30,11 +27,12 @@ impl Records {
                     continue;
                 }
                 let Some(logs) = self.logs.get(&node.value()) else { continue };
-                let (start, end) = logs.get(*id).map(|log| (log.start(), log.end())).unwrap_or_default();
-                let problem = if end < committed.end {
+                // A missing log counts as an empty one at offset zero.
+                let log_start = logs.get(*id).map(Log::start).unwrap_or_default();
+                let problem = if self.log_end(node.value(), *id) < committed.end {
                     Some(format!("lacks records before {}", committed.end))
                 } else {
-                    self.describe_wrong_start(*id, start)
+                    self.describe_wrong_start(*id, log_start)
                 };
                 if let Some(description) = problem {
                     return broken(
@@ -47,8 +45,9 @@ impl Records {
         Ok(())
     }
 
-    /// Checks the partitions that `node` leads and whose reassignments have ended since its last check. If the
-    /// `newest_metadata` metadata has moved or deleted one since, its replicas may be gone.
+    /// Checks the partitions that `node` leads and whose reassignments have ended since its last check.
+    ///
+    /// `metadata` is the node's own. A partition that has changed in `newest_metadata` is skipped, as its replicas may be gone.
     pub fn check_reassignments(
         &mut self,
         node: u64,
@@ -65,36 +64,30 @@ impl Records {
             }
             let last_target = self.reassignment_targets.remove(&(node, id));
             let has_reached_target = last_target.is_some_and(|target| target == partition.replicas);
-            let is_current = || {
-                newest_metadata
-                    .partition(id)
-                    .is_some_and(|newest_metadata| newest_metadata.epoch <= partition.epoch)
-            };
-            if !has_reached_target || !is_current() || partition.leader != Some(node_id) {
+            let is_up_to_date =
+                || newest_metadata.partition(id).is_some_and(|newest| newest.epoch <= partition.epoch);
+            if !has_reached_target || !is_up_to_date() || partition.leader != Some(node_id) {
                 continue;
             }
             let may_lack_copies = self.has_unknown_baseline(id)
                 || self.lost_in_recovery.contains(&id)
                 || self.partitions_with_lost_disk.contains(&id);
-            // The winner of an unclean election may lead before the checker has seen that entry.
+            // While a partition recovers from an unclean election, its baseline may not have moved yet.
             if partition.is_recovering || may_lack_copies {
                 continue;
             }
             let Some(committed) = self.committed.get(&id) else { continue };
             // Later leaders may have committed more, on replicas that this node does not know yet.
-            let last_batch_offset = committed
-                .batches
-                .iter()
-                .rfind(|(_, (_, epoch))| *epoch <= partition.leader_epoch)
-                .map(|(first_offset, _)| *first_offset);
+            let last_batch =
+                committed.batches.values().rfind(|batch| batch.commit_epoch <= partition.leader_epoch);
             let is_complete = |replica: &&NodeId| {
-                last_batch_offset
-                    .is_none_or(|last_batch_offset| self.log_end(replica.value(), id) > last_batch_offset)
+                last_batch.is_none_or(|batch| self.log_end(replica.value(), id) > batch.first_offset)
             };
             let lowest_min_in_sync =
                 self.lowest_min_in_sync.get(&id).copied().unwrap_or(topic.spec.min_in_sync.into());
             let complete_count = partition.replicas.iter().filter(is_complete).count();
-            if complete_count < lowest_min_in_sync.min(partition.replicas.len()) {
+            let required_count = lowest_min_in_sync.min(partition.replicas.len());
+            if complete_count < required_count {
                 let description = format!(
                     "the move of {id} has ended with {complete_count} complete copies: {partition:?}"
                 );

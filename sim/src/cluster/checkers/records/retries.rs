@@ -1,6 +1,7 @@
 //! (Ours) Each leader can detect the retry of a committed batch, even if that batch was deleted.
 //!
-//! A duplicate needs a lost acknowledgment, a deletion and a restart within one timeout. This rule needs only the last two.
+//! A client sees a duplicate only if an acknowledgment is lost, and a deletion and a restart follow within the retry window. This
+//! check finds such a bug without the lost acknowledgment.
 
 use rivven_cluster::id::{LeaderEpoch, PartitionId};
 use rivven_cluster::partition::replica::io::Stamp;
@@ -27,10 +28,10 @@ impl Records {
             let sent_at = self.sent_at.get(&(id, stamp.producer, stamp.sequence));
             sent_at.is_some_and(|sent_at| now < *sent_at + self.retry_window)
         };
-        for (first_offset, (batch, _)) in
-            committed.batches.iter().filter(|(_, (_, commit_epoch))| *commit_epoch < epoch)
-        {
-            if let Some(stamp) = batch.stamp
+        for (first_offset, batch) in &committed.batches {
+            // The *stamp* of a batch is its producer ID and sequence number.
+            if batch.commit_epoch < epoch
+                && let Some(stamp) = batch.meta.stamp
                 && may_be_retried(&stamp)
                 && !replicas.remembers(id, stamp)
             {

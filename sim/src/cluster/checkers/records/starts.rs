@@ -1,4 +1,4 @@
-//! (Ours) The start of a log is replicated like its end: an acknowledged deletion stays, and only a leader deletes.
+//! (Ours) The log start offset is replicated like the log end: an acknowledged deletion stays, and only a leader deletes.
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::partition::replica::Replica;
@@ -7,14 +7,17 @@ use rivven_cluster::partition::replicas::Replicas;
 use super::{Records, StartBounds};
 
 impl Records {
-    /// Records the starts of the replicas that lead, or have led until this step.
-    ///
-    /// They report a start before they have written it.
+    /// Tracks the log starts of all replicas of `node` that have deleted records.
     pub fn track_log_starts(&mut self, node: u64, replicas: &Replicas) {
-        for (id, replica) in replicas.iter().filter(|(_, replica)| replica.log().start > Offset::default()) {
-            self.track_log_start(node, id, replica);
+        for (id, replica) in replicas.iter() {
+            let has_deleted_records = replica.log().start > Offset::default();
+            if has_deleted_records {
+                self.track_log_start(node, id, replica);
+            }
         }
     }
+
+    /// Tracks the log start of a replica that leads, or led at its last check. A leader reports a new start before it writes it.
 
     pub(super) fn track_log_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
         let previous_epoch = self.leader_epochs.get(&(node, id)).copied();
@@ -22,13 +25,16 @@ impl Records {
         let start = replica.log().start;
         let deleted_before = self.deleted_before.entry(id).or_default();
         *deleted_before = start.max(*deleted_before);
-        if self.baseline_epochs.get(&id).is_none_or(|baseline_epoch| leader_epoch >= *baseline_epoch) {
+        let predates_unclean_election =
+            self.baseline_epochs.get(&id).is_some_and(|election_epoch| leader_epoch < *election_epoch);
+        if !predates_unclean_election {
             let start_bounds = self.start_bounds.entry(id).or_default();
             start_bounds.leader_start = start.max(start_bounds.leader_start);
         }
     }
 
-    /// Describes what is wrong with the start of a replica that may be elected.
+    /// Describes what is wrong with the log start of a replica that may be elected. Nothing is checked if a node of an earlier
+    /// release takes part.
     pub(super) fn describe_wrong_start(&self, id: PartitionId, start: Offset) -> Option<String> {
         let StartBounds { acknowledged_start, leader_start } =
             self.start_bounds.get(&id).copied().unwrap_or_default();
