@@ -139,7 +139,8 @@ fn reuse_if_equal<'a, K: Clone + Ord + 'a, V: Clone + PartialEq + 'a>(
     entries: impl Iterator<Item = (&'a K, &'a V)> + Clone,
 ) -> Arc<SortedMap<K, V>> {
     if let Some(previous) = previous
-        && previous.iter().eq(entries.clone())
+        && previous.len() == entries.clone().count()
+        && previous.iter().zip(entries.clone()).all(|(old, new)| old == new)
     {
         return previous;
     }
