@@ -50,35 +50,36 @@ impl Log {
     /// Epochs grow with each change. A replica becomes complete only if its leader says so or a loss is reported, and the
     /// last complete replica is dropped only if it may have lost records (KIP-966).
     fn check_partitions(&self, previous_metadata: &Metadata, command: &Command, deltas: &[Delta]) {
-        let doubted_replica = doubted_node(previous_metadata, command);
+        let lossy_node = node_with_possible_data_loss(previous_metadata, command);
         let is_from_leader = matches!(command, Command::AlterPartition(_) | Command::AlterPartitions(_));
-        for (id, new_record) in self.metadata.all_partitions() {
-            let Some(old_record) = previous_metadata.partition(id) else { continue };
+        for (id, new_partition) in self.metadata.all_partitions() {
+            let Some(old_partition) = previous_metadata.partition(id) else { continue };
             let require = |condition: bool, rule: &str| {
-                assert!(condition, "{rule}: {command:?} turned {old_record:?} into {new_record:?}")
+                assert!(condition, "{rule}: {command:?} turned {old_partition:?} into {new_partition:?}")
             };
             require(
-                deltas.contains(&Delta::Partition(id)) == (new_record != old_record),
+                deltas.contains(&Delta::Partition(id)) == (new_partition != old_partition),
                 "the deltas are wrong",
             );
             require(
-                new_record == old_record || new_record.epoch > old_record.epoch,
+                new_partition == old_partition || new_partition.epoch > old_partition.epoch,
                 "the partition epoch did not grow",
             );
             require(
-                new_record.leader == old_record.leader || new_record.leader_epoch > old_record.leader_epoch,
+                new_partition.leader == old_partition.leader
+                    || new_partition.leader_epoch > old_partition.leader_epoch,
                 "an epoch has two leaders",
             );
-            let mut previously_complete = complete_replicas(old_record);
-            previously_complete.retain(|node| Some(*node) != doubted_replica);
-            let complete_nodes = complete_replicas(new_record);
+            let mut previously_complete = complete_replicas(old_partition);
+            previously_complete.retain(|node| Some(*node) != lossy_node);
+            let now_complete = complete_replicas(new_partition);
             require(
-                previously_complete.is_empty() || !complete_nodes.is_empty(),
+                previously_complete.is_empty() || !now_complete.is_empty(),
                 "the last complete replica was dropped",
             );
             if !is_from_leader && !deltas.contains(&Delta::MayHaveLost(id)) {
                 require(
-                    complete_nodes.iter().all(|node| previously_complete.contains(node)),
+                    now_complete.iter().all(|node| previously_complete.contains(node)),
                     "an incomplete replica is eligible",
                 );
             }
@@ -87,8 +88,8 @@ impl Log {
 
     /// Checks which partitions are reported as lost if `node` is removed together with `other_removed_nodes`.
     pub(super) fn check_losses(&self, node: NodeId, other_removed_nodes: &[NodeId]) {
-        let lost_partitions = self.metadata.all_partitions().filter(|(_, record)| {
-            let complete_nodes = complete_replicas(record);
+        let lost_partitions = self.metadata.all_partitions().filter(|(_, partition)| {
+            let complete_nodes = complete_replicas(partition);
             complete_nodes.contains(&node)
                 && complete_nodes
                     .iter()
@@ -105,16 +106,17 @@ impl Log {
 }
 
 /// Returns the node that may have lost records according to an accepted command.
-fn doubted_node(previous_metadata: &Metadata, command: &Command) -> Option<NodeId> {
+fn node_with_possible_data_loss(previous_metadata: &Metadata, command: &Command) -> Option<NodeId> {
     if let Command::FenceNode { node, reason: FenceReason::Disk, .. } = command {
         return Some(*node);
     }
     let Command::RegisterNode(registration) = command else { return None };
-    let record = previous_metadata.node(registration.node)?;
-    let has_other_disk = registration.token != record.token;
-    let has_restarted = registration.boot != record.boot;
-    let has_crashed = has_restarted && registration.ended != Some(record.epoch);
-    let had_disk_failure = has_restarted && record.reason == FenceReason::Disk;
-    let may_have_lost_records = has_other_disk || had_disk_failure || (has_crashed && !record.is_durable);
+    let node_record = previous_metadata.node(registration.node)?;
+    let has_other_disk = registration.token != node_record.token;
+    let has_restarted = registration.boot != node_record.boot;
+    let has_crashed = has_restarted && registration.ended != Some(node_record.epoch);
+    let had_disk_failure = has_restarted && node_record.reason == FenceReason::Disk;
+    let may_have_lost_records =
+        has_other_disk || had_disk_failure || (has_crashed && !node_record.is_durable);
     may_have_lost_records.then_some(registration.node)
 }

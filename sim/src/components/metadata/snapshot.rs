@@ -41,24 +41,24 @@ pub(super) fn check_damaged(rng: &mut Stream, metadata: &Metadata) -> bool {
 impl Snapshot {
     fn damage(&mut self, rng: &mut Stream) {
         let mut partitions = self.topics.values_mut().flat_map(|topic| &mut topic.partitions);
-        let Some(record) = partitions.nth(random_below(rng, 4)) else {
+        let Some(partition) = partitions.nth(random_below(rng, 4)) else {
             self.names.insert(format!("topic{}", rng.below(4)), TopicId::new(0));
             return;
         };
         match rng.below(10) {
             0 => _ = self.nodes.remove(&random_node(rng)),
-            1 => record.replicas = random_nodes(rng),
-            2 => record.in_sync = random_subset(rng, &record.replicas),
-            3 => record.eligible = random_subset(rng, &record.replicas),
-            4 => record.doubted = random_subset(rng, &record.replicas),
-            5 => record.leader = random_nodes(rng).pop(),
+            1 => partition.replicas = random_nodes(rng),
+            2 => partition.in_sync = random_subset(rng, &partition.replicas),
+            3 => partition.eligible = random_subset(rng, &partition.replicas),
+            4 => partition.doubted = random_subset(rng, &partition.replicas),
+            5 => partition.leader = random_nodes(rng).pop(),
             // The highest valid epoch, or the one after it.
-            6 => record.epoch = PartitionEpoch::new(u64::MAX / 2 + rng.below(2)),
+            6 => partition.epoch = PartitionEpoch::new(u64::MAX / 2 + rng.below(2)),
             7 => _ = self.names.pop_first(),
             _ => {
-                let original = random_subset(rng, &record.replicas);
-                let target = random_subset(rng, &record.replicas);
-                record.reassignment = Some(Box::new(Reassignment { original, target }));
+                let original = random_subset(rng, &partition.replicas);
+                let target = random_subset(rng, &partition.replicas);
+                partition.reassignment = Some(Box::new(Reassignment { original, target }));
             }
         }
     }
@@ -68,18 +68,18 @@ impl Snapshot {
             self.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id)).collect();
         let is_valid_topic = |topic: &Topic| {
             is_valid_spec(&topic.spec)
-                && topic.partitions.iter().all(|record| self.is_valid_partition(topic, record))
+                && topic.partitions.iter().all(|partition| self.is_valid_partition(topic, partition))
         };
         self.names == expected_names && self.topics.values().all(is_valid_topic)
     }
 
-    fn is_valid_partition(&self, topic: &Topic, record: &Partition) -> bool {
-        let Partition { replicas, in_sync, eligible, doubted, .. } = record;
+    fn is_valid_partition(&self, topic: &Topic, partition: &Partition) -> bool {
+        let Partition { replicas, in_sync, eligible, doubted, .. } = partition;
         let is_active =
             |node| self.nodes.get(node).is_some_and(|node_record| node_record.state == NodeState::Active);
         let status_lists = [&in_sync[..], eligible, doubted];
         let listed_nodes = status_lists.concat();
-        let has_right_leader = match record.leader {
+        let has_valid_leader = match partition.leader {
             Some(leader) => in_sync.contains(&leader),
             None => !in_sync.iter().chain(eligible).any(is_active),
         };
@@ -90,15 +90,15 @@ impl Snapshot {
             replicas.iter().filter(|node| listed_nodes.contains(node)).count() == listed_nodes.len();
         let may_have_eligible = in_sync.len() < usize::from(topic.spec.min_in_sync);
         let has_valid_isr = in_sync.iter().all(is_active) && (eligible.is_empty() || may_have_eligible);
-        let has_valid_epoch = i64::try_from(record.epoch.value()).is_ok();
-        let has_valid_reassignment = record.reassignment.as_ref().is_none_or(|reassignment| {
+        let has_valid_epoch = i64::try_from(partition.epoch.value()).is_ok();
+        let has_valid_reassignment = partition.reassignment.as_ref().is_none_or(|reassignment| {
             let involved_nodes =
                 BTreeSet::from_iter(reassignment.original.iter().chain(&reassignment.target));
             is_replica_set(&reassignment.original)
                 && is_replica_set(&reassignment.target)
                 && involved_nodes == replicas.iter().collect()
         });
-        has_right_leader
+        has_valid_leader
             && has_valid_replicas
             && are_lists_sorted
             && are_lists_disjoint_replicas

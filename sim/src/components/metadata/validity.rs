@@ -73,7 +73,7 @@ fn evaluate(metadata: &Metadata, command: &Command) -> Option<bool> {
                 && min_in_sync.is_none_or(|minimum| (1..=topic.spec.replicas).contains(&minimum))
         }
         Command::AlterPartition(ref alteration) => {
-            can_alter(metadata, partition_in_epoch(alteration.partition, alteration.epoch)?, alteration)
+            can_alter_isr(metadata, partition_in_epoch(alteration.partition, alteration.epoch)?, alteration)
         }
         // A batch is always accepted, and has a result for each alteration.
         Command::AlterPartitions(_) => true,
@@ -82,13 +82,13 @@ fn evaluate(metadata: &Metadata, command: &Command) -> Option<bool> {
         }
         Command::StartReassignment { partition, epoch, ref target } => {
             target.len() >= usize::from(metadata.topic(partition.topic)?.spec.min_in_sync)
-                && can_move(metadata, partition, partition_in_epoch(partition, epoch)?, target)
+                && can_reassign(metadata, partition, partition_in_epoch(partition, epoch)?, target)
         }
         Command::CancelReassignment { partition, epoch } => {
             let record = partition_in_epoch(partition, epoch)?;
-            can_move(metadata, partition, record, &record.reassignment.as_ref()?.original)
+            can_reassign(metadata, partition, record, &record.reassignment.as_ref()?.original)
         }
-        Command::SubmitPlan { part, ref changes, .. } => can_submit(metadata, part, changes),
+        Command::SubmitPlan { part, ref changes, .. } => can_submit_plan(metadata, part, changes),
         Command::CancelPlan { plan } | Command::FinishPlan { plan } => metadata.plan()?.id == plan,
         Command::SetFeatureLevel { from, to } => can_set_feature_level(metadata, from, to),
     })
@@ -99,7 +99,7 @@ fn can_set_feature_level(metadata: &Metadata, from: u16, to: u16) -> bool {
     if to == current_level {
         return true;
     }
-    let Some(supported_level) = metadata.nodes().map(|(_, record)| record.features).min() else {
+    let Some(supported_level) = metadata.nodes().map(|(_, node_record)| node_record.features).min() else {
         return false;
     };
     from == current_level && (current_level..=supported_level).contains(&to)
@@ -108,8 +108,14 @@ fn can_set_feature_level(metadata: &Metadata, from: u16, to: u16) -> bool {
 fn can_register(metadata: &Metadata, registration: &Registration) -> bool {
     let may_register = match metadata.node(registration.node) {
         // The same process repeats its registration.
-        Some(record) if record.token == registration.token && record.boot == registration.boot => true,
-        Some(record) => registration.known == Some(record.epoch) && record.state == NodeState::Fenced,
+        Some(node_record)
+            if node_record.token == registration.token && node_record.boot == registration.boot =>
+        {
+            true
+        }
+        Some(node_record) => {
+            registration.known == Some(node_record.epoch) && node_record.state == NodeState::Fenced
+        }
         None => registration.known.is_none(),
     };
     may_register && registration.weight > 0 && registration.features >= metadata.feature_level()
@@ -130,56 +136,56 @@ fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]
 fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
     metadata
         .node(node)
-        .is_some_and(|record| !record.is_draining || metadata.feature_level() < DRAIN_AWARE_LEVEL)
+        .is_some_and(|node_record| !node_record.is_draining || metadata.feature_level() < DRAIN_AWARE_LEVEL)
 }
 
-fn can_alter(metadata: &Metadata, record: &Partition, alteration: &Alteration) -> bool {
+fn can_alter_isr(metadata: &Metadata, partition: &Partition, alteration: &Alteration) -> bool {
     let is_from_leader =
-        record.leader == Some(alteration.leader) && record.leader_epoch == alteration.leader_epoch;
+        partition.leader == Some(alteration.leader) && partition.leader_epoch == alteration.leader_epoch;
     let includes_leader = alteration.in_sync.contains(&(alteration.leader, alteration.node_epoch));
-    let may_have_followers = alteration.is_recovered || !record.is_recovering;
+    let may_have_followers = alteration.is_recovered || !partition.is_recovering;
     let are_all_admissible = alteration.in_sync.iter().all(|(node, epoch)| {
         let is_active_in_epoch = metadata
             .node(*node)
             .is_some_and(|node_record| node_record.epoch == *epoch && node_record.state == NodeState::Active);
-        record.replicas.contains(node)
+        partition.replicas.contains(node)
             && is_active_in_epoch
             && (*node == alteration.leader || may_have_followers)
     });
     is_from_leader && includes_leader && are_all_admissible
 }
 
-fn can_elect(metadata: &Metadata, record: &Partition, election: Election) -> bool {
+fn can_elect(metadata: &Metadata, partition: &Partition, election: Election) -> bool {
     match election {
-        Election::Preferred => record.in_sync.contains(&record.replicas[0]),
-        Election::Designated(node) => record.in_sync.contains(&node),
+        Election::Preferred => partition.in_sync.contains(&partition.replicas[0]),
+        Election::Designated(node) => partition.in_sync.contains(&node),
         Election::Unclean(node) => {
-            record.leader.is_none() && record.replicas.contains(&node) && is_active(metadata, node)
+            partition.leader.is_none() && partition.replicas.contains(&node) && is_active(metadata, node)
         }
     }
 }
 
 /// New replicas must be on active nodes, and the replicas that are dropped must leave enough complete copies.
-fn can_move(metadata: &Metadata, id: PartitionId, record: &Partition, target: &[NodeId]) -> bool {
+fn can_reassign(metadata: &Metadata, id: PartitionId, partition: &Partition, target: &[NodeId]) -> bool {
     let original_replicas =
-        record.reassignment.as_ref().map_or(&record.replicas, |reassignment| &reassignment.original);
+        partition.reassignment.as_ref().map_or(&partition.replicas, |reassignment| &reassignment.original);
     let remaining_replicas = [target, original_replicas].concat();
-    let mut active_complete_replicas = complete_replicas(record);
+    let mut active_complete_replicas = complete_replicas(partition);
     active_complete_replicas.retain(|node| is_active(metadata, *node));
     let min_in_sync = metadata.topic(id.topic).expect("the partition exists").spec.min_in_sync;
     let are_new_nodes_active =
         target.iter().all(|node| original_replicas.contains(node) || is_active(metadata, *node));
     let avoids_draining_nodes =
-        target.iter().all(|node| record.replicas.contains(node) || accepts_replicas(metadata, *node));
+        target.iter().all(|node| partition.replicas.contains(node) || accepts_replicas(metadata, *node));
     let is_valid_target = is_replica_set(target) && are_new_nodes_active && avoids_draining_nodes;
     let remaining_complete_count =
         active_complete_replicas.iter().filter(|node| remaining_replicas.contains(node)).count();
     let keeps_enough_copies =
         remaining_complete_count >= active_complete_replicas.len().min(min_in_sync.into());
-    is_valid_target && record.keeps_everything(&remaining_replicas) && keeps_enough_copies
+    is_valid_target && partition.keeps_everything(&remaining_replicas) && keeps_enough_copies
 }
 
-fn can_submit(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> bool {
+fn can_submit_plan(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> bool {
     let is_next_part = match part {
         PlanPart::First { last } => metadata.plan().is_none() && last == metadata.last_plan(),
         PlanPart::Further { plan, from } => metadata.plan().is_some_and(|active_plan| {
@@ -198,9 +204,9 @@ fn can_submit(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> bool {
 
 pub(super) fn is_valid_spec(spec: &TopicSpec) -> bool {
     let is_reserved = ["", ".", ".."].contains(&spec.name.as_str());
-    let has_valid_letters =
-        spec.name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter));
-    let is_valid_name = !is_reserved && has_valid_letters && spec.name.len() <= TOPIC_NAME_BYTES_MAX;
+    let has_valid_characters =
+        spec.name.chars().all(|character| character.is_ascii_alphanumeric() || "._-".contains(character));
+    let is_valid_name = !is_reserved && has_valid_characters && spec.name.len() <= TOPIC_NAME_BYTES_MAX;
     is_valid_name && (1..=spec.replicas).contains(&spec.min_in_sync)
 }
 
@@ -210,10 +216,10 @@ pub(super) fn is_replica_set(nodes: &[NodeId]) -> bool {
 }
 
 pub(super) fn is_active(metadata: &Metadata, node: NodeId) -> bool {
-    metadata.node(node).is_some_and(|record| record.state == NodeState::Active)
+    metadata.node(node).is_some_and(|node_record| node_record.state == NodeState::Active)
 }
 
 /// Returns the replicas that have every committed record, according to the metadata.
-pub(super) fn complete_replicas(record: &Partition) -> Vec<NodeId> {
-    [&record.in_sync[..], &record.eligible].concat()
+pub(super) fn complete_replicas(partition: &Partition) -> Vec<NodeId> {
+    [&partition.in_sync[..], &partition.eligible].concat()
 }

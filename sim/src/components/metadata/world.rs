@@ -79,11 +79,11 @@ impl World {
             self.send_operator_command();
         }
         self.heal(None);
-        let commands_max = 1 << self.rng.below(4);
+        let commands_per_tick_max = 1 << self.rng.below(4);
         for _ in 0..FAULTY_TICKS {
             self.tick();
-            self.inject_fault();
-            for _ in 0..self.rng.between(0, commands_max + 1) {
+            self.take_random_action();
+            for _ in 0..self.rng.between(0, commands_per_tick_max + 1) {
                 self.send_operator_command();
             }
             self.deliver_unreliably();
@@ -122,15 +122,15 @@ impl World {
     }
 
     /// Applies a random fault or operation, or runs a random check of the metadata.
-    fn inject_fault(&mut self) {
+    fn take_random_action(&mut self) {
         let node = random_node(&mut self.rng);
         match self.rng.below(48) {
             // The process crashes.
             0 | 1 => _ = self.processes.remove(&node),
-            2..=7 => self.restart(node),
+            2..=7 => self.restart_process(node),
             8 => self.restart_controller(),
             9..=17 => self.send_stale_heartbeat(node),
-            18..=20 => self.shrink_partitions(),
+            18..=20 => self.shrink_to_leaders(),
             21..=23 => self.log.check_losses(node, &random_nodes(&mut self.rng)),
             24..=35 => {
                 let is_accepted = snapshot::check_damaged(&mut self.rng, &self.log.metadata);
@@ -158,15 +158,17 @@ impl World {
     }
 
     /// Starts a process on the registered disk. The previous start may have ended before it was registered.
-    fn restart(&mut self, node: NodeId) {
-        let record = self.log.metadata.node(node);
+    fn restart_process(&mut self, node: NodeId) {
+        let node_record = self.log.metadata.node(node);
         let first_disk = Token::new(1);
-        let token = record.map_or(first_disk, |record| record.token);
-        let boot = BootId::new(record.map_or(0, |record| record.boot.value()) + self.rng.between(1, 3));
+        let token = node_record.map_or(first_disk, |node_record| node_record.token);
+        let boot = BootId::new(
+            node_record.map_or(0, |node_record| node_record.boot.value()) + self.rng.between(1, 3),
+        );
         let registration = Registration {
             is_durable: self.rng.chance(3, 4),
             features: FEATURE_LEVEL,
-            rack: record.and_then(|record| record.rack.clone()),
+            rack: node_record.and_then(|node_record| node_record.rack.clone()),
             ..Registration::new(node, token, boot, "node:1".parse().expect("a valid name"))
         };
         self.processes.insert(node, registration);
@@ -199,15 +201,15 @@ impl World {
     }
 
     /// Removes the followers of all partitions whose topics allow it, so that the controller must add replicas.
-    fn shrink_partitions(&mut self) {
-        for (partition, record) in self.log.metadata.all_partitions() {
-            let target = match record.leader {
+    fn shrink_to_leaders(&mut self) {
+        for (partition_id, partition) in self.log.metadata.all_partitions() {
+            let target = match partition.leader {
                 Some(leader) => vec![leader],
                 None => Vec::new(),
             };
             self.commands_in_flight.push(Command::StartReassignment {
-                partition,
-                epoch: record.epoch,
+                partition: partition_id,
+                epoch: partition.epoch,
                 target,
             });
         }
@@ -252,11 +254,11 @@ impl World {
     }
 
     fn send_heartbeat(&mut self, registration: Registration) {
-        if let Some(record) = self.log.metadata.node(registration.node)
-            && record.token == registration.token
-            && record.boot == registration.boot
+        if let Some(node_record) = self.log.metadata.node(registration.node)
+            && node_record.token == registration.token
+            && node_record.boot == registration.boot
         {
-            self.last_heartbeats.insert(record.epoch, self.now);
+            self.last_heartbeats.insert(node_record.epoch, self.now);
         }
         let heartbeat = Heartbeat { registration, applied: self.log.last_index, is_leaving: false };
         self.controller.hear(self.now, heartbeat, &self.log.metadata);
@@ -274,12 +276,12 @@ impl World {
             return is_silent(epoch, self.settings.silence_max);
         }
         if let Command::RegisterNode(registration) = command
-            && let Some(record) = self.log.metadata.node(registration.node)
+            && let Some(node_record) = self.log.metadata.node(registration.node)
         {
-            let may_replace = if registration.token == record.token {
-                registration.boot > record.boot
+            let may_replace = if registration.token == node_record.token {
+                registration.boot > node_record.boot
             } else {
-                is_silent(&record.epoch, self.settings.fence_delay)
+                is_silent(&node_record.epoch, self.settings.fence_delay)
             };
             return may_replace && is_valid(&self.log.metadata, command);
         }
@@ -290,19 +292,24 @@ impl World {
     }
 
     /// Returns the leader's proposal to add all active replicas to the ISR, or an unclean election if there is no leader.
-    fn repair_command(&self, partition: PartitionId, record: &Partition) -> Option<Command> {
+    fn repair_command(&self, partition_id: PartitionId, partition: &Partition) -> Option<Command> {
         let metadata = &self.log.metadata;
         let node_epoch_of = |node| metadata.node(node).expect("replicas are on registered nodes").epoch;
-        let mut active_replicas = record.replicas.iter().copied().filter(|node| is_active(metadata, *node));
-        let Partition { leader_epoch, epoch, .. } = *record;
-        let Some(leader) = record.leader else {
+        let mut active_replicas =
+            partition.replicas.iter().copied().filter(|node| is_active(metadata, *node));
+        let Partition { leader_epoch, epoch, .. } = *partition;
+        let Some(leader) = partition.leader else {
             let candidate = active_replicas.next()?;
-            return Some(Command::ElectLeader { partition, epoch, election: Election::Unclean(candidate) });
+            return Some(Command::ElectLeader {
+                partition: partition_id,
+                epoch,
+                election: Election::Unclean(candidate),
+            });
         };
         let in_sync: Vec<_> = active_replicas.map(|node| (node, node_epoch_of(node))).collect();
-        let is_change = in_sync.len() > record.in_sync.len() || record.is_recovering;
-        is_change.then_some(Command::AlterPartition(Alteration {
-            partition,
+        let changes_partition = in_sync.len() > partition.in_sync.len() || partition.is_recovering;
+        changes_partition.then_some(Command::AlterPartition(Alteration {
+            partition: partition_id,
             leader,
             node_epoch: node_epoch_of(leader),
             leader_epoch,
@@ -346,7 +353,7 @@ impl World {
     fn heal(&mut self, retired_node: Option<NodeId>) {
         self.deliver_all();
         for node in (1..=NODE_COUNT).filter_map(NodeId::new) {
-            self.restart(node);
+            self.restart_process(node);
             let version = self.log.metadata.node(node).map(|record| record.changed);
             let is_registered = version.is_some();
             let is_retired = Some(node) == retired_node;

@@ -25,24 +25,24 @@ pub(super) struct Behavior {
     /// Whether it implements `freeze_query`.
     pub(super) freezes_queries: bool,
     /// Whether it refuses to swap its state for a decoded snapshot.
-    pub(super) declines_exchange: bool,
+    pub(super) declines_decoded_state: bool,
 }
 
 pub(super) struct Application {
-    store: KeyValue,
+    key_value: KeyValue,
     behavior: Behavior,
     applied_commands: AppliedCommands,
 }
 
 impl Application {
     pub(super) fn new(behavior: Behavior, applied_commands: AppliedCommands) -> Application {
-        Application { store: KeyValue::default(), behavior, applied_commands }
+        Application { key_value: KeyValue::default(), behavior, applied_commands }
     }
 }
 
 impl StateMachine for Application {
     fn rules(&self) -> Rules {
-        self.store.rules()
+        self.key_value.rules()
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -56,26 +56,26 @@ impl StateMachine for Application {
         }
         let mut applied_commands = self.applied_commands.lock().expect("no command panics");
         applied_commands.entry(Bytes::copy_from_slice(command)).or_default().insert(context.index);
-        self.store.apply_in(context, command)
+        self.key_value.apply_in(context, command)
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.store.session_ended(context, session);
+        self.key_value.session_ended(context, session);
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        self.store.grows(command)
+        self.key_value.grows(command)
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
         if query == PANICKING_QUERY {
             std::panic::resume_unwind(Box::new("the query asks for a panic"));
         }
-        self.store.query(query)
+        self.key_value.query(query)
     }
 
     fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
-        self.store.query_again(query, seen)
+        self.key_value.query_again(query, seen)
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
@@ -87,11 +87,11 @@ impl StateMachine for Application {
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        self.store.waits_for(query)
+        self.key_value.waits_for(query)
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
-        self.store.changed_keys(after)
+        self.key_value.changed_keys(after)
     }
 
     fn runs_inline(&self) -> bool {
@@ -99,22 +99,22 @@ impl StateMachine for Application {
     }
 
     fn snapshot(&self) -> Bytes {
-        self.store.snapshot()
+        self.key_value.snapshot()
     }
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        self.store.is_larger_than(bytes)
+        self.key_value.is_larger_than(bytes)
     }
 
     fn decoder(&self) -> Option<Decoder> {
-        self.store.decoder()
+        self.key_value.decoder()
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
-        !self.behavior.declines_exchange && self.store.exchange(decoded)
+        !self.behavior.declines_decoded_state && self.key_value.exchange(decoded)
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.store.restore(snapshot)
+        self.key_value.restore(snapshot)
     }
 }

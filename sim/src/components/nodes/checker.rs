@@ -18,7 +18,7 @@ use crate::components::envelope::ExportResult;
 /// Maximum number of open exports of a node.
 const EXPORTS_MAX: usize = 4;
 /// Time for which an idle export certainly stays open.
-const EXPORT_IDLE_MIN: Duration = Duration::from_secs(10);
+const EXPORT_LIFETIME_MIN: Duration = Duration::from_secs(10);
 
 /// What the reply to a request must be. A node may reject any request.
 #[derive(Clone, Debug)]
@@ -42,15 +42,15 @@ pub(super) struct Checker {
     /// Number of requests that have succeeded.
     pub(super) success_count: usize,
     /// What is expected of each request without a reply, by the number of its node and its ID.
-    pub(super) pending: SortedMap<(u64, RequestId), Expected>,
+    pub(super) expected_replies: SortedMap<(u64, RequestId), Expected>,
     /// Whether messages are corrupted in ways that no node can detect.
     pub(super) corrupts_messages: bool,
     /// The unique commands with their replies, which are checked at the end of a run.
     command_replies: Vec<(Bytes, Reply)>,
     /// The start times of the exports that are certainly open, by node and by the key of the export.
-    exports: SortedMap<u64, SortedMap<u64, Instant>>,
+    open_exports: SortedMap<u64, SortedMap<u64, Instant>>,
     /// The forwarded proposals that a leader has accepted or rejected.
-    decided_calls: BTreeSet<CallId>,
+    answered_forwards: BTreeSet<CallId>,
     /// The greatest length that a sender has announced for the snapshot at each index.
     snapshot_lengths: SortedMap<LogIndex, u64>,
 }
@@ -62,8 +62,8 @@ impl Checker {
 
     /// Forgets what has ended with the process of a node.
     pub(super) fn forget_process(&mut self, node: u64) {
-        self.pending.retain(|(request_node, _), _| *request_node != node);
-        self.exports.remove(&node);
+        self.expected_replies.retain(|(request_node, _), _| *request_node != node);
+        self.open_exports.remove(&node);
     }
 
     pub(super) fn check_reply(&mut self, now: Instant, node: u64, request_id: RequestId, reply: OpaqueReply) {
@@ -78,10 +78,11 @@ impl Checker {
             println!("{now} node {node} replies to {request_id}: {:.200}", format!("{reply:?}"));
         }
         self.record_reply(&reply);
-        let expected = self.pending.remove(&(node, request_id)).expect("a request has only one reply");
+        let expected =
+            self.expected_replies.remove(&(node, request_id)).expect("a request has only one reply");
         match (expected, reply) {
             (Expected::Outcome(command), reply) => self.command_replies.push((command, reply)),
-            (Expected::Export(key), reply) => self.check_export(now, node, key, &reply),
+            (Expected::Export(export_id), reply) => self.check_export(now, node, export_id, &reply),
             (Expected::Anything, _) | (_, Reply::Rejected(_)) => {}
             (Expected::Answer(expected), Reply::Answer { answer, .. }) if answer == expected => {}
             (expected, reply) => panic!("the reply to request {request_id} is {reply:?}, not {expected:?}"),
@@ -103,14 +104,15 @@ impl Checker {
         self.marks.add(Mark::Denied, matches!(reply, Reply::Rejected(Rejection::Denied(_))).into());
     }
 
-    fn check_export(&mut self, now: Instant, node: u64, key: u64, reply: &Reply) {
-        let exports = self.exports.entry(node).or_default();
+    fn check_export(&mut self, now: Instant, node: u64, export_id: u64, reply: &Reply) {
+        let exports = self.open_exports.entry(node).or_default();
         // Any request may have closed the export with its key, and idle exports may have expired.
-        exports.retain(|other_key, opened_at| *other_key != key && now < *opened_at + EXPORT_IDLE_MIN);
+        exports
+            .retain(|other_id, opened_at| *other_id != export_id && now < *opened_at + EXPORT_LIFETIME_MIN);
         let Reply::Answer { answer, .. } = reply else { return };
         let result = ExportResult::decode(answer);
         if result == ExportResult::Opened {
-            exports.insert(key, now);
+            exports.insert(export_id, now);
             assert!(exports.len() <= EXPORTS_MAX, "node {node} has too many exports");
         }
         self.marks.add(Mark::Exported, (result == ExportResult::Fragment).into());
@@ -124,12 +126,12 @@ impl Checker {
         match message {
             // A leader has accepted or rejected the proposal of another node.
             Message::Forwarded { call, reply } if call.node != node_id(node) && **reply != Reply::Unknown => {
-                let is_first = self.decided_calls.insert(*call);
+                let is_first = self.answered_forwards.insert(*call);
                 assert!(is_first, "node {node} handles {call:?} twice");
             }
             Message::Transfer(SnapshotMessage::Part { parcel, .. }) => {
-                let known_length = self.snapshot_lengths.entry(parcel.at.index).or_default();
-                *known_length = parcel.length.max(*known_length);
+                let announced_length = self.snapshot_lengths.entry(parcel.at.index).or_default();
+                *announced_length = parcel.length.max(*announced_length);
             }
             Message::Transfer(SnapshotMessage::Received { at, until: received_bytes, is_done, .. }) => {
                 assert!(
@@ -156,9 +158,9 @@ impl Checker {
         let mut applied_commands = self.applied_commands.lock().expect("no command panics");
         for (command, reply) in &self.command_replies {
             let applied_indexes = applied_commands.remove(command).unwrap_or_default();
-            let applications_max = if matches!(reply, Reply::Rejected(_)) { 0 } else { 1 };
+            let apply_count_max = if matches!(reply, Reply::Rejected(_)) { 0 } else { 1 };
             assert!(
-                applied_indexes.len() <= applications_max,
+                applied_indexes.len() <= apply_count_max,
                 "{command:?} is applied at {applied_indexes:?} despite {reply:?}"
             );
             if let Reply::Done { at, .. } = reply {

@@ -17,17 +17,17 @@ pub(super) struct Disk {
     /// Whether an operation has failed since the last start.
     pub(super) has_failed: bool,
     /// Whether a repair has brought other records than those that were written.
-    pub(super) has_wrong_copy: bool,
+    pub(super) has_wrong_repair: bool,
     /// Partitions that are unreadable until their next repair.
-    pub(super) unreadable: Vec<PartitionId>,
+    pub(super) unreadable_partitions: Vec<PartitionId>,
     /// Result of the next step of the scrub.
     pub(super) scrub_findings: Scrubbed,
 }
 
 impl Disk {
-    fn fail_if(&mut self, fails: bool) -> Result<(), StorageError> {
-        self.has_failed |= fails;
-        if fails { Err(failure()) } else { Ok(()) }
+    fn fail_if(&mut self, should_fail: bool) -> Result<(), StorageError> {
+        self.has_failed |= should_fail;
+        if should_fail { Err(simulated_error()) } else { Ok(()) }
     }
 
     /// Compares the copies of a repair with the batches that were written, and makes the partition readable.
@@ -35,11 +35,11 @@ impl Disk {
         for copy in copies {
             let read = Read { partition, from: copy.first, until: copy.end(), bytes: 0 };
             if self.memory.read(&read)?.first().is_some_and(|original| original != copy) {
-                self.has_wrong_copy = true;
+                self.has_wrong_repair = true;
             }
         }
-        let was_unreadable = self.unreadable.contains(&partition);
-        self.unreadable.retain(|other| *other != partition);
+        let was_unreadable = self.unreadable_partitions.contains(&partition);
+        self.unreadable_partitions.retain(|other| *other != partition);
         let repaired_count = if was_unreadable { 1 } else { 0 };
         Ok(UpkeepResult::Repaired(repaired_count))
     }
@@ -59,8 +59,8 @@ impl Storage for Disk {
     }
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
-        if self.is_failing || self.unreadable.contains(&read.partition) {
-            return Err(failure());
+        if self.is_failing || self.unreadable_partitions.contains(&read.partition) {
+            return Err(simulated_error());
         }
         self.memory.read(read)
     }
@@ -86,6 +86,6 @@ impl Storage for Disk {
     }
 }
 
-fn failure() -> StorageError {
+fn simulated_error() -> StorageError {
     StorageError::Failed { place: "the disk".to_owned(), reason: "a simulated fault".to_owned() }
 }

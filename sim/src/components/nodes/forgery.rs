@@ -15,13 +15,13 @@ use crate::kit::runtime::choice::pick;
 /// Leader epoch that marks the messages of a repair.
 const REPAIR_EPOCH: LeaderEpoch = LeaderEpoch::new(u64::MAX);
 /// Number of forwarded commands that exceeds what a leader remembers.
-const FLOOD_FORWARDS: u64 = 16_400;
+const FLOOD_FORWARD_COUNT: u64 = 16_400;
 /// Maximum length of the name of a rack.
 pub(super) const RACK_BYTES_MAX: usize = 255;
 
 /// A change to a part of a snapshot.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum PartMutation {
+enum ChunkMutation {
     HugeLength,
     FlippedBit,
     /// Many copies of the part arrive, at random offsets.
@@ -31,15 +31,15 @@ enum PartMutation {
     Emptied,
 }
 
-impl PartMutation {
-    fn random(rng: &mut Stream) -> PartMutation {
+impl ChunkMutation {
+    fn random(rng: &mut Stream) -> ChunkMutation {
         match rng.below(60) {
-            0 => PartMutation::HugeLength,
-            1 => PartMutation::FlippedBit,
-            2 => PartMutation::Scattered,
-            3..=40 => PartMutation::OffsetBeyondEnd,
-            41 => PartMutation::Halved,
-            _ => PartMutation::Emptied,
+            0 => ChunkMutation::HugeLength,
+            1 => ChunkMutation::FlippedBit,
+            2 => ChunkMutation::Scattered,
+            3..=40 => ChunkMutation::OffsetBeyondEnd,
+            41 => ChunkMutation::Halved,
+            _ => ChunkMutation::Emptied,
         }
     }
 }
@@ -49,8 +49,8 @@ impl PartMutation {
 pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec<Message> {
     match &mut message {
         Message::Transfer(transfer) => {
-            let mutation = PartMutation::random(rng);
-            let count = if mutation == PartMutation::Scattered { 50 } else { 1 };
+            let mutation = ChunkMutation::random(rng);
+            let count = if mutation == ChunkMutation::Scattered { 50 } else { 1 };
             return (0..count)
                 .map(|_| Message::Transfer(mutate_transfer(rng, mutation, transfer.clone())))
                 .collect();
@@ -85,7 +85,7 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
                     continue;
                 }
                 fetch.at = fetch.at.plus(rng.below(2));
-                mutate_repair_copy(rng, &mut delivery.records);
+                mutate_repair_batches(rng, &mut delivery.records);
             }
         }
         // The request is only repeated, four times.
@@ -97,24 +97,24 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
 
 fn mutate_transfer(
     rng: &mut Stream,
-    mutation: PartMutation,
+    mutation: ChunkMutation,
     mut message: SnapshotMessage,
 ) -> SnapshotMessage {
     match &mut message {
         SnapshotMessage::Part { parcel, offset, bytes } => match mutation {
-            PartMutation::HugeLength => parcel.length = u64::MAX,
-            PartMutation::FlippedBit => *bytes = flip_bit(rng, bytes),
-            PartMutation::Scattered => *offset = rng.below(parcel.length + 1),
-            PartMutation::OffsetBeyondEnd => *offset = *pick(rng, &[parcel.length, u64::MAX]),
-            PartMutation::Halved => *bytes = bytes.slice(..bytes.len() / 2),
-            PartMutation::Emptied => bytes.clear(),
+            ChunkMutation::HugeLength => parcel.length = u64::MAX,
+            ChunkMutation::FlippedBit => *bytes = flip_bit(rng, bytes),
+            ChunkMutation::Scattered => *offset = rng.below(parcel.length + 1),
+            ChunkMutation::OffsetBeyondEnd => *offset = *pick(rng, &[parcel.length, u64::MAX]),
+            ChunkMutation::Halved => *bytes = bytes.slice(..bytes.len() / 2),
+            ChunkMutation::Emptied => bytes.clear(),
         },
         SnapshotMessage::Received { until, .. } => *until = u64::MAX - rng.below(2),
     }
     message
 }
 
-fn mutate_repair_copy(rng: &mut Stream, batches: &mut Vec<Batch>) {
+fn mutate_repair_batches(rng: &mut Stream, batches: &mut Vec<Batch>) {
     let Some(batch) = batches.first_mut() else { return };
     match rng.below(6) {
         0 => batch.records = flip_bit(rng, &batch.records),
@@ -149,6 +149,7 @@ pub(super) fn stray_fetch(rng: &mut Stream) -> Message {
 /// Returns more empty commands than a leader remembers, and then the first one again, from an earlier store of a node.
 pub(super) fn flood_of_forwards(rng: &mut Stream, from: u64, term: Term) -> Message {
     let boot = BootId::new(rng.draw());
-    let calls = (1..=FLOOD_FORWARDS).chain([1]).map(|number| CallId { node: node_id(from), boot, number });
+    let calls =
+        (1..=FLOOD_FORWARD_COUNT).chain([1]).map(|number| CallId { node: node_id(from), boot, number });
     Message::Forwards { term, wanted: calls.map(|call| (call, Proposal::Command(Bytes::new()))).collect() }
 }

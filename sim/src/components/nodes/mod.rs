@@ -33,7 +33,7 @@ const STEPS_MAX: usize = 500;
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("nodes", 0);
-    let _scope = settings::random_knobs(&mut rng).enter();
+    let _knobs_guard = settings::random_knobs(&mut rng).enter();
     let settings = Settings::random(&mut rng);
     let corrupts_messages = rng.chance(1, 8);
     if verbose {
@@ -42,7 +42,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let result = caught(|| {
         let mut world = World::new(rng, settings, corrupts_messages);
         world.checker.verbose = verbose;
-        Run::new(&mut world).run_seed();
+        Run::new(&mut world).execute();
         Outcome { trace: world.rng.draw(), marks: world.checker.marks.including(Mark::ALL), violation: None }
     });
     result.unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })

@@ -60,7 +60,7 @@ const OPERATOR_REQUESTS: &[RequestKind] = &[
     RequestKind { generate: export, flood_size: 4 },
     RequestKind { generate: change_policy, flood_size: 150 },
     RequestKind { generate: end_sessions, flood_size: 12 },
-    RequestKind { generate: has_seen_request, flood_size: 9 },
+    RequestKind { generate: ask_if_caller_was_seen, flood_size: 9 },
     RequestKind { generate: evict, flood_size: 2 },
 ];
 
@@ -116,12 +116,12 @@ pub(super) fn impersonate_driver(world: &mut World, node: u64) {
         Input::Request { id: reserved_id, from: Caller::Client, request }.into()
     };
     world.processes.process_mut(node).pending_requests.insert(reserved_id);
-    world.checker.pending.insert((node, reserved_id), Expected::Rejection);
+    world.checker.expected_replies.insert((node, reserved_id), Expected::Rejection);
     world.handle_and_drain(node, input);
 }
 
 /// Lets more clients call than a node must remember. It must still know the last 4096 clients.
-pub(super) fn flood_with_names(world: &mut World, node: u64) {
+pub(super) fn flood_with_clients(world: &mut World, node: u64) {
     let client_named = |number| principal_named(&format!("c{number}.client"));
     for number in 0..4200 {
         world.submit(node, Sender::new(client_named(number), None), Request::Record, Expected::Rejection);
@@ -137,7 +137,7 @@ pub(super) fn flood_with_names(world: &mut World, node: u64) {
 }
 
 /// Sends commands whose answers are too large for one step of the node.
-pub(super) fn flood_with_answers(world: &mut World, node: u64) {
+pub(super) fn flood_with_large_answers(world: &mut World, node: u64) {
     // Each answer has one mebibyte.
     for _ in 0..18 {
         let request = Request::Propose(Proposal::Command(LARGE_ANSWER_COMMAND.into()));
@@ -204,7 +204,7 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
         };
     let tag = *pick(&mut world.rng, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
     let is_produce = matches!(partition_request, PartitionRequest::Produce(_));
-    let is_direction_right = is_produce == (tag == envelope::WRITE_EXCHANGE);
+    let does_tag_match = is_produce == (tag == envelope::WRITE_EXCHANGE);
     let requests = vec![(
         world.processes.last_request_id,
         partition,
@@ -215,7 +215,7 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
     let reply_bytes_max = 1000_u32;
     let wait = Duration::from_secs(1);
     let request = envelope::request(tag, &(session, reply_bytes_max, wait, requests));
-    (request, if is_direction_right { Expected::Anything } else { Expected::Rejection })
+    (request, if does_tag_match { Expected::Anything } else { Expected::Rejection })
 }
 
 fn create_topic(world: &mut World, _: u64) -> (Request, Expected) {
@@ -252,11 +252,11 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
 
 fn export(world: &mut World, _: u64) -> (Request, Expected) {
     // Many requests share the key 0, so that they continue one export. There are more keys than a node may keep open.
-    let key = *pick(&mut world.rng, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
+    let export_id = *pick(&mut world.rng, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
     let begin = ExportRequest::Begin { includes: LogIndex::new(world.rng.below(30)) };
     let read = ExportRequest::Read(*pick(&mut world.rng, &[0, 0, 1, 2, u64::MAX]));
     let request = *pick(&mut world.rng, &[begin, begin, begin, read, read, ExportRequest::End]);
-    (envelope::request(envelope::EXPORT, &(key, request)), Expected::Export(key))
+    (envelope::request(envelope::EXPORT, &(export_id, request)), Expected::Export(export_id))
 }
 
 fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
@@ -290,13 +290,13 @@ fn end_sessions(world: &mut World, _: u64) -> (Request, Expected) {
     let session_count = *pick(&mut world.rng, &[0, 1, ENDED_SESSIONS_MAX + 1]);
     let sessions = vec![world.checker.sessions.first().copied().unwrap_or_default(); session_count];
     // The number of a variant of `Release`: at the expiry of the session, or at once.
-    let release = world.rng.below(2);
+    let release_variant = world.rng.below(2);
     let expected = if session_count > ENDED_SESSIONS_MAX { Expected::Rejection } else { Expected::Anything };
-    (envelope::request(envelope::END_SESSIONS, &(sessions, release)), expected)
+    (envelope::request(envelope::END_SESSIONS, &(sessions, release_variant)), expected)
 }
 
 /// Asks whether a node has seen the operator who asks, or a client that never calls.
-fn has_seen_request(world: &mut World, _: u64) -> (Request, Expected) {
+fn ask_if_caller_was_seen(world: &mut World, _: u64) -> (Request, Expected) {
     let is_seen = world.rng.chance(1, 2);
     let subject = Revocation::Name(principal_named(if is_seen { "operator" } else { "absent.client" }));
     (envelope::has_seen_request(&subject), Expected::Answer(envelope::encode(envelope::HAS_SEEN, &is_seen)))

@@ -23,18 +23,18 @@ const ACTION_COUNT: usize = 200;
 /// Time between two timeouts of the nodes.
 const TICK: Duration = Duration::from_millis(50);
 /// Number of message delays in one tick.
-const HOPS_PER_TICK: usize = 6;
+const DELIVERY_ROUNDS_PER_TICK: usize = 6;
 /// Time without faults in which each request has its reply, or the nodes converge. It exceeds their longest backoff.
 const HEALING_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum number of messages that are kept for replays. A further message replaces a random one.
-const REPLAYABLE_MAX: usize = 200;
+const REPLAY_POOL_MAX: usize = 200;
 /// Maximum number of damaged ranges that a node remembers.
 const DAMAGED_RANGES_MAX: u64 = 16_384;
 
 /// Number of ticks at the start of most runs in which a node is asked to create a topic and records.
 const POPULATING_TICKS: usize = 30;
 /// Maximum number of messages in one replay.
-const REPLAYED_MAX: usize = 20;
+const MESSAGES_PER_REPLAY_MAX: usize = 20;
 /// Rate at which a scrub reads.
 const SCRUB_BYTES_PER_SECOND: u64 = 1 << 28;
 
@@ -44,11 +44,11 @@ const SUFFICIENT_STATE_BYTES: u64 = 1 << 20;
 pub(super) struct Run<'a> {
     world: &'a mut World,
     /// Whether random faults happen. They end when the run heals.
-    has_faults: bool,
+    injects_faults: bool,
     /// The node that has an outage, and the kind of that outage; `None` if no node has one.
-    outage: Option<(u64, Outage)>,
+    outage: Option<(u64, Subsystem)>,
     /// Earlier messages, for replays.
-    replayable_messages: Vec<ReplayableMessage>,
+    replay_pool: Vec<ReplayableMessage>,
 }
 
 #[derive(Clone)]
@@ -60,7 +60,7 @@ struct ReplayableMessage {
 
 /// The part of a node that makes no progress.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Outage {
+enum Subsystem {
     Network,
     Store,
     Jobs,
@@ -87,10 +87,10 @@ enum Action {
 
 impl Run<'_> {
     pub(super) fn new(world: &mut World) -> Run<'_> {
-        Run { world, has_faults: true, outage: None, replayable_messages: Vec::new() }
+        Run { world, injects_faults: true, outage: None, replay_pool: Vec::new() }
     }
 
-    pub(super) fn run_seed(&mut self) {
+    pub(super) fn execute(&mut self) {
         if self.world.rng.chance(3, 4) {
             for node in (1..=NODE_COUNT).cycle().take(POPULATING_TICKS) {
                 requests::populate(self.world, node);
@@ -144,15 +144,17 @@ impl Run<'_> {
                 }
             }
             Action::Outage => {
-                let outage =
-                    *pick(&mut world.rng, &[Outage::Network, Outage::Network, Outage::Store, Outage::Jobs]);
+                let outage = *pick(
+                    &mut world.rng,
+                    &[Subsystem::Network, Subsystem::Network, Subsystem::Store, Subsystem::Jobs],
+                );
                 self.outage = if world.rng.chance(2, 3) { Some((node, outage)) } else { None };
             }
             Action::Replay => self.replay(node),
             Action::Damage => self.damage(node),
             Action::StrayInput => self.send_stray_input(node),
             Action::Restart => {
-                world.disk(node).is_full = world.rng.chance(1, 4);
+                world.disk_mut(node).is_full = world.rng.chance(1, 4);
                 world.restart(node);
             }
             Action::Leave => world.handle_and_drain(node, NodeInput::leave()),
@@ -170,68 +172,68 @@ impl Run<'_> {
 
     fn tick(&mut self) {
         self.world.advance_clock(TICK);
-        for _ in 0..HOPS_PER_TICK {
+        for _ in 0..DELIVERY_ROUNDS_PER_TICK {
             self.deliver_round();
         }
     }
 
     /// Delivers the messages that are in flight, and completes the tasks and jobs that wait.
     fn deliver_round(&mut self) {
-        for Packet { from, to, bytes } in std::mem::take(&mut self.world.wire) {
-            if !self.has_outage(from, Outage::Network) && !self.has_outage(to, Outage::Network) {
+        for Packet { from, to, bytes } in std::mem::take(&mut self.world.packets_in_flight) {
+            if !self.has_outage(from, Subsystem::Network) && !self.has_outage(to, Subsystem::Network) {
                 self.deliver(from, to, OpaqueMessage::decode(&bytes).expect("a node has encoded it").into());
             }
         }
         for node in 1..=NODE_COUNT {
             self.world.drain(node);
-            if !self.has_outage(node, Outage::Store) {
-                for _ in 0..self.world.backlog(node).tasks.len() {
-                    let fails = self.has_fault_one_in(500);
-                    self.world.complete_next(node, fails);
+            if !self.has_outage(node, Subsystem::Store) {
+                for _ in 0..self.world.backlog_mut(node).tasks.len() {
+                    let should_fail = self.draw_fault_one_in(500);
+                    self.world.complete_next_work(node, should_fail);
                 }
             }
-            while !self.has_outage(node, Outage::Jobs)
-                && let Some(job) = self.world.backlog(node).jobs.pop_back()
+            while !self.has_outage(node, Subsystem::Jobs)
+                && let Some(job) = self.world.backlog_mut(node).jobs.pop_back()
             {
                 self.run_job(node, job);
             }
         }
     }
 
-    fn has_outage(&self, node: u64, outage: Outage) -> bool {
+    fn has_outage(&self, node: u64, outage: Subsystem) -> bool {
         self.outage == Some((node, outage))
     }
 
     /// Decides at random whether a fault happens now.
-    fn has_fault_one_in(&mut self, one_in: u64) -> bool {
-        self.has_faults && self.world.rng.chance(1, one_in)
+    fn draw_fault_one_in(&mut self, one_in: u64) -> bool {
+        self.injects_faults && self.world.rng.chance(1, one_in)
     }
 
     /// Delivers a message. With a fault, forged variants arrive before it, and it is kept for replays.
     fn deliver(&mut self, from: u64, to: u64, message: Message) {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
-        if self.has_fault_one_in(if is_frequent { 20 } else { 3 }) {
+        if self.draw_fault_one_in(if is_frequent { 20 } else { 3 }) {
             for variant in forgery::variants(&mut self.world.rng, from, message.clone()) {
                 self.world.processes.handle(to, NodeInput::message(node_id(from), variant.into()));
             }
-            if self.replayable_messages.len() == REPLAYABLE_MAX {
-                self.replayable_messages.swap_remove(self.world.below(REPLAYABLE_MAX));
+            if self.replay_pool.len() == REPLAY_POOL_MAX {
+                self.replay_pool.swap_remove(self.world.draw_below(REPLAY_POOL_MAX));
             }
-            self.replayable_messages.push(ReplayableMessage { from, to, message: message.clone() });
+            self.replay_pool.push(ReplayableMessage { from, to, message: message.clone() });
         }
         self.world.processes.handle(to, NodeInput::message(node_id(from), message.into()));
     }
 
     /// Runs a job. With a fault, the driver cannot run it, and may report that twice.
     fn run_job(&mut self, node: u64, job: NodeJob) {
-        if job.uses_state_machine() || !self.has_fault_one_in(5) {
+        if job.uses_state_machine() || !self.draw_fault_one_in(5) {
             return self.world.handle_and_drain(node, job.run());
         }
         let Some(failure_report) = job.observe().map(BackgroundJob::failed) else {
             return self.world.handle_and_drain(node, job.run());
         };
         drop(job);
-        let report_count = 1 + self.world.below(2);
+        let report_count = 1 + self.world.draw_below(2);
         for _ in 0..report_count {
             self.world.processes.handle(node, failure_report.clone().into());
         }
@@ -239,23 +241,23 @@ impl Run<'_> {
     }
 
     /// Delivers earlier messages again: as they were, from a node that is no member, or to the wrong node.
-    fn replay(&mut self, wrong_node: u64) {
-        for _ in 0..self.replayable_messages.len().min(REPLAYED_MAX) {
+    fn replay(&mut self, wrong_recipient: u64) {
+        for _ in 0..self.replay_pool.len().min(MESSAGES_PER_REPLAY_MAX) {
             let ReplayableMessage { mut from, mut to, message } =
-                pick(&mut self.world.rng, &self.replayable_messages).clone();
-            let misdirection_roll = self.world.below(4);
+                pick(&mut self.world.rng, &self.replay_pool).clone();
+            let misdirection_roll = self.world.draw_below(4);
             let keeps_route =
                 matches!(message, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. });
             if !keeps_route {
                 match misdirection_roll {
                     0 => from = NON_MEMBER,
-                    1 if from != wrong_node => to = wrong_node,
+                    1 if from != wrong_recipient => to = wrong_recipient,
                     _ => {}
                 }
             }
-            self.world.expects_alarms = true;
+            self.world.tolerates_alarms = true;
             self.world.handle_and_drain(to, NodeInput::message(node_id(from), message.into()));
-            self.world.expects_alarms = false;
+            self.world.tolerates_alarms = false;
         }
     }
 
@@ -267,13 +269,13 @@ impl Run<'_> {
         if let Some(partition) = partition {
             let start = Offset::new(world.rng.below(3));
             let end = start.plus(world.rng.between(1, 9));
-            world.disk(node).scrub_findings.damaged.push((partition, start..end));
+            world.disk_mut(node).scrub_findings.damaged.push((partition, start..end));
             if world.rng.chance(1, 4) {
-                world.disk(node).unreadable.push(partition);
+                world.disk_mut(node).unreadable_partitions.push(partition);
             }
         }
-        world.disk(node).scrub_findings.wants_snapshot = world.rng.chance(1, 4);
-        world.disk(node).scrub_findings.is_snapshot_damaged = world.rng.chance(1, 4);
+        world.disk_mut(node).scrub_findings.wants_snapshot = world.rng.chance(1, 4);
+        world.disk_mut(node).scrub_findings.is_snapshot_damaged = world.rng.chance(1, 4);
         world.submit(
             node,
             Caller::Operator.into(),
@@ -285,7 +287,7 @@ impl Run<'_> {
     /// Passes an input about a read or a partition that the node does not know.
     fn send_stray_input(&mut self, node: u64) {
         let read_id = ReadId::new(self.world.rng.draw());
-        let input = match self.world.below(4) {
+        let input = match self.world.draw_below(4) {
             0 => Input::Read { id: read_id, batches: Vec::new() },
             1 => Input::ReadFailed { id: read_id, reason: "a simulated fault".to_owned() },
             2 => Input::Message {
@@ -301,22 +303,22 @@ impl Run<'_> {
     fn flood(&mut self) {
         let Some(leader) = self.leader() else { return };
         let world = &mut *self.world;
-        match world.below(10) {
-            0 => requests::flood_with_names(world, leader),
-            1 => requests::flood_with_answers(world, leader),
+        match world.draw_below(10) {
+            0 => requests::flood_with_clients(world, leader),
+            1 => requests::flood_with_large_answers(world, leader),
             2 => {
                 let term = world.processes.node(leader).standing().expect("it leads").term;
                 let from = next_node(leader);
                 let message = forgery::flood_of_forwards(&mut world.rng, from, term);
                 world.handle_and_drain(leader, NodeInput::message(node_id(from), message.into()));
-                world.wire.clear();
+                world.packets_in_flight.clear();
             }
             3 => {
                 let partition = PartitionId { topic: TopicId::new(1), number: 0 };
                 // The ranges have gaps between them, so that the node cannot merge them.
                 let starts = (0..=DAMAGED_RANGES_MAX).map(|number| Offset::new(2 * number));
                 let damaged_ranges = starts.map(|start| (partition, start..start.next()));
-                world.disk(leader).scrub_findings.damaged.extend(damaged_ranges);
+                world.disk_mut(leader).scrub_findings.damaged.extend(damaged_ranges);
                 self.damage(leader);
             }
             _ => {}
@@ -341,13 +343,13 @@ impl Run<'_> {
     }
 
     fn heal(&mut self) {
-        self.has_faults = false;
+        self.injects_faults = false;
         self.outage = None;
         for node in 1..=NODE_COUNT {
-            self.world.disk(node).is_full = false;
+            self.world.disk_mut(node).is_full = false;
         }
-        let are_all_answered = self.run_until(|run| run.world.checker.pending.is_empty());
-        assert!(are_all_answered, "requests have no reply: {:?}", self.world.checker.pending);
+        let are_all_answered = self.run_until(|run| run.world.checker.expected_replies.is_empty());
+        assert!(are_all_answered, "requests have no reply: {:?}", self.world.checker.expected_replies);
         // A node cannot install a snapshot above `snapshot_state_bytes_max`, so the operator raises that limit.
         if self.world.settings.limits.snapshot_state_bytes_max < SUFFICIENT_STATE_BYTES {
             self.world.settings.limits.snapshot_state_bytes_max = SUFFICIENT_STATE_BYTES;

@@ -63,7 +63,7 @@ impl Settings {
         let behavior = Behavior {
             is_offloaded: rng.chance(1, 2),
             freezes_queries: rng.chance(1, 2),
-            declines_exchange: rng.chance(1, 2),
+            declines_decoded_state: rng.chance(1, 2),
         };
         let mut partitioning = Partitioning::default();
         partitioning.replicas.tail_bytes = 0;

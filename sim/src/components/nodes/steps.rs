@@ -19,46 +19,49 @@ use crate::cluster::world::identities::node_id;
 use crate::components::driver::{Driver as _, address, link_up_input};
 
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
-const WIRE_MAX: usize = 96;
+const PACKETS_IN_FLIGHT_MAX: usize = 96;
 
 impl World {
     pub(super) fn step(&mut self) {
         let node = self.rng.below(NODE_COUNT) + 1;
-        match self.below(64) {
+        match self.draw_below(64) {
             0..=3 => {
                 let millis = self.rng.between(1, 60);
                 self.advance_clock(Duration::from_millis(millis));
             }
             4..=37 => self.deliver_with_faults(),
             38..=55 => {
-                let fails = self.below(200) == 0;
-                self.complete_next(node, fails);
+                let should_fail = self.draw_below(200) == 0;
+                self.complete_next_work(node, should_fail);
             }
             56..=61 => self.send_request(node),
             62 => self.flap_link(node),
             _ => {
-                if self.below(4) == 0 {
+                if self.draw_below(4) == 0 {
                     self.restart(node);
                 }
             }
         }
-        let excess_count = self.wire.len().saturating_sub(WIRE_MAX);
-        self.wire.drain(..excess_count);
+        let excess_count = self.packets_in_flight.len().saturating_sub(PACKETS_IN_FLIGHT_MAX);
+        self.packets_in_flight.drain(..excess_count);
     }
 
     /// Delivers a message once, repeatedly, corrupted or not at all.
     fn deliver_with_faults(&mut self) {
-        if self.wire.is_empty() {
+        if self.packets_in_flight.is_empty() {
             return;
         }
-        let is_reordered = self.below(4) == 0;
-        let position = if is_reordered { self.below(self.wire.len()) } else { 0 };
-        let roll = self.below(24);
+        let is_reordered = self.draw_below(4) == 0;
+        let position = if is_reordered { self.draw_below(self.packets_in_flight.len()) } else { 0 };
+        let roll = self.draw_below(24);
         let is_duplicated = roll == 0;
         let is_lost = roll == 1;
         let may_be_corrupted = roll < 5;
-        let packet =
-            if is_duplicated { self.wire.get(position).cloned() } else { self.wire.remove(position) };
+        let packet = if is_duplicated {
+            self.packets_in_flight.get(position).cloned()
+        } else {
+            self.packets_in_flight.remove(position)
+        };
         if is_lost {
             return;
         }
@@ -71,10 +74,10 @@ impl World {
 
     /// Flips one or two bits.
     fn corrupt(&mut self, bytes: &mut [u8]) {
-        let flip_count = 1 + self.below(2);
+        let flip_count = 1 + self.draw_below(2);
         for _ in 0..flip_count {
-            let position = self.below(bytes.len());
-            let bit = self.below(8);
+            let position = self.draw_below(bytes.len());
+            let bit = self.draw_below(8);
             bytes[position] ^= 1 << bit;
         }
     }
@@ -94,15 +97,15 @@ impl World {
     /// Sends a request of a client or an operator to a node.
     fn send_request(&mut self, node: u64) {
         let request = self.random_request(node);
-        let caller = if self.below(2) == 0 { Caller::Client } else { Caller::Operator };
+        let caller = if self.draw_below(2) == 0 { Caller::Client } else { Caller::Operator };
         self.submit(node, caller.into(), request, Expected::Anything);
         self.drain(node);
     }
 
     pub(super) fn random_request(&mut self, node: u64) -> Request {
-        let key = Bytes::from(vec![b'a' + u8::try_from(self.below(4)).expect("a few")]);
+        let key = Bytes::from(vec![b'a' + u8::try_from(self.draw_below(4)).expect("a few")]);
         let command = Command::Put { key: key.clone(), value: key.clone() }.encode();
-        match self.below(13) {
+        match self.draw_below(13) {
             0..=2 => Request::Propose(Proposal::Command(command)),
             3 => Request::Propose(Proposal::Open { lifetime: Duration::from_secs(2) }),
             4 => match self.checker.sessions.last() {
@@ -135,8 +138,8 @@ impl World {
         let Some((topic, _)) = metadata.topics().next() else { return Request::Status };
         let partition = PartitionId { topic, number: 0 };
         let record = Record { key: None, value: Bytes::from_static(b"a record") };
-        let partition_request = if self.below(2) == 0 {
-            let acks = [Acks::None, Acks::Leader, Acks::All][self.below(3)];
+        let partition_request = if self.draw_below(2) == 0 {
+            let acks = [Acks::None, Acks::Leader, Acks::All][self.draw_below(3)];
             let timeout = Duration::from_secs(1);
             PartitionRequest::Produce(Produce {
                 acks,

@@ -23,7 +23,7 @@ use crate::components::driver::{Driver, Processes, link_up_input, recipient};
 use crate::kit::runtime::choice::below;
 
 /// Time in which a cluster without faults elects a leader.
-const WARM_UP: Duration = Duration::from_millis(350);
+const WARM_UP_DURATION: Duration = Duration::from_millis(350);
 
 pub(super) struct World {
     pub(super) rng: Stream,
@@ -32,11 +32,11 @@ pub(super) struct World {
     pub(super) backlogs: SortedMap<u64, Backlog>,
     disks: SortedMap<u64, Disk>,
     /// Messages in flight.
-    pub(super) wire: VecDeque<Packet>,
+    pub(super) packets_in_flight: VecDeque<Packet>,
     /// Number of processes that were started. It seeds the next process.
     start_count: u64,
     /// Whether the current input may have the wrong sender or recipient.
-    pub(super) expects_alarms: bool,
+    pub(super) tolerates_alarms: bool,
     pub(super) settings: Settings,
     pub(super) checker: Checker,
 }
@@ -63,14 +63,14 @@ impl World {
             processes: Processes::new(),
             backlogs: SortedMap::new(),
             disks: SortedMap::new(),
-            wire: VecDeque::new(),
+            packets_in_flight: VecDeque::new(),
             start_count: 0,
-            expects_alarms: false,
+            tolerates_alarms: false,
             settings,
             checker: Checker::new(corrupts_messages),
         };
         for node in 1..=NODE_COUNT {
-            world.boot(node).expect("an empty disk is sound");
+            world.start_process(node).expect("an empty disk is sound");
         }
         // Random steps would need most of a tape to elect a leader.
         if !world.rng.chance(1, 4) {
@@ -80,12 +80,12 @@ impl World {
     }
 
     /// Starts a process on the disk of a node, and carries out its first outputs.
-    fn boot(&mut self, node: u64) -> Result<(), StartError> {
+    fn start_process(&mut self, node: u64) -> Result<(), StartError> {
         let config = self.settings.config(node);
         let application = Application::new(self.settings.behavior, self.checker.applied_commands.clone());
         self.checker.forget_process(node);
         self.start_count += 1;
-        let durable = self.disk(node).recover().expect("memory does not fail");
+        let durable = self.disk_mut(node).recover().expect("memory does not fail");
         let machine = NodeMachine::start(
             config,
             Seed::new(self.start_count),
@@ -101,35 +101,35 @@ impl World {
 
     /// Runs the cluster without faults.
     fn warm_up(&mut self) {
-        while self.processes.now < Instant::ORIGIN + WARM_UP {
+        while self.processes.now < Instant::ORIGIN + WARM_UP_DURATION {
             let is_busy = |backlog: &Backlog| !backlog.tasks.is_empty() || !backlog.jobs.is_empty();
-            if let Some(Packet { from, to, bytes }) = self.wire.pop_front() {
+            if let Some(Packet { from, to, bytes }) = self.packets_in_flight.pop_front() {
                 self.receive(from, to, &bytes);
             } else if let Some(node) = (1..=NODE_COUNT).find(|node| is_busy(&self.backlogs[node])) {
-                let fails = false;
-                self.complete_next(node, fails);
+                let should_fail = false;
+                self.complete_next_work(node, should_fail);
             } else {
                 self.advance_clock(Duration::from_millis(10));
             }
         }
     }
 
-    pub(super) fn backlog(&mut self, node: u64) -> &mut Backlog {
+    pub(super) fn backlog_mut(&mut self, node: u64) -> &mut Backlog {
         self.backlogs.entry(node).or_default()
     }
 
-    pub(super) fn below(&mut self, bound: usize) -> usize {
+    pub(super) fn draw_below(&mut self, bound: usize) -> usize {
         below(&mut self.rng, bound)
     }
 
-    pub(super) fn disk(&mut self, node: u64) -> &mut Disk {
+    pub(super) fn disk_mut(&mut self, node: u64) -> &mut Disk {
         self.disks.entry(node).or_default()
     }
 
     /// Passes a request to a node, without draining it.
     pub(super) fn submit(&mut self, node: u64, from: Sender, request: Request, expected: Expected) {
         let input = self.processes.register_request(node, from, request);
-        self.checker.pending.insert((node, self.processes.last_request_id), expected);
+        self.checker.expected_replies.insert((node, self.processes.last_request_id), expected);
         self.processes.handle(node, input);
     }
 
@@ -148,16 +148,16 @@ impl World {
         }
     }
 
-    /// Completes the next task of a node's store, or else its next job. If `fails` is set, the disk fails meanwhile.
-    pub(super) fn complete_next(&mut self, node: u64, fails: bool) {
-        self.disk(node).is_failing = fails;
-        let result = match self.backlog(node).tasks.pop_front() {
+    /// Completes the next task of a node's store, or else its next job. If `should_fail` is set, the disk fails meanwhile.
+    pub(super) fn complete_next_work(&mut self, node: u64, should_fail: bool) {
+        self.disk_mut(node).is_failing = should_fail;
+        let result = match self.backlog_mut(node).tasks.pop_front() {
             Some(task) => Some(self.run_task(node, task)),
-            None => self.backlog(node).jobs.pop_front().map(NodeJob::run),
+            None => self.backlog_mut(node).jobs.pop_front().map(NodeJob::run),
         };
-        self.disk(node).is_failing = false;
+        self.disk_mut(node).is_failing = false;
         assert!(
-            self.checker.corrupts_messages || !self.disk(node).has_wrong_copy,
+            self.checker.corrupts_messages || !self.disk_mut(node).has_wrong_repair,
             "node {node} repairs records with a wrong copy"
         );
         if let Some(result) = result {
@@ -167,12 +167,12 @@ impl World {
 
     /// Ends the process, and starts another one on its disk. The write in progress may reach the disk or not.
     pub(super) fn restart(&mut self, node: u64) {
-        let completes_write = self.below(2) == 0;
-        let task_in_progress = self.backlog(node).tasks.pop_front();
+        let completes_write = self.draw_below(2) == 0;
+        let task_in_progress = self.backlog_mut(node).tasks.pop_front();
         if completes_write && let Some(task) = task_in_progress {
-            drop(task.run(self.disk(node)));
+            drop(task.run(self.disk_mut(node)));
         }
-        if let Err(error) = self.boot(node) {
+        if let Err(error) = self.start_process(node) {
             assert!(self.checker.corrupts_messages, "what an honest node wrote makes no sense: {error}");
             // The driver of a node quarantines the files.
             let mut disk = Disk::default();
@@ -180,7 +180,7 @@ impl World {
                 WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
             disk.write(&damage_marker).expect("memory does not fail");
             self.disks.insert(node, disk);
-            self.boot(node).expect("an empty disk is sound");
+            self.start_process(node).expect("an empty disk is sound");
         }
     }
 }
@@ -209,7 +209,11 @@ impl Driver for World {
         match output {
             NodeOutput::Send { to, message } => {
                 if let Some(to) = recipient(&to) {
-                    self.wire.push_back(Packet { from: node, to: to.value(), bytes: message.encode() });
+                    self.packets_in_flight.push_back(Packet {
+                        from: node,
+                        to: to.value(),
+                        bytes: message.encode(),
+                    });
                 }
                 self.checker.check_message(node, &message.into());
             }
@@ -219,17 +223,17 @@ impl Driver for World {
                 }
             }
             NodeOutput::Reply { id, reply } => self.checker.check_reply(self.processes.now, node, id, reply),
-            NodeOutput::Store(task) => self.backlog(node).tasks.push_back(task),
-            NodeOutput::Job(job) => self.backlog(node).jobs.push_back(job),
+            NodeOutput::Store(task) => self.backlog_mut(node).tasks.push_back(task),
+            NodeOutput::Job(job) => self.backlog_mut(node).jobs.push_back(job),
             NodeOutput::Event(alarm @ Event::Alarm { .. }) => {
                 assert!(
-                    self.checker.corrupts_messages || self.expects_alarms,
+                    self.checker.corrupts_messages || self.tolerates_alarms,
                     "no message is corrupted, but: {alarm:?}"
                 );
             }
             NodeOutput::Event(event) => self.checker.check_event(&event),
             NodeOutput::Stop(result) => {
-                let may_halt = self.checker.corrupts_messages || self.disk(node).has_failed;
+                let may_halt = self.checker.corrupts_messages || self.disk_mut(node).has_failed;
                 assert!(result.is_ok() || may_halt, "node {node} halts without a fault: {result:?}");
                 self.restart(node);
             }
@@ -238,6 +242,6 @@ impl Driver for World {
     }
 
     fn run_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
-        task.run(self.disk(node))
+        task.run(self.disk_mut(node))
     }
 }

@@ -7,13 +7,13 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 
 /// Number of membership changes in one run.
-const CHANGES: usize = 16;
+const CHANGE_COUNT: usize = 16;
 /// Maximum number of points of one node on a ring.
-const POINTS_MAX: u32 = 1 << 20;
+const NODE_POINTS_MAX: u32 = 1 << 20;
 
 /// A ring, a rendezvous set, and the nodes that both should have.
 #[derive(Clone)]
-struct Members {
+struct Fixture {
     /// Number of points on the ring for each unit of a node's weight.
     points_per_weight: u32,
     nodes: SortedMap<String, RingNode>,
@@ -24,28 +24,28 @@ struct Members {
 /// Changes the membership, and looks up keys after each change. Returns how many of them changed their owner.
 pub(super) fn run(rng: &mut Stream, verbose: bool) -> u64 {
     let points_per_weight = 1 << rng.below(4);
-    let mut members = Members {
+    let mut fixture = Fixture {
         points_per_weight,
         nodes: SortedMap::new(),
         ring: HashRing::new(points_per_weight),
         rendezvous: Rendezvous::new(),
     };
     let mut moved_key_count = 0;
-    for _ in 0..CHANGES {
-        let previous = members.clone();
-        members.change_membership(rng);
+    for _ in 0..CHANGE_COUNT {
+        let previous = fixture.clone();
+        fixture.change_membership(rng);
         if verbose {
-            println!("look up keys on {:?}", Vec::from_iter(members.nodes.values()));
+            println!("look up keys on {:?}", Vec::from_iter(fixture.nodes.values()));
         }
-        members.check_equality(rng, &previous);
+        fixture.check_equality(rng, &previous);
         let keys: Vec<u64> = (0..rng.below(12)).map(|_| random_key(rng)).collect();
-        let moved_ranges = members.ring.diff(&previous.ring);
+        let moved_ranges = fixture.ring.diff(&previous.ring);
         for &key in &keys {
             let replica_count = usize::try_from(rng.below(8)).expect("small");
-            members.check_ring(key, replica_count);
-            members.check_rendezvous(key, replica_count, &previous);
+            fixture.check_ring(key, replica_count);
+            fixture.check_rendezvous(key, replica_count, &previous);
             let old_owner = previous.ring.owner(key);
-            let new_owner = members.ring.owner(key);
+            let new_owner = fixture.ring.owner(key);
             let covering_ranges = moved_ranges.iter().filter(|range| covers(range, hash::place(key)));
             let reported_moves = covering_ranges.map(|range| (range.from.as_deref(), range.to.as_deref()));
             let expected_move = if old_owner == new_owner { None } else { Some((old_owner, new_owner)) };
@@ -54,18 +54,21 @@ pub(super) fn run(rng: &mut Stream, verbose: bool) -> u64 {
                 moved_key_count += 1;
             }
         }
-        members.check_bounded_loads(&keys, rng.below(500));
+        fixture.check_bounded_loads(&keys, rng.below(500));
     }
     moved_key_count
 }
 
-impl Members {
+impl Fixture {
     fn change_membership(&mut self, rng: &mut Stream) {
         if rng.chance(1, 500) {
             // Together, these nodes have more points than a ring can hold.
-            let weight = POINTS_MAX / self.points_per_weight;
-            let heavy_nodes =
-                (0..=u32::MAX / POINTS_MAX).map(|id| RingNode { id: id.to_string(), weight, rack: None });
+            let weight = NODE_POINTS_MAX / self.points_per_weight;
+            let heavy_nodes = (0..=u32::MAX / NODE_POINTS_MAX).map(|id| RingNode {
+                id: id.to_string(),
+                weight,
+                rack: None,
+            });
             assert_eq!(self.ring.add_nodes(heavy_nodes), Err(RingError::Full));
         }
         if rng.chance(1, 3) {
@@ -97,7 +100,7 @@ impl Members {
     }
 
     /// Rings are equal if they have the same nodes and number of points, regardless of their histories.
-    fn check_equality(&self, rng: &mut Stream, previous: &Members) {
+    fn check_equality(&self, rng: &mut Stream, previous: &Fixture) {
         let points_per_weight = self.points_per_weight << rng.below(2);
         let mut rebuilt_ring = HashRing::new(points_per_weight);
         assert_eq!(rebuilt_ring.add_nodes(previous.nodes.values().cloned()), Ok(()));
@@ -126,7 +129,7 @@ impl Members {
 
     /// Checks that a node ranks before one with a higher score only if it has more weight, and that a membership change
     /// keeps the order of the other nodes.
-    fn check_rendezvous(&self, key: u64, replica_count: usize, previous: &Members) {
+    fn check_rendezvous(&self, key: u64, replica_count: usize, previous: &Fixture) {
         let mut ranking = self.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
         assert_eq!(ranking.len(), self.nodes.len());
         assert_eq!(self.rendezvous.owner(key), ranking.first().copied(), "owner of key {key}");

@@ -14,16 +14,16 @@ use crate::kit::runtime::panics::caught;
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("placement", 0);
-    let mut nodes = planner::nodes(&mut rng);
-    let mut placements = planner::placements(&mut rng);
-    planner::vary(&mut rng, &mut nodes, &mut placements);
+    let mut nodes = planner::random_nodes(&mut rng);
+    let mut placements = planner::random_placements(&mut rng);
+    planner::vary_input(&mut rng, &mut nodes, &mut placements);
     if verbose {
         println!("plan {placements:?}\non {nodes:?}");
     }
     let mut marks = MarkCounts::default();
     let result = caught(|| {
-        let changed_partitions = planner::check(&nodes, placements.clone());
-        marks.add("a plan changed a partition", u64::from(changed_partitions > 0));
+        let changed_partition_count = planner::check_plan(&nodes, placements.clone());
+        marks.add("a plan changed a partition", u64::from(changed_partition_count > 0));
         planner::check_rejection(&mut rng, nodes, placements);
         marks.add("a key changed its owner", hashing::run(&mut rng, verbose));
     });
@@ -37,6 +37,6 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
 /// Panics if the plan violates an invariant.
 pub fn play_tape(tape: &[u8]) -> usize {
     let mut rng = Seed::new(0).stream("planner", 0).behind(tape);
-    let nodes = planner::nodes(&mut rng);
-    planner::check(&nodes, planner::placements(&mut rng))
+    let nodes = planner::random_nodes(&mut rng);
+    planner::check_plan(&nodes, planner::random_placements(&mut rng))
 }

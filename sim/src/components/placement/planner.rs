@@ -8,7 +8,7 @@ use rivven_cluster::partition::planner::{Placement, Plan, PlanError, PlanNode, P
 use rivven_cluster::rng::Stream;
 
 /// Varies the input in ways that tapes do not: sparse node IDs, scarce capacity, and too many racks for the exact search.
-pub(super) fn vary(rng: &mut Stream, nodes: &mut Vec<PlanNode>, placements: &mut [Placement]) {
+pub(super) fn vary_input(rng: &mut Stream, nodes: &mut Vec<PlanNode>, placements: &mut [Placement]) {
     if rng.chance(1, 4) {
         let replicas = placements.iter_mut().flat_map(|placement| &mut placement.replicas);
         for id in replicas.chain(nodes.iter_mut().map(|node| &mut node.id)) {
@@ -58,10 +58,11 @@ pub(super) fn check_rejection(rng: &mut Stream, mut nodes: Vec<PlanNode>, mut pl
 /// The plan must be feasible, report its number of moves correctly, respect the lower bound on moves, and not depend on
 /// the order of the arguments. If it satisfies all constraints, planning again after executing it must change nothing.
 /// Returns the number of partitions that change.
-pub(super) fn check(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize {
+pub(super) fn check_plan(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize {
     let first_plan = plan(nodes, &placements).expect("the arguments do not contradict themselves");
     check_feasible(&first_plan, nodes);
-    let counts_before: Vec<u32> = nodes.iter().map(|node| replica_count(node.id, &placements)).collect();
+    let replica_counts_before: Vec<u32> =
+        nodes.iter().map(|node| count_replicas_on(node.id, &placements)).collect();
     let reversed_nodes: Vec<PlanNode> = nodes.iter().rev().cloned().collect();
     let reversed_placements: Vec<Placement> = placements.iter().rev().cloned().collect();
     assert_eq!(
@@ -77,10 +78,10 @@ pub(super) fn check(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize
         assert_eq!(placement.replicas, change.from);
         placement.replicas.clone_from(&change.to);
     }
-    for (node, count_before) in nodes.iter().zip(counts_before) {
+    for (node, count_before) in nodes.iter().zip(replica_counts_before) {
         let capacity = node.capacity.unwrap_or(u32::MAX);
         assert!(
-            replica_count(node.id, &placements) <= capacity.max(count_before),
+            count_replicas_on(node.id, &placements) <= capacity.max(count_before),
             "{node:?} was given more than it takes"
         );
     }
@@ -100,7 +101,7 @@ pub(super) fn check(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize
 }
 
 /// Returns the number of replicas on a node.
-fn replica_count(node: NodeId, placements: &[Placement]) -> u32 {
+fn count_replicas_on(node: NodeId, placements: &[Placement]) -> u32 {
     let hosted_placements = placements.iter().filter(|placement| placement.replicas.contains(&node));
     u32::try_from(hosted_placements.count()).expect("few")
 }
@@ -129,13 +130,13 @@ fn check_feasible(plan: &Plan, nodes: &[PlanNode]) {
     assert!(certificate.moves >= certificate.moves_bound, "{certificate:?}");
 }
 
-pub(super) fn nodes(rng: &mut Stream) -> Vec<PlanNode> {
+pub(super) fn random_nodes(rng: &mut Stream) -> Vec<PlanNode> {
     let node_count = rng.between(1, 10);
     let rack_count = rng.between(1, 5);
-    (1..=node_count).filter_map(NodeId::new).map(|id| node(rng, id, rack_count)).collect()
+    (1..=node_count).filter_map(NodeId::new).map(|id| random_node(rng, id, rack_count)).collect()
 }
 
-fn node(rng: &mut Stream, id: NodeId, rack_count: u64) -> PlanNode {
+fn random_node(rng: &mut Stream, id: NodeId, rack_count: u64) -> PlanNode {
     let weight = if rng.chance(1, 4) { u32::try_from(rng.between(2, 100)).expect("small") } else { 1 };
     let state = match rng.below(8) {
         0 => PlanNodeState::Leaves,
@@ -150,7 +151,7 @@ fn node(rng: &mut Stream, id: NodeId, rack_count: u64) -> PlanNode {
 }
 
 /// Returns partitions whose replicas are anywhere: on removed nodes, twice on one node, or more than there should be.
-pub(super) fn placements(rng: &mut Stream) -> Vec<Placement> {
+pub(super) fn random_placements(rng: &mut Stream) -> Vec<Placement> {
     let mut placements = Vec::new();
     for topic in 0..rng.between(1, 4) {
         let replication_factor = u16::try_from(rng.between(1, 6)).expect("small");

@@ -19,7 +19,7 @@ use crate::components::MarkCounts;
 use crate::kit::runtime::choice::below;
 
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
-const WIRE_MAX: usize = 64;
+const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 /// The fault level at which every step may be a fault.
 pub(super) const FAULT_LEVEL_MAX: usize = 3;
 
@@ -29,13 +29,13 @@ pub(super) struct Group {
     /// The members in the order of their IDs. A *slot* is an index into this list.
     pub(super) members: Vec<Member>,
     /// Messages in flight, each with its sender.
-    pub(super) wire: Vec<(NodeId, Message)>,
+    pub(super) messages_in_flight: Vec<(NodeId, Message)>,
     /// Slot of the member whose incoming messages are lost; `None` if no member is isolated.
-    pub(super) isolated_slot: Option<usize>,
+    pub(super) isolated_member_index: Option<usize>,
     /// Leader of each term (Raft §5.2).
     leaders: SortedMap<Term, NodeId>,
     /// Entry that was applied at each index (Raft §5.4.3).
-    pub(super) committed: SortedMap<LogIndex, Entry>,
+    pub(super) committed_entries: SortedMap<LogIndex, Entry>,
     /// The committed memberships, oldest first.
     pub(super) committed_memberships: Vec<Membership>,
     /// ID of the latest proposal or read round.
@@ -43,7 +43,7 @@ pub(super) struct Group {
     /// How often timers fire and processes end, from 0 to [`FAULT_LEVEL_MAX`].
     pub(super) fault_level: usize,
     /// Whether messages may be falsified in ways that their receiver cannot detect.
-    pub(super) forges_messages: bool,
+    pub(super) allows_forgery: bool,
     /// Whether a message was falsified. From then on, the members need not agree.
     pub(super) has_forged: bool,
     pub(super) verbose: bool,
@@ -57,18 +57,18 @@ impl Group {
         let snapshot = Snapshot { at: BIRTH, membership: membership.clone(), state: Bytes::new() };
         let hard_state = HardState { term: BIRTH.term, vote: None, commit: BIRTH.index };
         let disk = Recovered { snapshot, hard_state, entries: Vec::new() };
-        let first_boot = 1;
-        let start_member = |id| Member::start(id, first_boot, disk.clone(), Instant::ORIGIN, settings);
+        let first_boot_number = 1;
+        let start_member = |id| Member::start(id, first_boot_number, disk.clone(), Instant::ORIGIN, settings);
         Group {
-            forges_messages: rng.chance(1, 4),
+            allows_forgery: rng.chance(1, 4),
             fault_level: below(&mut rng, FAULT_LEVEL_MAX + 1),
             rng,
             settings: settings.clone(),
             members: membership.members().map(start_member).collect(),
-            wire: Vec::new(),
-            isolated_slot: None,
+            messages_in_flight: Vec::new(),
+            isolated_member_index: None,
             leaders: SortedMap::new(),
-            committed: SortedMap::new(),
+            committed_entries: SortedMap::new(),
             committed_memberships: vec![membership.clone()],
             last_request_number: 0,
             has_forged: false,
@@ -78,72 +78,74 @@ impl Group {
     }
 
     /// Draws from `0..bound`.
-    pub(super) fn below(&mut self, bound: usize) -> usize {
+    pub(super) fn draw_below(&mut self, bound: usize) -> usize {
         below(&mut self.rng, bound)
     }
 
     /// Returns the last index that any member has applied.
-    pub(super) fn last_applied(&self) -> LogIndex {
-        self.committed.last_key_value().map_or(BIRTH.index, |(index, _)| *index)
+    pub(super) fn highest_applied_index(&self) -> LogIndex {
+        self.committed_entries.last_key_value().map_or(BIRTH.index, |(index, _)| *index)
     }
 
     /// Takes one step. The order and the bounds of its draws define the meaning of the fuzzer's tapes.
     pub(super) fn step_with_faults(&mut self) {
-        let slot = self.below(self.members.len());
-        match self.below(61 + 6 * self.fault_level) {
-            0..=2 => self.fire_timer(slot),
+        let member_index = self.draw_below(self.members.len());
+        match self.draw_below(61 + 6 * self.fault_level) {
+            0..=2 => self.fire_timer(member_index),
             3..=34 => self.deliver_with_faults(),
-            35..=55 => self.complete_write(slot),
-            56..=59 => self.propose(slot),
-            60 => self.restart(slot),
+            35..=55 => self.complete_write(member_index),
+            56..=59 => self.propose(member_index),
+            60 => self.restart(member_index),
             // Each fault level adds three chances of a timeout, and three of a restart.
-            roll if roll % 2 == 0 => self.fire_timer(slot),
-            _ => self.restart(slot),
+            roll if roll % 2 == 0 => self.fire_timer(member_index),
+            _ => self.restart(member_index),
         }
-        self.drain(slot);
-        let excess_count = self.wire.len().saturating_sub(WIRE_MAX);
-        self.wire.drain(..excess_count);
+        self.drain(member_index);
+        let excess_count = self.messages_in_flight.len().saturating_sub(MESSAGES_IN_FLIGHT_MAX);
+        self.messages_in_flight.drain(..excess_count);
     }
 
     /// Takes one step without a fault. The earliest timer fires only if the disks and the network are idle.
     pub(super) fn step_without_faults(&mut self) {
-        let slot = self.below(self.members.len());
-        while !self.members[slot].pending_writes.is_empty() {
-            self.complete_write(slot);
+        let member_index = self.draw_below(self.members.len());
+        while !self.members[member_index].pending_writes.is_empty() {
+            self.complete_write(member_index);
         }
-        self.drain(slot);
-        if !self.wire.is_empty() {
-            let (from, message) = self.wire.remove(0);
+        self.drain(member_index);
+        if !self.messages_in_flight.is_empty() {
+            let (from, message) = self.messages_in_flight.remove(0);
             self.deliver(from, message);
         } else if self.members.iter().all(|member| member.pending_writes.is_empty()) {
-            let Some((due, slot)) = self.earliest_timer() else { return };
+            let Some((due_at, member_index)) = self.earliest_timer() else { return };
             for member in &mut self.members {
-                member.now = member.now.max(due);
+                member.now = member.now.max(due_at);
             }
-            self.fire_timer(slot);
-            self.drain(slot);
+            self.fire_timer(member_index);
+            self.drain(member_index);
         }
     }
 
     /// Returns the earliest deadline of any member, with the slot of that member.
     fn earliest_timer(&self) -> Option<(Instant, usize)> {
         let members = self.members.iter().enumerate();
-        members.filter_map(|(slot, member)| member.raft.deadline().map(|due| (due, slot))).min()
+        members
+            .filter_map(|(member_index, member)| member.raft.deadline().map(|due_at| (due_at, member_index)))
+            .min()
     }
 
     /// Passes an input to a member, without polling it.
-    pub(super) fn handle(&mut self, slot: usize, input: Input) {
-        let member = &mut self.members[slot];
+    pub(super) fn handle(&mut self, member_index: usize, input: Input) {
+        let member = &mut self.members[member_index];
         if self.verbose {
             println!("{} node {} <- {input:?}", member.now, member.id);
         }
         member.raft.handle(member.now, input);
     }
 
-    pub(super) fn fire_timer(&mut self, slot: usize) {
-        let member = &mut self.members[slot];
-        if let Some(due) = member.raft.deadline() {
-            member.now = member.now.max(due);
+    pub(super) fn fire_timer(&mut self, member_index: usize) {
+        let member = &mut self.members[member_index];
+        if let Some(due_at) = member.raft.deadline() {
+            member.now = member.now.max(due_at);
             if self.verbose {
                 println!("{} node {} times out", member.now, member.id);
             }
@@ -153,18 +155,21 @@ impl Group {
 
     /// Delivers a message once, repeatedly or not at all.
     fn deliver_with_faults(&mut self) {
-        if self.wire.is_empty() {
+        if self.messages_in_flight.is_empty() {
             return;
         }
         // Mostly in order, since otherwise an election hardly ever completes.
-        let is_reordered = self.below(4) == 0;
-        let position = if is_reordered { self.below(self.wire.len()) } else { 0 };
-        let roll = self.below(16);
+        let is_reordered = self.draw_below(4) == 0;
+        let position = if is_reordered { self.draw_below(self.messages_in_flight.len()) } else { 0 };
+        let roll = self.draw_below(16);
         let is_duplicated = roll == 0;
         let is_lost = roll == 1;
-        let is_forged = self.forges_messages && roll == 2;
-        let (from, mut message) =
-            if is_duplicated { self.wire[position].clone() } else { self.wire.remove(position) };
+        let is_forged = self.allows_forgery && roll == 2;
+        let (from, mut message) = if is_duplicated {
+            self.messages_in_flight[position].clone()
+        } else {
+            self.messages_in_flight.remove(position)
+        };
         if is_lost {
             return;
         }
@@ -176,71 +181,72 @@ impl Group {
     }
 
     fn deliver(&mut self, from: NodeId, message: Message) {
-        let to = slot_of(message.to);
-        if self.isolated_slot != Some(to) {
-            self.handle(to, Input::Message { from, message });
-            self.drain(to);
+        let recipient_index = member_index_of(message.to);
+        if self.isolated_member_index != Some(recipient_index) {
+            self.handle(recipient_index, Input::Message { from, message });
+            self.drain(recipient_index);
         }
     }
 
     /// Completes the oldest write of a disk, and sends the messages that waited for it.
-    fn complete_write(&mut self, slot: usize) {
-        let member = &mut self.members[slot];
+    fn complete_write(&mut self, member_index: usize) {
+        let member = &mut self.members[member_index];
         let Some(write_number) = member.complete_write() else { return };
         while let Some((_, message)) =
             member.held_messages.pop_front_if(|(required_write, _)| *required_write <= write_number)
         {
-            self.wire.push((member.id, message));
+            self.messages_in_flight.push((member.id, message));
         }
-        self.handle(slot, Input::Persisted(write_number));
+        self.handle(member_index, Input::Persisted(write_number));
     }
 
     /// Sends a proposal of a client, mostly to a leader.
-    pub(super) fn propose(&mut self, slot: usize) {
+    pub(super) fn propose(&mut self, member_index: usize) {
         // Three of four proposals go to a leader, if there is one.
         let prefers_leader = self.last_request_number % 4 != 3;
-        let slot = match self.members.iter().position(Member::is_leader) {
-            Some(leader) if prefers_leader => leader,
-            _ => slot,
+        let member_index = match self.members.iter().position(Member::is_leader) {
+            Some(leader_index) if prefers_leader => leader_index,
+            _ => member_index,
         };
-        let proposal = self.new_proposal(slot);
-        self.handle(slot, Input::Propose(vec![proposal]));
-        self.drain(slot);
+        let proposal = self.new_proposal(member_index);
+        self.handle(member_index, Input::Propose(vec![proposal]));
+        self.drain(member_index);
     }
 
     /// Makes a unique proposal, to which the member then owes a reply.
-    pub(super) fn new_proposal(&mut self, slot: usize) -> Proposal {
+    pub(super) fn new_proposal(&mut self, member_index: usize) -> Proposal {
         self.last_request_number += 1;
         let id = RequestId::new(self.last_request_number);
-        self.members[slot].requests.insert(id);
+        self.members[member_index].pending_requests.insert(id);
         Proposal { id, command: Bytes::from(self.last_request_number.to_le_bytes().to_vec()) }
     }
 
     /// Ends a process, and starts another one on its disk.
-    fn restart(&mut self, slot: usize) {
-        let member = &mut self.members[slot];
+    fn restart(&mut self, member_index: usize) {
+        let member = &mut self.members[member_index];
         if self.verbose {
             println!("{} node {} restarts", member.now, member.id);
         }
-        *member = Member::start(member.id, member.boot + 1, member.disk.clone(), member.now, &self.settings);
+        *member =
+            Member::start(member.id, member.boot_number + 1, member.disk.clone(), member.now, &self.settings);
     }
 
     /// Carries out the outputs of a member.
-    pub(super) fn drain(&mut self, slot: usize) {
-        self.apply_committed(slot);
-        while let Some(output) = self.members[slot].raft.poll() {
-            self.handle_output(slot, output);
-            self.apply_committed(slot);
-            self.members[slot].raft.assert_invariants();
+    pub(super) fn drain(&mut self, member_index: usize) {
+        self.apply_committed(member_index);
+        while let Some(output) = self.members[member_index].raft.poll() {
+            self.handle_output(member_index, output);
+            self.apply_committed(member_index);
+            self.members[member_index].raft.assert_invariants();
         }
-        let member = &self.members[slot];
-        assert!(member.requests.is_empty(), "{:?} have no reply", member.requests);
-        let open_reads_max = if member.is_leader() { 1 } else { 0 };
-        assert!(member.pending_reads.len() <= open_reads_max, "a read round has no reply");
+        let member = &self.members[member_index];
+        assert!(member.pending_requests.is_empty(), "{:?} have no reply", member.pending_requests);
+        let pending_reads_max = if member.is_leader() { 1 } else { 0 };
+        assert!(member.pending_reads.len() <= pending_reads_max, "a read round has no reply");
     }
 
-    fn handle_output(&mut self, slot: usize, output: Output) {
-        let member = &mut self.members[slot];
+    fn handle_output(&mut self, member_index: usize, output: Output) {
+        let member = &mut self.members[member_index];
         if self.verbose {
             println!("{} node {} -> {output:?}", member.now, member.id);
         }
@@ -249,12 +255,12 @@ impl Group {
             Output::Send { message, after: Some(write_number) } => {
                 member.held_messages.push_back((write_number, message))
             }
-            Output::Send { message, after: None } => self.wire.push((member.id, message)),
+            Output::Send { message, after: None } => self.messages_in_flight.push((member.id, message)),
             Output::SendSnapshot { to } => _ = member.snapshot_recipients.insert(to),
             Output::Commit(entries) => member.unapplied_entries.extend(entries),
             Output::Appended { ids, .. } | Output::Declined { ids, .. } => {
                 for id in ids {
-                    let was_pending = member.requests.remove(&id);
+                    let was_pending = member.pending_requests.remove(&id);
                     assert!(was_pending, "{id:?} has two replies");
                 }
             }
@@ -295,13 +301,13 @@ impl Group {
     }
 
     /// Applies the committed entries of a member, unless its state machine is stalled.
-    fn apply_committed(&mut self, slot: usize) {
-        while !self.members[slot].is_stalled {
-            let member = &mut self.members[slot];
+    fn apply_committed(&mut self, member_index: usize) {
+        while !self.members[member_index].is_stalled {
+            let member = &mut self.members[member_index];
             let Some(entry) = member.unapplied_entries.pop_front() else { return };
-            assert_eq!(entry.at.index, member.applied.next(), "entries are applied in order");
-            member.applied = entry.at.index;
-            self.handle(slot, Input::Applied(entry.at.index));
+            assert_eq!(entry.at.index, member.applied_index.next(), "entries are applied in order");
+            member.applied_index = entry.at.index;
+            self.handle(member_index, Input::Applied(entry.at.index));
             if !self.has_forged {
                 self.check_applied(entry);
             }
@@ -315,7 +321,7 @@ impl Group {
         let is_durable =
             self.committed_memberships.iter().any(|membership| membership.is_quorum(&storing_members));
         assert!(is_durable, "{:?} is committed, and only on the disks of {storing_members:?}", entry.at);
-        if let Some(committed_entry) = self.committed.get(&entry.at.index) {
+        if let Some(committed_entry) = self.committed_entries.get(&entry.at.index) {
             assert_eq!(*committed_entry, entry, "two members apply different entries");
             return;
         }
@@ -324,7 +330,7 @@ impl Group {
             self.committed_memberships.push(next_membership.expect("a leader appends only valid changes"));
             self.marks.add(Mark::Changed, 1);
         }
-        self.committed.insert(entry.at.index, entry);
+        self.committed_entries.insert(entry.at.index, entry);
     }
 
     /// Returns the latest committed membership.
@@ -333,6 +339,6 @@ impl Group {
     }
 }
 
-pub(super) fn slot_of(id: NodeId) -> usize {
+pub(super) fn member_index_of(id: NodeId) -> usize {
     to_usize(id.value() - 1)
 }

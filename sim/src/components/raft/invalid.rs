@@ -25,12 +25,12 @@ const VALID_CONTEXT_BYTES: usize = 24;
 
 impl Group {
     pub(super) fn offer_invalid_input(&mut self) {
-        let slot = self.below(self.members.len());
-        self.drain(slot);
-        match self.below(8) {
-            0 => self.offer_snapshot(slot),
-            1 => self.check_damaged_state(slot),
-            _ => self.offer_message(slot),
+        let member_index = self.draw_below(self.members.len());
+        self.drain(member_index);
+        match self.draw_below(8) {
+            0 => self.offer_snapshot(member_index),
+            1 => self.check_damaged_state(member_index),
+            _ => self.offer_message(member_index),
         }
     }
 
@@ -43,25 +43,25 @@ impl Group {
         )
     }
 
-    fn position_near(&mut self, at: Position) -> Position {
+    fn position_near(&mut self, position: Position) -> Position {
         Position {
-            index: LogIndex::new(self.number_near(at.index.value())),
-            term: Term::new(self.number_near(at.term.value())),
+            index: LogIndex::new(self.number_near(position.index.value())),
+            term: Term::new(self.number_near(position.term.value())),
         }
     }
 
     /// Draws a position that is mostly close to the last index and the term of a member.
-    fn random_position(&mut self, slot: usize) -> Position {
-        let raft = &self.members[slot].raft;
+    fn random_position(&mut self, member_index: usize) -> Position {
+        let raft = &self.members[member_index].raft;
         self.position_near(Position { index: raft.indexes().last, term: raft.standing().term })
     }
 
     /// Draws a message, and checks that the member rejects it if it is invalid. A plausible message is a forgery, and is
     /// delivered only in runs that allow forgeries.
-    fn offer_message(&mut self, slot: usize) {
+    fn offer_message(&mut self, member_index: usize) {
         let from = pick(&mut self.rng, &self.members).id;
-        let body = self.random_body(slot);
-        let member = &self.members[slot];
+        let body = self.random_body(member_index);
+        let member = &self.members[member_index];
         let soft_state = member.raft.standing();
         let state_before = (soft_state, member.raft.indexes());
         let term_jump = *pick(&mut self.rng, &[0, 0, 0, 1, EXCESSIVE_TERM_JUMP]);
@@ -75,29 +75,33 @@ impl Group {
             from == member.id || is_impossible(&message, member)
         };
         if is_invalid {
-            self.handle(slot, Input::Message { from, message: message.clone() });
-            let raft = &mut self.members[slot].raft;
+            self.handle(member_index, Input::Message { from, message: message.clone() });
+            let raft = &mut self.members[member_index].raft;
             assert!(matches!(raft.poll(), Some(Output::Refused { .. })), "{message:?} is accepted");
             assert_eq!((raft.standing(), raft.indexes()), state_before, "a rejected message has an effect");
             self.marks.add(Mark::RejectedMessage, 1);
-        } else if self.forges_messages && !is_far_ahead {
+        } else if self.allows_forgery && !is_far_ahead {
             self.has_forged = true;
-            self.handle(slot, Input::Message { from, message });
+            self.handle(member_index, Input::Message { from, message });
         }
-        self.drain(slot);
+        self.drain(member_index);
     }
 
-    fn random_body(&mut self, slot: usize) -> Body {
-        let at = self.random_position(slot);
-        let commit_position = self.random_position(slot);
-        let ballot = Ballot { last: at, commit: commit_position, transfer: self.rng.chance(1, 2) };
+    fn random_body(&mut self, member_index: usize) -> Body {
+        let position = self.random_position(member_index);
+        let commit_position = self.random_position(member_index);
+        let ballot = Ballot { last: position, commit: commit_position, transfer: self.rng.chance(1, 2) };
         let verdict = Verdict { granted: self.rng.chance(1, 2), commit: commit_position };
         let context =
             Bytes::from(vec![0; *pick(&mut self.rng, &[0, MALFORMED_CONTEXT_BYTES, VALID_CONTEXT_BYTES])]);
         let commit = commit_position.index;
-        match self.below(13) {
-            0 => Body::AppendAccepted { index: at.index, commit },
-            1 => Body::AppendRejected { index: self.random_position(slot).index, hint: at, commit },
+        match self.draw_below(13) {
+            0 => Body::AppendAccepted { index: position.index, commit },
+            1 => Body::AppendRejected {
+                index: self.random_position(member_index).index,
+                hint: position,
+                commit,
+            },
             2 => Body::Vote(ballot),
             3 => Body::PreVote(ballot),
             4 => Body::VoteResponse(verdict),
@@ -108,59 +112,63 @@ impl Group {
             _ => {
                 let mut entries = Vec::new();
                 for offset in 1..=self.rng.below(3) {
-                    let index = LogIndex::new(at.index.value().wrapping_add(offset));
+                    let index = LogIndex::new(position.index.value().wrapping_add(offset));
                     let content = Content::Change(random_change(&mut self.rng, to_u64(self.members.len())));
-                    entries.push(Entry { at: self.position_near(Position { index, ..at }), content });
+                    entries.push(Entry { at: self.position_near(Position { index, ..position }), content });
                 }
-                Body::Append { previous: at, commit, entries }
+                Body::Append { previous: position, commit, entries }
             }
         }
     }
 
-    fn offer_snapshot(&mut self, slot: usize) {
-        let at = self.random_position(slot);
-        let term = self.random_position(slot).term;
+    fn offer_snapshot(&mut self, member_index: usize) {
+        let position = self.random_position(member_index);
+        let term = self.random_position(member_index).term;
         let (membership, is_membership_consistent) = random_decoded_membership(&mut self.rng);
-        let Member { id, raft, .. } = &self.members[slot];
-        let has_valid_position =
-            (2..=INDEX_AND_TERM_MAX).contains(&at.index.value()) && (Term::new(1)..=term).contains(&at.term);
+        let Member { id, raft, .. } = &self.members[member_index];
+        let has_valid_position = (2..=INDEX_AND_TERM_MAX).contains(&position.index.value())
+            && (Term::new(1)..=term).contains(&position.term);
         let has_valid_membership = is_membership_consistent && membership.contains(*id);
         let is_valid = has_valid_membership && has_valid_position && term.value() <= INDEX_AND_TERM_MAX;
         let can_join = is_valid && !membership.is_voter(*id);
-        let admission = admit_first_snapshot(*id, term, at, &membership);
-        assert_eq!(admission.is_ok(), can_join, "first snapshot at {at:?} in {term} with {membership:?}");
+        let admission = admit_first_snapshot(*id, term, position, &membership);
+        assert_eq!(
+            admission.is_ok(),
+            can_join,
+            "first snapshot at {position:?} in {term} with {membership:?}"
+        );
         let Some(leader) = raft.standing().leader else { return };
         let is_from_current_leader = leader != *id && term == raft.standing().term;
         let is_admissible = is_valid && is_from_current_leader;
         // Between the commit index and the last index, either result is allowed.
-        if raft.admit_snapshot(leader, term, at, &membership).is_ok() {
+        if raft.admit_snapshot(leader, term, position, &membership).is_ok() {
             assert!(
-                is_admissible && at.index > raft.indexes().commit,
-                "snapshot at {at:?} is admitted: {raft:?}"
+                is_admissible && position.index > raft.indexes().commit,
+                "snapshot at {position:?} is admitted: {raft:?}"
             );
         } else {
             assert!(
-                !is_admissible || at.index <= raft.indexes().last,
-                "snapshot at {at:?} is rejected: {raft:?}"
+                !is_admissible || position.index <= raft.indexes().last,
+                "snapshot at {position:?} is rejected: {raft:?}"
             );
         }
     }
 
     /// Changes one value in a copy of a disk. A member must start from the copy exactly if it is still consistent.
-    fn check_damaged_state(&mut self, slot: usize) {
-        let Member { id, now, .. } = self.members[slot];
-        let mut disk = self.members[slot].disk.clone();
+    fn check_damaged_state(&mut self, member_index: usize) {
+        let Member { id, now, .. } = self.members[member_index];
+        let mut disk = self.members[member_index].disk.clone();
         let mut is_membership_consistent = true;
-        match self.below(5) {
+        match self.draw_below(5) {
             0 => {
                 (disk.snapshot.membership, is_membership_consistent) =
                     random_decoded_membership(&mut self.rng)
             }
-            1 => disk.hard_state.commit = self.random_position(slot).index,
-            2 => disk.hard_state.term = self.random_position(slot).term,
+            1 => disk.hard_state.commit = self.random_position(member_index).index,
+            2 => disk.hard_state.term = self.random_position(member_index).term,
             _ => {
                 // The number after that of the last entry selects the snapshot.
-                let entry_number = self.below(disk.entries.len() + 1);
+                let entry_number = self.draw_below(disk.entries.len() + 1);
                 let at = match disk.entries.get_mut(entry_number) {
                     Some(entry) => &mut entry.at,
                     None => &mut disk.snapshot.at,
@@ -175,8 +183,8 @@ impl Group {
         let is_valid = is_membership_consistent && has_valid_log && disk.snapshot.membership.has_known(id);
         assert_eq!(disk.clone().check(id).is_ok(), is_valid, "recovery from {disk:?}");
         if is_valid {
-            let boot = 1;
-            Member::start(id, boot, disk, now, &self.settings).raft.assert_invariants();
+            let boot_number = 1;
+            Member::start(id, boot_number, disk, now, &self.settings).raft.assert_invariants();
         } else {
             self.marks.add(Mark::RejectedState, 1);
         }
@@ -186,28 +194,28 @@ impl Group {
 /// Returns whether a message, whose term is not outdated, contradicts itself or the state of its receiver.
 fn is_impossible(message: &Message, receiver: &Member) -> bool {
     // Only the start of the log has the index 0 and the term 0.
-    let is_half_zero = |at: &Position| (at.index.value() == 0) != (at.term.value() == 0);
+    let is_malformed = |position: &Position| (position.index.value() == 0) != (position.term.value() == 0);
     let last_index = receiver.raft.indexes().last;
-    let was_never_sent = |index: &LogIndex| receiver.is_leader() && *index > last_index;
+    let is_beyond_leader_log = |index: &LogIndex| receiver.is_leader() && *index > last_index;
     match &message.body {
         Body::Append { previous, entries, .. } => {
             let last = last_position(*previous, entries);
-            is_half_zero(previous)
-                || entries.iter().any(|entry| is_half_zero(&entry.at))
+            is_malformed(previous)
+                || entries.iter().any(|entry| is_malformed(&entry.at))
                 || last.is_none_or(|last| last.term > message.term || last.index.value() > INDEX_AND_TERM_MAX)
         }
-        Body::AppendAccepted { index, commit } => was_never_sent(index.max(commit)),
+        Body::AppendAccepted { index, commit } => is_beyond_leader_log(index.max(commit)),
         Body::AppendRejected { index, hint, .. } => {
             !(LogIndex::new(1)..=*index).contains(&hint.index) || hint.term > message.term
         }
         Body::Vote(ballot) | Body::PreVote(ballot) => {
-            is_half_zero(&ballot.last) || is_half_zero(&ballot.commit)
+            is_malformed(&ballot.last) || is_malformed(&ballot.commit)
         }
-        Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => is_half_zero(&verdict.commit),
+        Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => is_malformed(&verdict.commit),
         Body::Heartbeat { commit, context } => {
             *commit > last_index || context.len() == MALFORMED_CONTEXT_BYTES
         }
-        Body::HeartbeatResponse { commit, .. } => was_never_sent(commit),
+        Body::HeartbeatResponse { commit, .. } => is_beyond_leader_log(commit),
         Body::TimeoutNow => message.term != receiver.raft.standing().term,
     }
 }

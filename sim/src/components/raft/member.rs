@@ -13,7 +13,7 @@ use super::settings::Settings;
 pub(super) struct Member {
     pub(super) id: NodeId,
     /// Number of the process. It grows with each restart.
-    pub(super) boot: u64,
+    pub(super) boot_number: u64,
     pub(super) raft: Raft,
     pub(super) now: Instant,
     pub(super) disk: Recovered,
@@ -21,13 +21,13 @@ pub(super) struct Member {
     /// Messages that wait for a write, each with the number of that write.
     pub(super) held_messages: VecDeque<(ReadyNumber, Message)>,
     /// Last entry that the state machine of this process has applied.
-    pub(super) applied: LogIndex,
+    pub(super) applied_index: LogIndex,
     /// Committed entries that wait for the state machine.
     pub(super) unapplied_entries: VecDeque<Entry>,
     /// Whether the state machine is stalled.
     pub(super) is_stalled: bool,
     /// Requests without a reply.
-    pub(super) requests: BTreeSet<RequestId>,
+    pub(super) pending_requests: BTreeSet<RequestId>,
     /// Read rounds without a reply, each with the last entry that any member had applied at its start.
     pub(super) pending_reads: SortedMap<u64, LogIndex>,
     /// Followers that wait for a snapshot.
@@ -35,22 +35,35 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn start(id: NodeId, boot: u64, disk: Recovered, now: Instant, settings: &Settings) -> Member {
-        let seed = Seed::new(id.value() << 32 | boot);
-        let raft =
-            Raft::start(id, BootId::new(boot), &settings.timing, settings.flow, seed, disk.clone(), now);
+    pub(super) fn start(
+        id: NodeId,
+        boot_number: u64,
+        disk: Recovered,
+        now: Instant,
+        settings: &Settings,
+    ) -> Member {
+        let seed = Seed::new(id.value() << 32 | boot_number);
+        let raft = Raft::start(
+            id,
+            BootId::new(boot_number),
+            &settings.timing,
+            settings.flow,
+            seed,
+            disk.clone(),
+            now,
+        );
         Member {
             id,
-            boot,
+            boot_number,
             raft: raft.expect("a member can start from a consistent state"),
             now,
-            applied: disk.snapshot.at.index,
+            applied_index: disk.snapshot.at.index,
             disk,
             pending_writes: VecDeque::new(),
             held_messages: VecDeque::new(),
             unapplied_entries: VecDeque::new(),
             is_stalled: false,
-            requests: BTreeSet::new(),
+            pending_requests: BTreeSet::new(),
             pending_reads: SortedMap::new(),
             snapshot_recipients: BTreeSet::new(),
         }

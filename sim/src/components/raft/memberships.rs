@@ -21,7 +21,7 @@ enum Status {
 }
 
 /// Maximum number of steps in one change.
-const STEPS_MAX: usize = 16;
+const STEPS_PER_CHANGE_MAX: usize = 16;
 
 type Model = SortedMap<NodeId, Status>;
 
@@ -98,19 +98,19 @@ pub(super) fn random_decoded_membership(rng: &mut Stream) -> (Membership, bool) 
 
 /// Applies drawn changes to a small or a full membership, and compares the results and the quorums with the model.
 pub(super) fn check_changes(rng: &mut Stream) {
-    let size = *pick(rng, &[1, 2, 3, 4, 64]);
-    let mut model: Model = (1..=size).map(|id| (node_id(id), Status::Voter)).collect();
+    let initial_voter_count = *pick(rng, &[1, 2, 3, 4, 64]);
+    let mut model: Model = (1..=initial_voter_count).map(|id| (node_id(id), Status::Voter)).collect();
     let mut membership = Membership::of_voters(model.keys().copied());
     // The previous voters, while the membership is joint.
     let mut outgoing_voters = None;
     // Each of the terms 1 to 5 has eight changes.
     for round in 8..48 {
-        let change = random_change(rng, 2 * size);
+        let change = random_change(rng, 2 * initial_voter_count);
         let term = Term::new(round / 8);
         // `Leave` ends a joint membership. `None` stands for an invalid change.
         let expected_model = match &change {
             Change::Leave if outgoing_voters.is_some() => Some(model.clone()),
-            Change::Steps(steps) if outgoing_voters.is_none() => after(&model, steps, term),
+            Change::Steps(steps) if outgoing_voters.is_none() => apply_steps(&model, steps, term),
             Change::Leave | Change::Steps(_) => None,
         };
         let result = membership.after(&change, term);
@@ -143,7 +143,7 @@ pub(super) fn check_changes(rng: &mut Stream) {
 }
 
 /// Returns the model after the steps, unless they are invalid.
-fn after(model: &Model, steps: &[Step], term: Term) -> Option<Model> {
+fn apply_steps(model: &Model, steps: &[Step], term: Term) -> Option<Model> {
     let mut next_model = model.clone();
     for step in steps {
         let status = match (step, model.get(&step.node())) {
@@ -164,7 +164,8 @@ fn after(model: &Model, steps: &[Step], term: Term) -> Option<Model> {
     members.extend(&voters);
     // The outgoing voters remain members until the joint membership ends.
     members.extend(nodes_with(model, Status::Voter));
-    let are_steps_well_formed = affected_nodes.len() == steps.len() && (1..=STEPS_MAX).contains(&steps.len());
+    let are_steps_well_formed =
+        affected_nodes.len() == steps.len() && (1..=STEPS_PER_CHANGE_MAX).contains(&steps.len());
     let is_valid = are_steps_well_formed && !voters.is_empty() && members.len() <= MEMBERS_MAX;
     is_valid.then_some(next_model)
 }

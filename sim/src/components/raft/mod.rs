@@ -26,7 +26,7 @@ use crate::cluster::world::identities::node_id;
 use crate::kit::runtime::panics::caught;
 
 /// Number of steps of a seed, and maximum number of steps that a tape decides.
-const STEPS: usize = 2000;
+const STEP_COUNT: usize = 2000;
 
 /// Runs one seed, and prints what happens if asked to.
 #[must_use]
@@ -39,12 +39,12 @@ fn run(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("raft", 0);
     memberships::check_changes(&mut rng);
     let settings = Settings::random(&mut rng);
-    let _knobs = settings::random_knobs(&mut rng).enter();
+    let _knobs_guard = settings::random_knobs(&mut rng).enter();
     let membership = memberships::random_initial_membership(&mut rng);
     let mut group = Group::new(rng, &membership, &settings);
     group.verbose = verbose;
-    for _ in 0..STEPS {
-        match group.below(16) {
+    for _ in 0..STEP_COUNT {
+        match group.draw_below(16) {
             0 | 1 => group.send_random_input(),
             2 => group.offer_invalid_input(),
             3 => group.step_with_faults(),
@@ -69,8 +69,8 @@ fn run(seed: u64, verbose: bool) -> Outcome {
 pub fn play_tape(tape: &[u8]) -> usize {
     let rng = Seed::new(0).stream("raft", 0).behind(tape);
     let mut group = Group::new(rng, &Membership::of_voters((1..=3).map(node_id)), &Settings::default());
-    for _ in 0..(tape.len() / 2).min(STEPS) {
+    for _ in 0..(tape.len() / 2).min(STEP_COUNT) {
         group.step_with_faults();
     }
-    group.committed.len()
+    group.committed_entries.len()
 }
