@@ -13,7 +13,7 @@
 //! | get a node ID and a certificate with a join token | [`JoinConfig`], [`JoinToken`] |
 //! | open the socket of a client, or replace the DNS resolver | [`Environment`], [`Resolver`] |
 //! | start a node with all settings, or with your own store or clock | [`NodeBuilder`], [`ConnectionLimits`] |
-//! | use the transport with a [driver](crate::driver) that you assemble yourself | [`QuicTransport`] |
+//! | use the transport with a [driver](crate::driver) (a node's event loop) that you assemble yourself | [`QuicTransport`] |
 //!
 //! # Authentication
 //!
@@ -30,15 +30,17 @@
 //!   driver ◄─► gossip endpoint, on a separate port ◄─► datagrams and short requests ◄─────► member
 //! ```
 //!
-//! Control messages, log entries, partition records and snapshots each travel in their own *lane*, so a large snapshot
-//! does not block heartbeats.
+//! Control messages, log entries, partition records and snapshots each travel in their own *lane*, a QUIC stream with
+//! its own queue, so a large snapshot does not block heartbeats.
 //!
 //! # Crypto providers
 //!
-//! A provider that you install with `CryptoProvider::install_default` before you start a node or a client takes
-//! precedence. It must support QUIC, and the Ed25519 keys of this crate's CA unless you use your own. With the features
-//! for ring, a node logs a warning and uses ring if the provider lacks QUIC or Ed25519. quinn needs ring or aws-lc-rs
-//! to build, and join tokens and the CA always use the library that the feature selects.
+//! A Cargo feature selects the cryptography library, ring or aws-lc-rs. quinn needs one of them to build, and join tokens
+//! and the CA always use the selected one.
+//!
+//! For TLS, a provider takes precedence if you install it with `CryptoProvider::install_default` before you start a node
+//! or a client. It must support QUIC. It must also support Ed25519, unless your own CA issues keys of another type. If it
+//! lacks either and the feature selects ring, a node logs a warning and uses ring.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -58,11 +60,7 @@ pub(crate) mod task;
 mod tls;
 
 pub use self::client::access::AccessError;
-#[doc(hidden)]
-pub use self::client::budget::{MemoryShare, Reservation};
 pub use self::client::health::{ClusterHealth, CrowdedPartition, MemberHealth, StopObstacle};
-#[doc(hidden)]
-pub use self::client::simulated::SimulatedTransport;
 pub use self::connection::CloseReason;
 pub use self::connection::endpoint::{EndpointError, Environment, system_entropy};
 pub use self::connection::names::{Resolver, SystemResolver};
@@ -70,8 +68,6 @@ pub use self::connection::renewal::{CertificateReloader, CredentialFiles, Renewa
 pub use self::gossip::swim_node::{DATAGRAM_MAX, SwimConfig, SwimNode, SwimNodeError};
 pub use self::join::joiner::JoinConfig;
 pub use self::join::{JoinError, SharedSettings, Welcome};
-#[doc(hidden)]
-pub use self::node::boxed::{BoxedMachine, IndirectMachine};
 pub use self::node::builder::NodeBuilder;
 pub use self::node::error::RaftNodeError;
 pub use self::node::launch::{LaunchError, Parts, RunningNode, resolve};
@@ -81,29 +77,25 @@ pub use self::node::raft_node::RaftNode;
 pub use self::node::reachability::Reachability;
 pub use self::node::start::RaftNodeBuilder;
 pub use self::node::transport::{QuicTransport, TransportError};
-#[cfg(feature = "config-base")]
-pub(crate) use self::node::{embedded::Embedded, ignored};
 pub use self::server::limits::ConnectionLimits;
 pub use self::task::BoxFuture;
 pub use self::tls::authority::{Authority, development_authority};
 pub use self::tls::credentials::{Credentials, CredentialsError};
 pub use self::tls::identity::{Identity, IdentityError};
 pub use self::tls::token::{JoinToken, MalformedToken};
-#[cfg(feature = "config-base")]
-pub(crate) use self::tls::{
-    authority::generate_key,
-    credentials::{certificates_in_pem, read_pem, read_without_keys, unreadable, unwritable},
-    files::{Visibility, write_file},
-};
-#[cfg(feature = "config-base")]
-pub(crate) use self::{
-    client::expectations::LocalAddress, connection::socket::bind as bind_socket, join::Setting,
-    join::inspection::Inspection,
-};
 pub use crate::cluster_state::enrollment::{JoinRefusal, TokenStatus};
 pub use crate::storage::backup::OnlineBackupError;
 
-// These are documented in `client`. Two renamed enums are among them, because `use` cannot import variants through a type alias.
+// These items are public only for the simulator, the binary and the tests.
+#[doc(hidden)]
+pub use self::{
+    client::budget::{MemoryShare, Reservation},
+    client::simulated::SimulatedTransport,
+    node::boxed::{BoxedMachine, IndirectMachine},
+};
+
+// These items are documented in `crate::client`. `GroupNews` and `News` are the former names of two enums. They are re-exports,
+// because `use` cannot import variants through a type alias.
 #[cfg_attr(doc, doc(hidden))]
 pub use {
     self::client::{
@@ -129,13 +121,25 @@ pub use {
     crate::client::{Answered, ClientError, Committed, Consumed, PartitionError, RECIPE_PREFIX, StartAt},
 };
 
-pub(crate) use self::client::{DEFAULT_TIMEOUT, shutdown::WeakClient};
-#[cfg(feature = "config-base")]
-pub(crate) use self::node::boxed::OnEvent;
-pub(crate) use self::node::{clients::OperatorSource, control::NodeControl, settings::NodeSettings};
+// Deprecated aliases: the former names of types that were renamed after a release.
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names stay public")]
 pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
+
+pub(crate) use self::client::{DEFAULT_TIMEOUT, shutdown::WeakClient};
+pub(crate) use self::node::{clients::OperatorSource, control::NodeControl, settings::NodeSettings};
+
+// These items serve nodes and clients that are configured by a file.
+#[cfg(feature = "config-base")]
+pub(crate) use self::{
+    client::expectations::LocalAddress,
+    connection::socket::bind as bind_socket,
+    join::{Setting, inspection::Inspection},
+    node::{boxed::OnEvent, embedded::Embedded, ignored},
+    tls::authority::generate_key,
+    tls::credentials::{certificates_in_pem, read_pem, read_without_keys, unreadable, unwritable},
+    tls::files::{Visibility, write_file},
+};
 
 /// A dependency whose types appear in [`Environment`] or [`CredentialsError::Issue`].
 ///

@@ -5,6 +5,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use socket2::{Domain, Socket, Type};
 
+/// The port that lets the system choose a free one.
+pub(in crate::quic) const EPHEMERAL_PORT: u16 = 0;
+
 /// Binds a socket. `[::]` also accepts IPv4, whatever the system's default, and is `0.0.0.0` on a host without IPv6.
 pub(crate) fn bind(mut address: SocketAddr, socket_type: Type) -> io::Result<Socket> {
     let socket = if address.ip() == Ipv6Addr::UNSPECIFIED {

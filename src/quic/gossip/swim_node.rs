@@ -22,16 +22,18 @@ use crate::quic::{
 };
 use crate::swim::{Config, ConfigError, Event, Lifecycle, METADATA_MAX, Member, Start, Stats, Swim, Timing};
 
-/// Maximum number of inputs that wait for the member. Beyond it, datagrams are dropped and requests wait.
+/// Capacity of the queue from the network to the driver. When it is full, datagrams are dropped and requests wait.
 const INPUTS_MAX: usize = 4096;
-/// Maximum number of events that are buffered for a slow subscriber. It receives the number of events that it missed.
+/// Maximum number of events that are buffered for a subscriber. A slower subscriber misses the oldest ones.
 const EVENTS_MAX: usize = 1024;
-/// Time limit for telling the peers that the connections are closed.
+/// Time limit for notifying the peers that the connections are closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time limit for leaving.
+/// Time limit for another member to acknowledge that this one leaves.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length of a gossip datagram, in bytes. It fits into a QUIC packet on any path.
 pub const DATAGRAM_MAX: usize = 1100;
+/// The value of [`SwimConfig::suspect_timeout_ms`] that overrides nothing.
+const SUSPECT_TIMEOUT_UNSET: u64 = 0;
 
 /// The configuration of a [`SwimNode`].
 ///
@@ -48,7 +50,8 @@ pub struct SwimConfig {
     pub bind_addr: SocketAddr,
     /// The address that other members dial. Defaults to the bound address.
     ///
-    /// If that is a wildcard, the member advertises the address from which this host reaches its seeds, and logs it.
+    /// If the bound address is a wildcard, the member advertises and logs the address from which this host reaches its
+    /// seeds.
     pub advertise_addr: Option<SocketAddr>,
     /// The seed members to join through, as `host:port`.
     ///
@@ -56,7 +59,7 @@ pub struct SwimConfig {
     /// See `docs/develop/gossip.md#seeds`.
     #[doc(alias = "seeds")]
     pub known_peers: Vec<PeerName>,
-    /// The interval between two probes in milliseconds, at least 10. With 1000, the default, `timing` decides.
+    /// The interval between two probes in milliseconds, at least 10. With 1000, the default, `timing.period` applies.
     pub protocol_period_ms: u64,
     /// The minimum time that a suspect has to refute the suspicion, in milliseconds.
     ///
@@ -88,7 +91,7 @@ impl Default for SwimConfig {
             advertise_addr: None,
             known_peers: Vec::new(),
             protocol_period_ms: 1000,
-            suspect_timeout_ms: 0,
+            suspect_timeout_ms: SUSPECT_TIMEOUT_UNSET,
             cluster: "development".to_owned(),
             zone: 0,
             metadata: Vec::new(),
@@ -125,10 +128,10 @@ pub enum SwimNodeError {
     Bind {
         /// Address to listen on.
         address: SocketAddr,
-        /// Error of the system.
+        /// Error that the operating system returned.
         reason: std::io::Error,
     },
-    /// The address is a wildcard, which others cannot dial, and this host has no one address that could replace it.
+    /// The address is a wildcard, which others cannot dial, and no address of this host can be derived instead.
     #[error("other members cannot dial {0}: set advertise_addr to the address at which they reach this host")]
     Wildcard(SocketAddr),
     /// The advertised address and the listening address are of different families (IPv4 and IPv6).
@@ -141,7 +144,7 @@ pub enum SwimNodeError {
         /// Address on which the member listens.
         listening: SocketAddr,
     },
-    /// The member has left, or was fenced because another process uses its ID.
+    /// The member has left, or has stopped because another process uses its ID.
     #[error("the member has stopped")]
     Stopped,
 }
@@ -215,11 +218,12 @@ pub enum SwimNodeError {
 #[doc(alias("gossip", "membership"))]
 pub struct SwimNode {
     id: NodeId,
-    address: SocketAddr,
-    /// Channels to the task that runs the state machine.
+    advertised_address: SocketAddr,
+    /// Channels to the task that runs the SWIM protocol.
     driver: DriverHandle,
     /// Number of TLS sessions that other members have resumed.
     resumed_sessions: Arc<AtomicU64>,
+    /// The QUIC endpoint, and the connections to the other members.
     gossip: Gossip,
     certificate_reloader: CertificateReloader,
     /// Closes the socket when the member is dropped.
@@ -241,24 +245,8 @@ impl SwimNode {
         let environment = Environment::system(bind_address).map_err(bind_error)?;
         let listen_address = environment.socket.local_addr().map_err(bind_error)?;
         if config.advertise_addr.is_none() && listen_address.ip().is_unspecified() {
-            let seeds = config.known_peers.clone();
-            let member_addresses = &[];
-            let derive_address = move || own_address::derive(listen_address, &seeds, member_addresses);
-            let derived_address = spawn_blocking(derive_address).await.map_err(|_| SwimNodeError::Stopped)?;
-            let advertised_address = derived_address.map_err(|reason| {
-                tracing::error!("{reason}");
-                SwimNodeError::Wildcard(listen_address)
-            })?;
-            if advertised_address.ip().is_loopback() {
-                tracing::warn!(
-                    "this member advertises {advertised_address}, because its seeds are local; for other hosts, set advertise_addr"
-                );
-            } else {
-                tracing::info!(
-                    "this member advertises {advertised_address}; set advertise_addr to use another address"
-                );
-            }
-            config.advertise_addr = Some(advertised_address);
+            config.advertise_addr =
+                Some(derive_advertised_address(listen_address, config.known_peers.clone()).await?);
         }
         SwimNode::start_on(&config, environment, Box::new(TokioClock::start()))
     }
@@ -280,17 +268,19 @@ impl SwimNode {
         if advertised_address.is_ipv6() != listen_address.is_ipv6() && !is_dual_stack {
             return Err(SwimNodeError::Family { advertised: advertised_address, listening: listen_address });
         }
-        let (id, cluster, credentials) = resolve_identity(config, &environment)?;
+        let MemberIdentity { id, cluster, credentials } = member_identity(config, &environment)?;
         let resumed_sessions = Arc::default();
         let role = EndpointRole::Gossip { resumed_sessions: Arc::clone(&resumed_sessions) };
         let (endpoint, reloadable_endpoint) = endpoint::open(&environment, &credentials, &role)?;
         let certificate_reloader = CertificateReloader::default();
         certificate_reloader.add_endpoint(reloadable_endpoint);
-        let boot_id =
-            u32::try_from(environment.entropy.stream("swim boot", 0).draw() >> 32).expect("half of 64 bits");
+        // The boot ID distinguishes this process from others with the same member ID.
+        let random_bits = environment.entropy.stream("swim boot", 0).draw();
+        let boot_id = u32::try_from(random_bits >> u32::BITS).expect("half of 64 bits");
         let (input_sender, input_receiver) = mpsc::channel(INPUTS_MAX);
         let protocol_config =
             build_protocol_config(config, id, cluster.clone(), advertised_address, boot_id)?;
+        // A standalone member persists nothing, so it remembers no epoch from before a restart.
         let start =
             Start { wall: clock.wall(), remembered: None, seed: environment.entropy.child("swim", 0) };
         let swim = Swim::start(protocol_config, start, clock.now())?;
@@ -299,7 +289,7 @@ impl SwimNode {
         let driver = driver::start(swim, clock, gossip.clone(), input_receiver, event_sender);
         Ok(SwimNode {
             id,
-            address: advertised_address,
+            advertised_address,
             driver,
             resumed_sessions,
             gossip,
@@ -317,7 +307,7 @@ impl SwimNode {
     /// Returns the address that other members dial.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.advertised_address
     }
 
     /// Returns the current stage of the member's lifecycle.
@@ -352,7 +342,7 @@ impl SwimNode {
         self.request(Command::Stats).await
     }
 
-    /// Returns the latest metadata of a member that has arrived.
+    /// Returns the latest metadata that has arrived from `member`.
     ///
     /// During an update, this is the previous value. It is empty if the member has none, or before its first value
     /// has arrived.
@@ -413,6 +403,7 @@ impl SwimNode {
         Ok(())
     }
 
+    /// Sends a command to the driver, and waits for its reply.
     async fn request<T>(
         &self,
         make_command: impl FnOnce(oneshot::Sender<T>) -> Command,
@@ -435,18 +426,45 @@ impl core::fmt::Debug for SwimNode {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_struct("SwimNode")
             .field("id", &self.id)
-            .field("address", &self.address)
+            .field("address", &self.advertised_address)
             .finish_non_exhaustive()
     }
 }
 
-/// Returns the ID, cluster and credentials of this member. The development CA issues credentials if `config` has none.
-fn resolve_identity(
-    config: &SwimConfig,
-    environment: &Environment,
-) -> Result<(NodeId, ClusterName, Credentials), SwimNodeError> {
+/// Returns the address from which this host reaches `seeds`, for a member that listens on a wildcard.
+async fn derive_advertised_address(
+    listen_address: SocketAddr,
+    seeds: Vec<PeerName>,
+) -> Result<SocketAddr, SwimNodeError> {
+    let no_known_members = &[];
+    let derivation = spawn_blocking(move || own_address::derive(listen_address, &seeds, no_known_members));
+    let address = match derivation.await.map_err(|_| SwimNodeError::Stopped)? {
+        Ok(address) => address,
+        Err(reason) => {
+            tracing::error!("{reason}");
+            return Err(SwimNodeError::Wildcard(listen_address));
+        }
+    };
+    if address.ip().is_loopback() {
+        tracing::warn!(
+            "this member advertises {address}, because its seeds are local; for other hosts, set advertise_addr"
+        );
+    } else {
+        tracing::info!("this member advertises {address}; set advertise_addr to use another address");
+    }
+    Ok(address)
+}
+
+struct MemberIdentity {
+    id: NodeId,
+    cluster: ClusterName,
+    credentials: Credentials,
+}
+
+/// Checks the configured credentials against the ID and the cluster name. If there are none, the development CA issues them.
+fn member_identity(config: &SwimConfig, environment: &Environment) -> Result<MemberIdentity, SwimNodeError> {
     let cluster: ClusterName = config.cluster.parse()?;
-    // This is `None` for the default of 0.
+    // A `node_id` of 0 means that no ID is configured, and becomes `None`.
     let configured_id = NodeId::new(config.node_id);
     if let Some(credentials) = &config.credentials {
         let identity = credentials.identity();
@@ -454,7 +472,7 @@ fn resolve_identity(
             && identity.cluster == cluster
             && configured_id.is_none_or(|configured_id| configured_id == id)
         {
-            return Ok((id, cluster, credentials.clone()));
+            return Ok(MemberIdentity { id, cluster, credentials: credentials.clone() });
         }
         return Err(SwimNodeError::NotOurs(identity.clone()));
     }
@@ -463,49 +481,56 @@ fn resolve_identity(
     let id = configured_id.unwrap_or(random_id);
     let credentials =
         development_authority().issue(Identity { caller: Caller::Node(id), cluster: cluster.clone() })?;
-    Ok((id, cluster, credentials))
+    Ok(MemberIdentity { id, cluster, credentials })
 }
 
 /// Returns `config.timing`, overridden by `protocol_period_ms` and `suspect_timeout_ms` unless they have their defaults.
 fn effective_timing(config: &SwimConfig) -> Timing {
-    let suspicion_min = match config.suspect_timeout_ms {
-        0 => config.timing.suspicion_min,
-        millis => Some(Duration::from_millis(millis)),
-    };
-    let configured_timing = Timing { suspicion_min, ..config.timing };
-    let with_period = |period: Duration| Timing {
-        period,
-        probe_timeout: configured_timing.probe_timeout.min(period / 2),
-        ..configured_timing
-    };
-    let protocol_period = Duration::from_millis(config.protocol_period_ms);
-    let is_protocol_period_default = protocol_period == Timing::LAN.period;
-    let timing = if is_protocol_period_default && configured_timing.validate().is_ok() {
-        configured_timing
-    } else if is_protocol_period_default && with_period(configured_timing.period).validate().is_ok() {
-        // `config.timing` becomes valid when its probe timeout is lowered to half of its period.
-        with_period(configured_timing.period)
-    } else {
-        with_period(protocol_period)
-    };
-    let has_custom_period = configured_timing.period != Timing::LAN.period;
-    if has_custom_period && configured_timing.period != timing.period {
+    let mut requested = config.timing;
+    if config.suspect_timeout_ms != SUSPECT_TIMEOUT_UNSET {
+        requested.suspicion_min = Some(Duration::from_millis(config.suspect_timeout_ms));
+    }
+    let effective = apply_protocol_period(requested, Duration::from_millis(config.protocol_period_ms));
+
+    let has_custom_period = requested.period != Timing::LAN.period;
+    if has_custom_period && requested.period != effective.period {
         tracing::warn!(
             "`timing.period` is {:?}, but `protocol_period_ms` makes it {:?}",
-            configured_timing.period,
-            timing.period
+            requested.period,
+            effective.period
         );
     }
-    let has_custom_probe_timeout = configured_timing.probe_timeout != Timing::LAN.probe_timeout;
-    if has_custom_probe_timeout && configured_timing.probe_timeout != timing.probe_timeout {
+    let has_custom_probe_timeout = requested.probe_timeout != Timing::LAN.probe_timeout;
+    if has_custom_probe_timeout && requested.probe_timeout != effective.probe_timeout {
         tracing::warn!(
             "`timing.probe_timeout` is lowered to {:?}, which is half of the period",
-            timing.probe_timeout
+            effective.probe_timeout
         );
     }
-    timing
+    effective
 }
 
+/// Replaces the period of `timing` with `protocol_period`.
+///
+/// The default `protocol_period` is only a fallback, for a `timing` that even a shorter probe timeout does not make valid.
+fn apply_protocol_period(timing: Timing, protocol_period: Duration) -> Timing {
+    let is_default = protocol_period == Timing::LAN.period;
+    if is_default {
+        for candidate in [timing, cap_probe_timeout(timing)] {
+            if candidate.validate().is_ok() {
+                return candidate;
+            }
+        }
+    }
+    cap_probe_timeout(Timing { period: protocol_period, ..timing })
+}
+
+/// Limits the probe timeout to half of the period.
+fn cap_probe_timeout(timing: Timing) -> Timing {
+    Timing { probe_timeout: timing.probe_timeout.min(timing.period / 2), ..timing }
+}
+
+/// Converts a [`SwimConfig`] to the validated configuration of the sans-IO protocol.
 fn build_protocol_config(
     config: &SwimConfig,
     id: NodeId,

@@ -1,4 +1,4 @@
-//! The inspection that precedes a join: it changes nothing, and consumes no use of the token.
+//! An *inspection* is the dry run that precedes a join. It changes nothing, and does not count as a use of the token.
 //!
 //! ```text
 //!   joining node                                                 any member
@@ -7,8 +7,8 @@
 //!      ◄── the member that it would replace, and the settings ───
 //! ```
 //!
-//! The datagram goes to the node's own port, from which the node has sent nothing. So it passes NAT and firewalls only if
-//! the connections of the members will.
+//! The datagram is called the *probe*. It goes to the port on which the joining node will listen, and from which that node has
+//! sent nothing yet. So the probe passes NAT and firewalls only if connections from the members will pass them, too.
 
 use core::time::Duration;
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
@@ -22,17 +22,18 @@ use super::{JoinOutcome, JoinRequest, Setting};
 use crate::base::id::{NodeId, PeerName};
 use crate::cluster_state::enrollment::{JoiningNode, ReplacedMember};
 use crate::node::{Members, Part};
-use crate::quic::connection::socket::bind;
+use crate::quic::connection::socket::{EPHEMERAL_PORT, bind};
 use crate::quic::{Client, TokenError};
 
-/// Time limit for the answer of the leader, and for each round of DNS lookups. A lookup continues after it.
+/// Time limit for fetching the member list, and for each round of DNS lookups. A lookup that times out continues in the
+/// background.
 const STEP_TIMEOUT: Duration = Duration::from_millis(1800);
 /// Time without a message after which a voter is reported as silent.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// Maximum number of addresses of a name that get a datagram.
-const ADDRESSES_MAX: usize = 8;
+/// Maximum number of addresses that are probed if the joining node's name resolves to many.
+const PROBED_ADDRESSES_MAX: usize = 8;
 
-/// The random number by which a joining node recognizes its datagram.
+/// The content of the probe: a random number by which the joining node recognizes it.
 pub(super) type Nonce = [u8; 16];
 
 #[derive(Deserialize, Serialize)]
@@ -44,11 +45,11 @@ pub(super) struct InspectionRequest {
 /// What a member has found out about a joining node.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Inspection {
-    /// The addresses to which the member has sent the datagram, or why it has not.
+    /// The addresses to which the member has sent the probe, or why it could not, as a clause for an error message.
     pub(super) probed_addresses: Result<Vec<SocketAddr>, String>,
     /// The member that the node would replace.
     pub(crate) replaced_member: Option<ReplacedMember>,
-    /// The voters that the leader has not heard lately.
+    /// The voters from which the leader has received nothing for [`SILENCE_MAX`].
     pub(crate) silent: Vec<NodeId>,
     /// The member's settings that differ from the defaults, and do not depend on the host.
     pub(crate) settings: Vec<Setting>,
@@ -61,76 +62,95 @@ pub(super) async fn inspect(
     client: &Client,
     settings: Vec<Setting>,
 ) -> Result<Inspection, JoinOutcome> {
-    // Asks the leader for the member that the node would replace, without admitting the node.
-    let preview_join = async |joiner: &JoiningNode| match client.preview_join(joiner.clone()).await {
+    // The preview also validates the token, so no name is resolved and no probe sent without a valid one.
+    let mut replaced_member = preview_join(client, &joiner).await?;
+    let Ok(Ok(member_list)) = timeout(STEP_TIMEOUT, client.members()).await else {
+        return Err(JoinOutcome::no_leader());
+    };
+    let resolution = with_dns_timeout(client.resolve(&joiner.address)).await?;
+    if replaced_member.is_none()
+        && let Ok(socket_addresses) = &resolution
+    {
+        // No member has exactly the node's address, but one may have an alias of it.
+        let alias_lookup = find_member_by_alias(&joiner.address, socket_addresses, &member_list, client);
+        if let Some(member_id) = with_dns_timeout(alias_lookup).await? {
+            joiner.replaces = Some(member_id);
+        }
+        replaced_member = preview_join(client, &joiner).await?;
+    }
+    let probed_addresses = resolution.and_then(|socket_addresses| send_probes(socket_addresses, &nonce));
+    Ok(Inspection { probed_addresses, replaced_member, silent: silent_voters(&member_list), settings })
+}
+
+/// Asks which member the node would replace, without admitting the node.
+async fn preview_join(client: &Client, joiner: &JoiningNode) -> Result<Option<ReplacedMember>, JoinOutcome> {
+    match client.preview_join(joiner.clone()).await {
         Ok(replaced_member) => Ok(replaced_member),
         Err(TokenError::Refused(refusal)) => Err(JoinOutcome::Refused(refusal)),
         Err(TokenError::Client(_) | TokenError::Credentials(_) | TokenError::OtherAuthority(_)) => {
             Err(JoinOutcome::no_leader())
         }
-    };
-    // No name is resolved and no datagram sent without a valid token.
-    let mut replaced_member = preview_join(&joiner).await?;
-    let Ok(Ok(members)) = timeout(STEP_TIMEOUT, client.members()).await else {
-        return Err(JoinOutcome::no_leader());
-    };
-    let dns_timeout_outcome = |_| JoinOutcome::Wait("the member is waiting for its name server".to_owned());
-    let addresses =
-        timeout(STEP_TIMEOUT, client.resolve(&joiner.address)).await.map_err(dns_timeout_outcome)?;
-    if replaced_member.is_none()
-        && let Ok(addresses) = &addresses
-    {
-        let alias_lookup =
-            timeout(STEP_TIMEOUT, find_member_by_alias(&joiner.address, addresses, &members, client));
-        if let Some(member) = alias_lookup.await.map_err(dns_timeout_outcome)? {
-            joiner.replaces = Some(member);
-        }
-        replaced_member = preview_join(&joiner).await?;
     }
-    let voters = members.members.iter().filter(|member| member.part != Part::Learner);
-    let silent = voters
-        .filter(|member| member.silent.is_some_and(|silent_for| silent_for >= SILENCE_MAX))
-        .map(|member| member.node)
-        .collect();
-    let probed_addresses = addresses.and_then(|addresses| send_probes(addresses, &nonce));
-    Ok(Inspection { probed_addresses, replaced_member, silent, settings })
 }
 
-/// Finds the member whose address is the same in another spelling: a name for an IP address, or a name with its domain.
-/// Of several, it returns the one with the highest ID.
+/// Awaits a DNS lookup. If it takes too long, the error asks the joining node to retry.
+async fn with_dns_timeout<T>(lookup: impl Future<Output = T>) -> Result<T, JoinOutcome> {
+    timeout(STEP_TIMEOUT, lookup)
+        .await
+        .map_err(|_| JoinOutcome::Wait("the member is waiting for its name server".to_owned()))
+}
+
+fn silent_voters(member_list: &Members) -> Vec<NodeId> {
+    let mut silent_voters = Vec::new();
+    for member in &member_list.members {
+        let is_voter = member.part != Part::Learner;
+        let is_silent = member.silent.is_some_and(|silent_for| silent_for >= SILENCE_MAX);
+        if is_voter && is_silent {
+            silent_voters.push(member.node);
+        }
+    }
+    silent_voters
+}
+
+/// Finds the member whose address is an [alias](may_be_alias) of `joiner_address`, and resolves to one of the same socket
+/// addresses. If several members match, returns the highest ID.
 ///
-/// Other names are never compared: with stale DNS records, those of different hosts can have the same address.
+/// Unrelated names are never compared, because stale DNS records can give two hosts the same IP address.
 async fn find_member_by_alias(
     joiner_address: &PeerName,
     joiner_socket_addresses: &[SocketAddr],
-    members: &Members,
+    member_list: &Members,
     client: &Client,
 ) -> Option<NodeId> {
     let mut lookups = JoinSet::new();
-    for member in &members.members {
+    for member in &member_list.members {
         if let Some(member_address) = member.address.clone()
             && may_be_alias(&member_address, joiner_address)
         {
             let client = client.clone();
-            let node = member.node;
-            lookups.spawn(async move { (node, client.resolve(&member_address).await.unwrap_or_default()) });
+            let member_id = member.node;
+            lookups.spawn(async move { (member_id, client.resolve(&member_address).await) });
         }
     }
-    let mut matching_members = Vec::new();
-    for (node, socket_addresses) in lookups.join_all().await {
-        if socket_addresses.iter().any(|member_address| joiner_socket_addresses.contains(member_address)) {
-            matching_members.push(node);
+    let mut matching_ids = Vec::new();
+    for (member_id, resolution) in lookups.join_all().await {
+        if let Ok(socket_addresses) = resolution
+            && socket_addresses.iter().any(|address| joiner_socket_addresses.contains(address))
+        {
+            matching_ids.push(member_id);
         }
     }
-    matching_members.into_iter().max()
+    matching_ids.into_iter().max()
 }
 
-/// Checks whether two addresses may be spellings of the same one: only one is an IP address, or one adds a domain to the other.
+/// Checks whether two addresses may denote the same port of one host: an IP address and a DNS name, or a name without and with
+/// its domain.
 fn may_be_alias(first: &PeerName, second: &PeerName) -> bool {
     let adds_domain =
         |long: &PeerName, short: &PeerName| long.host().starts_with(&format!("{}.", short.host()));
-    let is_one_an_ip_address = first.has_name() != second.has_name();
-    let may_be_same_host = is_one_an_ip_address || adds_domain(first, second) || adds_domain(second, first);
+    let is_exactly_one_a_dns_name = first.has_name() != second.has_name();
+    let may_be_same_host =
+        is_exactly_one_a_dns_name || adds_domain(first, second) || adds_domain(second, first);
     may_be_same_host && first.port() == second.port()
 }
 
@@ -140,11 +160,12 @@ fn bind_nonblocking(address: SocketAddr) -> std::io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// Sends the nonce to the addresses of a joining node, and returns those to which it was sent.
+/// Sends the nonce to the addresses of a joining node, and returns the value of [`Inspection::probed_addresses`].
 fn send_probes(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<SocketAddr>, String> {
-    addresses.truncate(ADDRESSES_MAX);
-    let socket = bind_nonblocking((Ipv6Addr::UNSPECIFIED, 0).into())
+    addresses.truncate(PROBED_ADDRESSES_MAX);
+    let socket = bind_nonblocking((Ipv6Addr::UNSPECIFIED, EPHEMERAL_PORT).into())
         .map_err(|error| format!("it has no socket: {error}"))?;
+    // On a host without IPv6, `bind` falls back to an IPv4 socket.
     let is_dual_stack = socket.local_addr().is_ok_and(|local| local.is_ipv6());
     for address in &addresses {
         let destination = match address {
@@ -153,22 +174,23 @@ fn send_probes(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<Sock
             }
             SocketAddr::V4(_) | SocketAddr::V6(_) => *address,
         };
-        // An address without a route is reported like a silent one.
+        // If sending fails, the joining node reports that the probe has not arrived.
         let _ = socket.send_to(nonce, destination);
     }
     Ok(addresses)
 }
 
-/// The port of a joining node, which waits for the datagram.
+/// The socket on which a joining node waits for the probe.
 #[cfg(feature = "config-base")]
 pub(super) struct ProbeListener {
     bind_address: SocketAddr,
+    /// A failure to bind is kept for [`verify`](Self::verify), because the inspection may explain it.
     socket: std::io::Result<tokio::net::UdpSocket>,
 }
 
 #[cfg(feature = "config-base")]
 impl ProbeListener {
-    /// Time for which the datagram may arrive after the answer.
+    /// Time to wait for the probe after the member's response has arrived.
     const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(300);
 
     pub(super) fn open(bind_address: SocketAddr) -> ProbeListener {
@@ -176,7 +198,9 @@ impl ProbeListener {
         ProbeListener { bind_address, socket }
     }
 
-    /// Checks that the member's datagram to `advertised_address` has arrived.
+    /// Checks that the member's probe of `advertised_address` has arrived.
+    ///
+    /// If it has not, the error is `TooLate`, which makes the caller retry until its timeout expires.
     pub(super) async fn verify(
         self,
         advertised_address: &PeerName,
@@ -185,18 +209,21 @@ impl ProbeListener {
     ) -> Result<(), super::JoinError> {
         use super::{JoinError, JoinRefusal};
 
-        // If the port is in use and the member to be replaced is not silent, that member presumably still runs here.
-        let socket = self.socket.map_err(|error| match &inspection.replaced_member {
-            Some(replaced_member)
+        let socket = match self.socket {
+            Ok(socket) => socket,
+            Err(error) => {
                 if error.kind() == std::io::ErrorKind::AddrInUse
-                    && !inspection.silent.contains(&replaced_member.node) =>
-            {
-                JoinRefusal::StillAnswers(replaced_member.node).into()
+                    && let Some(replaced_member) = &inspection.replaced_member
+                    && !inspection.silent.contains(&replaced_member.node)
+                {
+                    // The member to be replaced presumably still runs on this port.
+                    return Err(JoinRefusal::StillAnswers(replaced_member.node).into());
+                }
+                return Err(JoinError::Listen(self.bind_address, error));
             }
-            Some(_) | None => JoinError::Listen(self.bind_address, error),
-        })?;
+        };
         let nonce_arrival = async {
-            // The extra byte tells a longer datagram from the nonce.
+            // Without the extra byte, a longer datagram could be truncated to the nonce.
             let mut datagram = [0; size_of::<Nonce>() + 1];
             while let Ok(length) = socket.recv(&mut datagram).await {
                 if datagram[..length] == *nonce {

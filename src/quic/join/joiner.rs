@@ -22,10 +22,12 @@ use crate::quic::tls::token::JoinToken;
 
 /// Delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Time after which a delay is logged, and a possibly transient rejection becomes final. The cluster may be new, or the
-/// replaced member may have stopped only a moment ago.
+/// Time for which attempts may fail with the same error before a warning is logged, and before a refusal that may be transient
+/// becomes final.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// Longest timeout, which can be added to an `Instant` without overflow.
+/// Time limit for notifying the member that the connection is closed.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Cap on [`JoinConfig::timeout`], about 136 years, so that adding the timeout to an `Instant` cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs((1 << 32) - 1);
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
@@ -47,7 +49,7 @@ pub struct JoinConfig {
     pub replaces: Option<NodeId>,
     /// The timeout for all attempts together. Defaults to one minute.
     pub timeout: Duration,
-    /// Whether `NodeFolder` requires that a member reaches `address` before the node joins. Defaults to `true`.
+    /// Whether a join through `NodeFolder` first checks that a member can reach `address`. Defaults to `true`.
     ///
     /// Disable this if the node will run on another host, or in another container.
     pub verifies_address: bool,
@@ -75,59 +77,60 @@ impl JoinConfig {
     ///
     /// Fails if the cluster rejects the token, if the peer cannot be authenticated, or if the timeout expires.
     pub async fn enroll(&self, environment: &Environment, key: &str) -> Result<Welcome, JoinError> {
-        let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
+        let key_pair = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
         let endpoint = JoinEndpoint::open(environment.clone(), self.token.clone())?;
         let dial_counter = AtomicU64::new(0);
         let attempt = || async {
             let connection = self.connect(environment, &endpoint, &dial_counter).await?;
-            let join_request = self.signed_request(&connection, &key)?;
+            let join_request = self.signed_request(&connection, &key_pair)?;
+            // A member of an earlier release accepts the request only without the proof.
             let outcome: JoinOutcome = if expects_join_proof(&connection) {
                 let proof = self.sign_with_token(&join_request.joiner);
                 exchange(&connection, &(&join_request, proof)).await?
             } else {
                 exchange(&connection, &join_request).await?
             };
-            outcome.into()
+            outcome.into_result()
         };
         let result = self.retry(attempt).await;
         wait_for_close(&endpoint).await;
         result
     }
 
-    /// Asks a member for an [inspection](super::inspection) of this node, which listens on `bind_address` for the member's datagram.
+    /// Asks a member for an [inspection](super::inspection), a dry run of the join, and listens on `bind_address` for its probe.
     ///
-    /// Returns `None` if the member is of a release without inspections.
+    /// Returns `None` if the member runs a release without inspections.
     #[cfg(feature = "config-base")]
     pub(crate) async fn inspect(
         &self,
         environment: &Environment,
-        key: &str,
+        key_pem: &str,
         bind_address: std::net::SocketAddr,
     ) -> Result<Option<inspection::Inspection>, JoinError> {
-        use super::inspection::{Inspection, InspectionRequest, ProbeListener};
+        use super::inspection::{Inspection, InspectionRequest, Nonce, ProbeListener};
+        use crate::quic::connection::endpoint::joining::is_inspection;
 
-        let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
+        let key_pair = KeyPair::from_pem(key_pem).map_err(|_| JoinError::Key)?;
         let mut endpoint = JoinEndpoint::open(environment.clone(), self.token.clone())?;
         endpoint.offers_inspection = true;
         let dial_counter = AtomicU64::new(0);
-        let mut nonce = [0; 16];
+        let mut nonce = Nonce::default();
         environment.entropy.stream("inspection", 0).fill(&mut nonce);
         let attempt = || async {
             let listener = self.verifies_address.then(|| ProbeListener::open(bind_address));
             let connection = self.connect(environment, &endpoint, &dial_counter).await?;
-            if !crate::quic::connection::endpoint::joining::is_inspection(&connection) {
+            if !is_inspection(&connection) {
                 return Ok(None);
             }
-            let request = InspectionRequest { join_request: self.signed_request(&connection, &key)?, nonce };
-            let inspection = match exchange::<Result<Inspection, JoinOutcome>>(&connection, &request).await? {
+            let request =
+                InspectionRequest { join_request: self.signed_request(&connection, &key_pair)?, nonce };
+            let response: Result<Inspection, JoinOutcome> = exchange(&connection, &request).await?;
+            let inspection = match response {
                 Ok(inspection) => inspection,
-                Err(outcome) => {
-                    return match Result::<Welcome, JoinError>::from(outcome) {
-                        Err(error) => Err(error),
-                        // No member answers an inspection with a welcome.
-                        Ok(_welcome) => Ok(None),
-                    };
-                }
+                // No member answers an inspection with a welcome.
+                Err(JoinOutcome::Welcome(_)) => return Ok(None),
+                Err(JoinOutcome::Refused(refusal)) => return Err(JoinError::Refused(refusal)),
+                Err(JoinOutcome::Wait(reason)) => return Err(JoinError::TooLate(reason)),
             };
             if let Some(listener) = listener {
                 listener.verify(&self.address, &inspection, &nonce).await?;
@@ -151,52 +154,61 @@ impl JoinConfig {
         public_key: [u8; 32],
     ) -> Result<Welcome, JoinError> {
         let joiner = self.joining_node(public_key);
-        let proof = Some(self.sign_with_token(&self.joining_node(public_key)));
+        let proof = Some(self.sign_with_token(&joiner));
         self.retry(|| async {
-            admit(joiner.clone(), proof.clone(), member_client, SharedSettings::default()).await.into()
+            admit(joiner.clone(), proof.clone(), member_client, SharedSettings::default()).await.into_result()
         })
         .await
     }
 
-    /// Returns the token's signature of the join request. The leader verifies it, because it does not see this node's connection.
+    /// Returns the *proof* that this node holds the token: the token's signature of `joiner`.
+    ///
+    /// The leader needs it, because only the member on the connection can verify the signatures in the [`JoinRequest`].
     fn sign_with_token(&self, joiner: &JoiningNode) -> Vec<u8> {
         self.token.key_pair().sign(&joiner.statement()).as_ref().to_vec()
     }
 
     /// Repeats an attempt until it succeeds, its failure is final, or the timeout expires.
+    ///
+    /// An attempt asks for a retry by failing with [`JoinError::TooLate`], whose message the timeout then reports.
     async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, JoinError>
     where
         F: Future<Output = Result<T, JoinError>>,
     {
         let mut last_error_message = "no member answers".to_owned();
-        let mut failing_since = Instant::now();
+        let started_at = Instant::now();
+        let deadline = started_at + self.timeout.min(TIMEOUT_MAX);
+        let mut same_error_since = started_at;
         let mut has_warned = false;
-        let deadline = failing_since + self.timeout.min(TIMEOUT_MAX);
         loop {
             let error = match timeout_at(deadline, attempt()).await {
-                Ok(Ok(response)) => break Ok(response),
+                Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) => error,
-                Err(_) => break Err(JoinError::TooLate(last_error_message)),
+                Err(_elapsed) => return Err(JoinError::TooLate(last_error_message)),
             };
             if last_error_message != error.to_string() {
                 last_error_message = error.to_string();
-                failing_since = Instant::now();
+                same_error_since = Instant::now();
                 has_warned = false;
             }
-            // The cluster may not know a new token yet, or may still count the replaced member as alive.
-            let may_be_transient = matches!(
-                error,
+            let is_grace_period_over = same_error_since.elapsed() >= GRACE_PERIOD;
+            let should_retry = match &error {
+                JoinError::TooLate(_) => true,
+                // A new cluster may not have the token or its feature level yet, and the member to be replaced may
+                // have stopped only a moment ago.
                 JoinError::Refused(
-                    JoinRefusal::Unknown(_) | JoinRefusal::StillAnswers(_) | JoinRefusal::FeatureLevel
-                )
-            );
-            let is_grace_over = failing_since.elapsed() >= GRACE_PERIOD;
-            // A single attempt reports `TooLate` if no member has answered, or the member has asked this node to wait.
-            let is_retriable = matches!(error, JoinError::TooLate(_)) || (may_be_transient && !is_grace_over);
-            if !is_retriable {
-                break Err(error);
+                    JoinRefusal::Unknown(_) | JoinRefusal::FeatureLevel | JoinRefusal::StillAnswers(_),
+                ) => !is_grace_period_over,
+                JoinError::Refused(_)
+                | JoinError::Untrusted(..)
+                | JoinError::Key
+                | JoinError::Socket(_)
+                | JoinError::Listen(..) => false,
+            };
+            if !should_retry {
+                return Err(error);
             }
-            if is_grace_over && !has_warned {
+            if is_grace_period_over && !has_warned {
                 has_warned = true;
                 tracing::warn!("{last_error_message}; still trying");
             }
@@ -213,10 +225,9 @@ impl JoinConfig {
         }
     }
 
-    /// Dials all addresses at once, and returns the first connection. The order changes, so no member is always the
-    /// first.
+    /// Dials all addresses of the members concurrently, in random order, and returns the first connection that succeeds.
     ///
-    /// `dial_counter` counts the dials of all attempts, so that each dial gets other random values.
+    /// `dial_counter` counts the dials of all attempts. It selects the random stream of each shuffle and of each dial.
     async fn connect(
         &self,
         environment: &Environment,
@@ -232,7 +243,7 @@ impl JoinConfig {
             }
         }
         let mut rng = environment.entropy.stream("members", dial_counter.load(Ordering::Relaxed));
-        // Shuffle the addresses.
+        // Sorting by random keys shuffles the addresses.
         addresses.sort_by_cached_key(|_| rng.draw());
         let mut dials = JoinSet::new();
         for address in addresses {
@@ -250,11 +261,12 @@ impl JoinConfig {
                 Err(ConnectError::Failed(reason)) => errors.push(format!("{address}: {reason}")),
             }
         }
+        if let Some(error) = untrusted_error {
+            return Err(error);
+        }
         errors.sort();
         let advice = "start the member, open its UDP port, upgrade it if it is older than 0.1.2, or specify another one";
-        Err(untrusted_error.unwrap_or_else(|| {
-            JoinError::TooLate(format!("no member answers ({}): {advice}", errors.join("; ")))
-        }))
+        Err(JoinError::TooLate(format!("no member answers ({}): {advice}", errors.join("; "))))
     }
 
     /// Builds the request, signed for this connection with the token's key and with the node's key.
@@ -268,9 +280,9 @@ impl JoinConfig {
     }
 }
 
-impl From<JoinOutcome> for Result<Welcome, JoinError> {
-    fn from(outcome: JoinOutcome) -> Result<Welcome, JoinError> {
-        match outcome {
+impl JoinOutcome {
+    fn into_result(self) -> Result<Welcome, JoinError> {
+        match self {
             JoinOutcome::Welcome(welcome) => Ok(*welcome),
             JoinOutcome::Refused(refusal) => Err(refusal.into()),
             JoinOutcome::Wait(reason) => Err(JoinError::TooLate(reason)),
@@ -287,7 +299,8 @@ async fn exchange<T: DeserializeOwned>(
         let (mut request_stream, mut response_stream) = connection.open_bi().await.ok()?;
         request_stream.write_all(&codec::encode(request)).await.ok()?;
         request_stream.finish().ok()?;
-        codec::decode(&response_stream.read_to_end(RESPONSE_BYTES_MAX).await.ok()?).ok()
+        let response_bytes = response_stream.read_to_end(RESPONSE_BYTES_MAX).await.ok()?;
+        codec::decode(&response_bytes).ok()
     };
     let closed_message = "the member has closed the connection; too many nodes may be joining at once";
     round_trip.await.ok_or_else(|| JoinError::TooLate(closed_message.to_owned()))
@@ -295,19 +308,23 @@ async fn exchange<T: DeserializeOwned>(
 
 /// Waits briefly, so that the member learns that the connection has ended, and why.
 async fn wait_for_close(endpoint: &JoinEndpoint) {
-    let _ = timeout_at(Instant::now() + RETRY_DELAY, endpoint.quinn.wait_idle()).await;
+    let _ = timeout_at(Instant::now() + CLOSE_TIMEOUT, endpoint.quinn.wait_idle()).await;
 }
 
 impl Welcome {
-    /// Decodes bytes as each message of the exchange, for a fuzzer. Returns the request, encoded again, and the response.
-    /// Each is `None` if the bytes are no such message.
+    /// Decodes `bytes` as each message of the join protocol, for a fuzzer.
+    ///
+    /// Returns the bytes as a re-encoded join request, and as a response. Each is `None` if the bytes are no such message.
     #[must_use]
     #[doc(hidden)]
     pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, JoinError>>) {
+        // The messages of an inspection are decoded only to find panics.
         let _ = codec::decode_borrowed::<inspection::InspectionRequest>(bytes);
         let _ = codec::decode::<Result<inspection::Inspection, JoinOutcome>>(bytes);
         let request = codec::decode_borrowed::<JoinRequest>(bytes).ok();
-        (request.map(|request| codec::encode(&request)), codec::decode(bytes).ok().map(JoinOutcome::into))
+        let reencoded_request = request.map(|request| codec::encode(&request));
+        let response = codec::decode::<JoinOutcome>(bytes).ok().map(JoinOutcome::into_result);
+        (reencoded_request, response)
     }
 }
 
@@ -341,7 +358,7 @@ mod tests {
         )
         .await
         .unwrap()
-        .into();
+        .into_result();
         assert_matches!(outcome, Err(JoinError::Refused(JoinRefusal::Forged)));
     }
 }

@@ -1,4 +1,4 @@
-//! The member's side of the exchange.
+//! The member's side of a join: it verifies the joining node's signatures, and asks the leader to admit the node.
 
 use core::time::Duration;
 use std::net::SocketAddr;
@@ -22,13 +22,13 @@ use crate::quic::connection::socket::canonical;
 use crate::quic::server::joiners::{JoinQueue, PendingJoiner};
 use crate::quic::tls::identity::holder_of;
 
-/// Maximum number of joining nodes that are served at a time, and of those that wait. Further ones retry.
+/// Maximum number of joining nodes that are served concurrently. As many can wait in the queue, and further ones must retry.
 const JOINERS_MAX: usize = 16;
 /// Time limit for the answer of the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time limit for the whole exchange.
+/// Time limit for serving one joining node.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(6);
-/// Values of the label of `rivven_joins_total`.
+/// Values of the label `result` of `rivven_joins_total`. The server counts `handshake`, before a node reaches the queue.
 const RESULT_LABELS: [&str; 9] =
     ["welcome", "waiting", "handshake", "unknown", "expired", "revoked", "used_up", "forged", "refused"];
 
@@ -37,11 +37,12 @@ pub(in crate::quic) fn join_service(
     client: Client,
     settings: SharedSettings,
 ) -> (JoinQueue, impl Future<Output = ()>) {
-    for result in RESULT_LABELS {
-        metrics::counter!("rivven_joins_total", "result" => result).increment(0);
+    // Register the counters, so that they are exported before the first join.
+    for label in RESULT_LABELS {
+        metrics::counter!("rivven_joins_total", "result" => label).increment(0);
     }
     let (queue_sender, mut queue_receiver) = mpsc::channel(JOINERS_MAX);
-    (queue_sender, async move {
+    let task = async move {
         let mut exchanges = JoinSet::new();
         let audit_log = Arc::default();
         while let Some(PendingJoiner { connection, token_accepted }) = queue_receiver.recv().await {
@@ -57,10 +58,14 @@ pub(in crate::quic) fn join_service(
                 exchanges.join_next().await;
             }
         }
-    })
+    };
+    (queue_sender, task)
 }
 
-/// Answers the inspection or the join request of one connection. Returns `None` if the exchange breaks off.
+/// Answers the inspection or the join request of one connection. Returns `None` if the connection fails, or the request is
+/// malformed.
+///
+/// Unless `token_accepted` gets a message, the server counts the connection as a failure of its remote address.
 async fn serve_joiner(
     connection: Connection,
     token_accepted: oneshot::Sender<()>,
@@ -70,38 +75,66 @@ async fn serve_joiner(
 ) -> Option<()> {
     let (mut response_stream, mut request_stream) = connection.accept_bi().await.ok()?;
     let request_bytes = request_stream.read_to_end(JOIN_REQUEST_BYTES_MAX.into()).await.ok()?;
-    let (response, outcome) = if is_inspection(&connection) {
-        let InspectionRequest { join_request, nonce } = codec::decode_borrowed(&request_bytes).ok()?;
-        let inspection_result = match verify_signatures(&connection, join_request) {
-            Ok(joiner) => inspect(joiner, nonce, &client, settings.changed).await,
-            Err(refusal) => Err(JoinOutcome::Refused(refusal)),
-        };
-        (codec::encode(&inspection_result), inspection_result.err())
+    let response = if is_inspection(&connection) {
+        answer_inspection(&connection, &request_bytes, &client, settings).await?
     } else {
-        let (join_request, proof): (JoinRequest, _) = if expects_join_proof(&connection) {
-            let (join_request, proof) = codec::decode_borrowed(&request_bytes).ok()?;
-            (join_request, Some(proof))
-        } else {
-            (codec::decode_borrowed(&request_bytes).ok()?, None)
-        };
-        let outcome = match verify_signatures(&connection, join_request) {
-            Ok(joiner) => admit(joiner, proof, &client, settings).await,
-            Err(refusal) => JoinOutcome::Refused(refusal),
-        };
-        (codec::encode(&outcome), Some(outcome))
+        answer_join(&connection, &request_bytes, &client, settings).await?
     };
-    // An inspection that has succeeded has no outcome.
-    if let Some(outcome) = &outcome {
+    if let Some(outcome) = &response.outcome {
         metrics::counter!("rivven_joins_total", "result" => result_label(outcome)).increment(1);
         audit_outcome(&audit_log, canonical(connection.remote_address()), outcome);
     }
-    if !matches!(outcome, Some(JoinOutcome::Refused(_))) {
+    let is_refused = matches!(response.outcome, Some(JoinOutcome::Refused(_)));
+    if !is_refused {
         let _ = token_accepted.send(());
     }
-    response_stream.write_all(&response).await.ok()?;
+    response_stream.write_all(&response.bytes).await.ok()?;
     response_stream.finish().ok()?;
+    // Dropping the connection would close it before the joining node has read the response.
     connection.closed().await;
     Some(())
+}
+
+struct EncodedResponse {
+    bytes: Vec<u8>,
+    /// The outcome to count and audit. `None` for a successful inspection.
+    outcome: Option<JoinOutcome>,
+}
+
+/// Answers an inspection, the dry run of a join. Returns `None` if the request is malformed.
+async fn answer_inspection(
+    connection: &Connection,
+    request_bytes: &[u8],
+    client: &Client,
+    settings: SharedSettings,
+) -> Option<EncodedResponse> {
+    let InspectionRequest { join_request, nonce } = codec::decode_borrowed(request_bytes).ok()?;
+    let non_default_settings = settings.changed;
+    let result = match verify_signatures(connection, join_request) {
+        Ok(joiner) => inspect(joiner, nonce, client, non_default_settings).await,
+        Err(refusal) => Err(JoinOutcome::Refused(refusal)),
+    };
+    Some(EncodedResponse { bytes: codec::encode(&result), outcome: result.err() })
+}
+
+/// Answers a join request. Returns `None` if it is malformed.
+async fn answer_join(
+    connection: &Connection,
+    request_bytes: &[u8],
+    client: &Client,
+    settings: SharedSettings,
+) -> Option<EncodedResponse> {
+    let (join_request, proof): (JoinRequest, Option<Vec<u8>>) = if expects_join_proof(connection) {
+        let (join_request, proof) = codec::decode_borrowed(request_bytes).ok()?;
+        (join_request, Some(proof))
+    } else {
+        (codec::decode_borrowed(request_bytes).ok()?, None)
+    };
+    let outcome = match verify_signatures(connection, join_request) {
+        Ok(joiner) => admit(joiner, proof, client, settings).await,
+        Err(refusal) => JoinOutcome::Refused(refusal),
+    };
+    Some(EncodedResponse { bytes: codec::encode(&outcome), outcome: Some(outcome) })
 }
 
 /// Writes a refusal or an admission to the audit log.
@@ -112,11 +145,11 @@ fn audit_outcome(audit_log: &AuditLog, remote_address: SocketAddr, outcome: &Joi
         }
         JoinOutcome::Welcome(welcome) => {
             let mut message = format!("admitted as node {}", welcome.node);
-            if let Some(leaf) = welcome.chain().next()
-                && let Ok((_, sender)) = holder_of(&leaf.into())
-                && let Some(id) = sender.certificate
+            if let Some(node_certificate) = welcome.chain().next()
+                && let Ok((_identity, holder)) = holder_of(&node_certificate.into())
+                && let Some(certificate_id) = holder.certificate
             {
-                message += &format!(", with certificate {id}");
+                message += &format!(", with certificate {certificate_id}");
             }
             audit_log.record_unauthenticated(remote_address, "join", Ok(&message));
         }
@@ -124,7 +157,7 @@ fn audit_outcome(audit_log: &AuditLog, remote_address: SocketAddr, outcome: &Joi
     }
 }
 
-/// Checks that a joining node has both private keys.
+/// Checks that a joining node holds the private key of its token, and that of its own public key.
 fn verify_signatures(connection: &Connection, request: JoinRequest) -> Result<JoiningNode, JoinRefusal> {
     let JoinRequest { joiner, signatures: [token_signature, key_signature] } = request;
     let challenge = connection_challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
@@ -139,13 +172,15 @@ fn verify_signatures(connection: &Connection, request: JoinRequest) -> Result<Jo
 }
 
 /// Asks the leader to admit a joining node that has proved possession of its keys.
+///
+/// `proof` is the token's signature of `joiner`. A joining node of an earlier release sends none.
 pub(super) async fn admit(
     joiner: JoiningNode,
     proof: Option<Vec<u8>>,
     client: &Client,
     settings: SharedSettings,
 ) -> JoinOutcome {
-    // A leader of an earlier release cannot decode the proof, so it is sent only on request.
+    // A leader of an earlier release cannot decode the proof, so the proof is sent only if the leader asks for it.
     let round_trip = async {
         let response = client.send_enrollment_request(EnrollmentRequest::Admit(joiner.clone())).await;
         if matches!(response, Ok(EnrollmentResponse::NeedsProof))
@@ -155,19 +190,23 @@ pub(super) async fn admit(
         }
         response
     };
-    match timeout(LEADER_TIMEOUT, round_trip).await {
-        Ok(Ok(EnrollmentResponse::NeedsProof)) => JoinOutcome::Wait(
+    let Ok(response) = timeout(LEADER_TIMEOUT, round_trip).await else { return JoinOutcome::no_leader() };
+    match response {
+        Ok(EnrollmentResponse::NeedsProof) => JoinOutcome::Wait(
             "the cluster is at feature level 5: run `join` with release 0.1.3 or later".to_owned(),
         ),
-        Ok(Ok(EnrollmentResponse::Admitted(node, Some(certificate), members))) => {
+        Ok(EnrollmentResponse::Admitted(node, certificate, members)) => {
+            let Some(certificate) = certificate else {
+                return JoinOutcome::Wait(format!(
+                    "this is node {node}, but it has no certificate yet: start a node that has ca.key, or run `token sign` where the key is"
+                ));
+            };
             let authorities =
                 client.credentials().authorities.iter().map(|authority| authority.to_vec()).collect();
             JoinOutcome::Welcome(Box::new(Welcome { node, certificate, authorities, members, settings }))
         }
-        Ok(Ok(EnrollmentResponse::Admitted(node, None, _))) => JoinOutcome::Wait(format!(
-            "this is node {node}, but it has no certificate yet: start a node that has ca.key, or run `token sign` where the key is"
-        )),
-        Ok(Err(TokenError::Refused(refusal))) => JoinOutcome::Refused(refusal),
+        Err(TokenError::Refused(refusal)) => JoinOutcome::Refused(refusal),
+        // After an unexpected response or any other error, the joining node retries.
         Ok(_) | Err(_) => JoinOutcome::no_leader(),
     }
 }

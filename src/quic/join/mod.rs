@@ -2,14 +2,16 @@
 //!
 //! ```text
 //!   joining node                                                 any member
-//!      ◄── certificates of the member and of its CAs ──────────   joining node: does the token pin this CA?
+//!      ◄── certificates of the member and of its CAs ──────────
+//!   checks that the token pins one of these CAs
 //!      ─── public keys of the token and of the node, address, ─►
-//!          and signatures of both keys over this connection       member ─► leader: Admit ─► a signer: Certify
+//!          and signatures of both keys over this connection       asks the leader to admit the node;
+//!                                                                 a holder of the CA's key signs its certificate
 //!      ◄── ID, certificate, CAs, members, settings ────────────
 //! ```
 //!
 //! No secret is sent. The signatures cover keying material of the TLS session, so a man in the middle cannot relay
-//! them. The leader does not see that session, so the token also signs the join request itself.
+//! them. The leader does not see that session, so the token's key also signs the request alone. That signature is the *proof*.
 
 pub(super) mod inspection;
 pub(super) mod joiner;
@@ -30,13 +32,14 @@ use crate::quic::{Credentials, Identity};
 #[derive(Deserialize, Serialize)]
 struct JoinRequest {
     joiner: JoiningNode,
-    /// Signatures of the token's key and of the joining node's key.
+    /// Signatures of the [`connection_challenge`]: first by the token's key, then by the joining node's key.
     signatures: [Vec<u8>; 2],
 }
 
 /// The member's response to a [`JoinRequest`].
 #[derive(Deserialize, Serialize)]
 enum JoinOutcome {
+    /// The node is admitted.
     Welcome(Box<Welcome>),
     Refused(JoinRefusal),
     /// The joining node should retry. Contains the reason.
@@ -75,10 +78,14 @@ impl Welcome {
             if remaining.is_empty() {
                 return None;
             }
-            // Bytes that cannot be parsed are returned as the last item.
-            let following_bytes =
-                x509_parser::parse_x509_certificate(remaining).map_or(0, |(following, _)| following.len());
-            remaining.split_off(..remaining.len() - following_bytes)
+            let first_len = match x509_parser::parse_x509_certificate(remaining) {
+                Ok((rest, _certificate)) => remaining.len() - rest.len(),
+                // Bytes that cannot be parsed are returned as the last item.
+                Err(_) => remaining.len(),
+            };
+            let (first, rest) = remaining.split_at(first_len);
+            remaining = rest;
+            Some(first)
         })
     }
 
@@ -88,7 +95,8 @@ impl Welcome {
     pub fn credentials(&self, cluster: ClusterName, key: PrivateKeyDer<'static>) -> Credentials {
         let authorities = self.authorities.iter().cloned().map(Into::into).collect();
         let identity = Identity { caller: Caller::Node(self.node), cluster };
-        Credentials::new(authorities, self.chain().map(|der| der.to_vec().into()).collect(), key, identity)
+        let chain = self.chain().map(|der| der.to_vec().into()).collect();
+        Credentials::new(authorities, chain, key, identity)
     }
 }
 
@@ -100,9 +108,11 @@ pub struct SharedSettings {
     pub raft: Vec<(String, String)>,
     /// Whether the member has gossip enabled.
     pub gossips: bool,
-    /// Keys and values of the section `partitioning`, if it has one.
+    /// Keys and values of the section `partitioning`, if the member's file has that section.
     pub partitioning: Option<Vec<(String, String)>>,
-    /// All inherited settings that differ from their defaults. Only an inspection carries them.
+    /// The inheritable settings of all sections that the member has changed from their defaults.
+    ///
+    /// A [`Welcome`] omits them. The member sends them in an [`inspection`], the dry run before a join.
     #[serde(skip)]
     pub(crate) changed: Vec<Setting>,
 }
@@ -110,13 +120,15 @@ pub struct SharedSettings {
 /// A key of the YAML file, with its value.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Setting {
-    /// The section under `cluster` that has the key.
+    /// The section under `cluster` that contains the key, or `None` if the key is directly under `cluster`.
     pub(crate) section: Option<String>,
     pub(crate) key: String,
     pub(crate) value: String,
 }
 
-/// Returns the bytes that a joining node signs on this connection.
+/// Returns the bytes that a joining node signs, or `None` if TLS fails to export them.
+///
+/// They are a channel binding (RFC 5705): both ends derive them from the TLS session and from `joiner`.
 fn connection_challenge(connection: &Connection, joiner: &JoiningNode) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     connection.export_keying_material(&mut bytes, b"EXPORTER-rivven-join", &codec::encode(joiner)).ok()?;
@@ -137,7 +149,7 @@ pub enum JoinError {
         "{0} is not a node of the token's cluster ({1}): check the address, the token and this host's clock; no secret was sent"
     )]
     Untrusted(SocketAddr, String),
-    /// The timeout expired. Contains the reason why the last attempt failed.
+    /// The join timed out. Contains the reason why the last attempt failed.
     #[error("{0}")]
     #[doc(alias = "Timeout")]
     TooLate(String),

@@ -9,9 +9,8 @@ use super::launch::{LaunchError, OwnerResources, Parts, RunningNode, system_erro
 use super::memory::{MemoryBudget, index_bytes};
 use super::settings::NodeSettings;
 use crate::application::state_machine::StateMachine;
-use crate::driver::recorder::{self};
-use crate::driver::{Clock, Observer, Storage, run_blocking};
-use crate::node::Config;
+use crate::driver::{Clock, Observer, Storage, recorder, run_blocking};
+use crate::node::{Config, Limits, Partitioning, StartOptions};
 use crate::quic::{ConnectionLimits, Credentials, Environment};
 
 /// Starts a node from a complete [`Config`], optionally with your own sockets, store and clock.
@@ -61,6 +60,7 @@ impl NodeBuilder {
                 "the memory budget replaces the sizes of caches and queues that were set before it"
             );
         }
+        // Each of these calls returns its argument with the sizes replaced.
         self.config.limits = budget.limits(self.config.limits);
         self.limits = budget.connections(self.limits);
         if let Some(partitioning) = &mut self.config.partitioning {
@@ -74,23 +74,32 @@ impl NodeBuilder {
 
     /// Returns whether any size that a memory budget replaces differs from its default.
     fn has_custom_sizes(&self) -> bool {
-        let mut defaults = NodeBuilder { limits: ConnectionLimits::default(), ..self.clone() };
-        defaults.config.limits = crate::node::Limits::default();
-        if let Some(partitioning) = &mut defaults.config.partitioning {
-            *partitioning = crate::node::Partitioning::default();
-        }
-        if CacheSizes::of(self) != CacheSizes::of(&defaults) {
-            return true;
-        }
-        let default_recorder = recorder::Settings::in_folder(PathBuf::new());
-        self.recorder.as_ref().is_some_and(|recorder| recorder.bytes != default_recorder.bytes)
+        let limits = self.config.limits;
+        let default_limits = Limits::default();
+        let has_custom_limits = limits.snapshot_bytes != default_limits.snapshot_bytes
+            || limits.retained_bytes != default_limits.retained_bytes
+            || limits.reads_bytes_max != default_limits.reads_bytes_max
+            || self.limits.callers_bytes_max != ConnectionLimits::default().callers_bytes_max;
+
+        let default_replicas = Partitioning::default().replicas;
+        let has_custom_record_caches = self.config.partitioning.as_ref().is_some_and(|partitioning| {
+            partitioning.replicas.tail_bytes != default_replicas.tail_bytes
+                || partitioning.replicas.unwritten_bytes_max != default_replicas.unwritten_bytes_max
+        });
+
+        let any_folder = PathBuf::new();
+        let default_recorder_bytes = recorder::Settings::in_folder(any_folder).bytes;
+        let has_custom_recorder_size =
+            self.recorder.as_ref().is_some_and(|recorder| recorder.bytes != default_recorder_bytes);
+
+        has_custom_limits || has_custom_record_caches || has_custom_recorder_size
     }
 
     /// Validates the configuration and the identity in the certificate, without starting anything.
     ///
     /// # Errors
     ///
-    /// Returns the error that [`start`](NodeBuilder::start) would return for them.
+    /// Returns the error that [`start`](NodeBuilder::start) would return for this configuration and certificate.
     pub fn check(&self) -> Result<(), LaunchError> {
         NodeSettings::from(self.clone()).check_identity()?;
         self.config.validate()?;
@@ -113,15 +122,19 @@ impl NodeBuilder {
         self.start_embedded(Box::new((state_machine, observer)))
     }
 
+    /// The part of [`start`](Self::start) that is not generic, so that it is compiled only once.
     fn start_embedded(self, embedded: Box<dyn Embedded>) -> Result<RunningNode, LaunchError> {
-        let start = || NodeSettings::from(self).open_and_start(OwnerResources::default(), embedded);
-        run_blocking(start).map_err(|error| system_error("cannot start a thread", error))?
+        let start = || NodeSettings::from(self).open_and_start(OwnerResources::none(), embedded);
+        match run_blocking(start) {
+            Ok(start_result) => start_result,
+            Err(error) => Err(system_error("cannot start a thread", error)),
+        }
     }
 
     /// Starts the node like [`start`](NodeBuilder::start), but on the given sockets, store and clock.
     ///
     /// `bind` and `data_dir` are ignored. The store runs on its own thread. This call restores the state machine on the
-    /// current thread, so use `spawn_blocking` if that blocks.
+    /// current thread, so use `spawn_blocking` if restoring can block.
     ///
     /// # Errors
     ///
@@ -138,38 +151,8 @@ impl NodeBuilder {
         St: Storage + Send + 'static,
         C: Clock + Send + 'static,
     {
-        let parts = parts.convert(|storage| -> Box<dyn Storage> { Box::new(storage) });
-        NodeSettings::from(self).start_on(
-            parts,
-            OwnerResources::default(),
-            Box::new((state_machine, observer)),
-        )
-    }
-}
-
-/// The settings that a memory budget replaces, except that of the recorder.
-#[derive(PartialEq)]
-struct CacheSizes {
-    snapshot_bytes: u64,
-    retained_bytes: u64,
-    reads_bytes_max: usize,
-    callers_bytes_max: usize,
-    tail_bytes: Option<usize>,
-    unwritten_bytes_max: Option<usize>,
-}
-
-impl CacheSizes {
-    fn of(builder: &NodeBuilder) -> CacheSizes {
-        let limits = builder.config.limits;
-        let replicas = builder.config.partitioning.as_ref().map(|partitioning| partitioning.replicas);
-        CacheSizes {
-            snapshot_bytes: limits.snapshot_bytes,
-            retained_bytes: limits.retained_bytes,
-            reads_bytes_max: limits.reads_bytes_max,
-            callers_bytes_max: builder.limits.callers_bytes_max,
-            tail_bytes: replicas.map(|replicas| replicas.tail_bytes),
-            unwritten_bytes_max: replicas.map(|replicas| replicas.unwritten_bytes_max),
-        }
+        let embedded = Box::new((state_machine, observer));
+        NodeSettings::from(self).start_on(parts.boxed(), OwnerResources::none(), embedded)
     }
 }
 
@@ -185,7 +168,7 @@ impl From<NodeBuilder> for NodeSettings {
             credentials,
             connections: limits,
             recorder,
-            options: crate::node::StartOptions::default(),
+            options: StartOptions::default(),
             shared: None,
             lineage_sender: None,
         }

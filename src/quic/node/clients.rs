@@ -3,26 +3,27 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 
 use super::settings::OpenSocket;
 use crate::base::primitives::lock;
 use crate::driver::Handle;
 use crate::node::Caller;
 use crate::quic::client::shutdown::WeakClient;
+use crate::quic::connection::socket::EPHEMERAL_PORT;
 use crate::quic::{
     Client, ClientConfig, Credentials, EndpointError, Identity, RaftNodeError, development_authority,
 };
 
-/// Where a node finds an operator certificate.
+/// The source of the certificate for [`RaftNode::operator_client`](crate::RaftNode::operator_client).
 pub(crate) enum OperatorSource {
-    /// The node has none.
+    /// The node has no operator certificate.
     None,
-    /// The CA of this process issues it.
+    /// The development CA of this process issues the certificate.
     Development,
-    /// A test supplies it.
+    /// A test supplies the certificate.
     Supplied(Box<Credentials>),
-    /// These files have it, and are read again at this interval.
+    /// The files that contain the certificate, and the interval at which they are polled for a renewal.
     #[cfg(feature = "config-base")]
     Files(crate::quic::CredentialFiles, core::time::Duration),
 }
@@ -31,19 +32,19 @@ pub(super) struct Clients {
     /// The client with the node's certificate.
     pub(super) own_client: Client,
     other_clients: Mutex<OtherClients>,
-    /// The first address is that of the node.
+    /// The configuration of all clients. Its first address is the node's own.
     config: ClientConfig,
-    /// The address to which the sockets of further clients are bound.
+    /// The IP address to which the sockets of the other clients are bound.
     bind_ip: IpAddr,
     open_socket: OpenSocket,
     operator_source: OperatorSource,
 }
 
-/// The clients with other certificates.
+/// The clients that the application has opened with other certificates than the node's.
 #[derive(Default)]
 struct OtherClients {
     clients: Vec<WeakClient>,
-    /// Whether the node shuts down, and therefore opens no more.
+    /// Whether the node is shutting down, and therefore refuses to open further clients.
     is_shutting_down: bool,
 }
 
@@ -58,7 +59,7 @@ impl Clients {
         Clients { own_client, other_clients: Mutex::default(), config, bind_ip, open_socket, operator_source }
     }
 
-    /// Opens a further client with these credentials, and attaches it to the node.
+    /// Opens another client with these credentials. Its requests to this node go through `node_handle` instead of the network.
     pub(super) fn open(
         &self,
         credentials: &Credentials,
@@ -68,12 +69,12 @@ impl Clients {
         if other_clients.is_shutting_down {
             return Err(RaftNodeError::Stopped);
         }
-        let ephemeral_port = 0;
-        let environment =
-            (self.open_socket)(SocketAddr::new(self.bind_ip, ephemeral_port)).map_err(EndpointError::from)?;
+        let bind_address = SocketAddr::new(self.bind_ip, EPHEMERAL_PORT);
+        let environment = (self.open_socket)(bind_address).map_err(EndpointError::from)?;
         let client = Client::open(&environment, credentials, self.config.clone())?;
         let node_address = self.config.addresses[0].clone();
         client.attach(node_address, node_handle.clone());
+        // Forget the clients that the application has dropped.
         other_clients.clients.retain(|weak_client| weak_client.upgrade().is_some());
         other_clients.clients.push(client.downgrade());
         Ok(client)
@@ -82,87 +83,92 @@ impl Clients {
     /// Returns the node's own client, and the others that are still in use.
     pub(super) fn all(&self) -> Vec<Client> {
         let other_clients = lock(&self.other_clients);
-        other_clients
-            .clients
-            .iter()
-            .filter_map(WeakClient::upgrade)
-            .chain([self.own_client.clone()])
-            .collect()
+        let mut clients: Vec<Client> = other_clients.clients.iter().filter_map(WeakClient::upgrade).collect();
+        clients.push(self.own_client.clone());
+        clients
     }
 
+    /// Opens another client with the operator certificate.
     pub(super) async fn open_operator(&self, node_handle: &Handle) -> Result<Client, RaftNodeError> {
         let credentials = self.operator_credentials().await?;
         let client = self.open(&credentials, node_handle)?;
         #[cfg(feature = "config-base")]
-        if let OperatorSource::Files(files, interval) = &self.operator_source {
+        if let OperatorSource::Files(files, poll_interval) = &self.operator_source {
+            // Reload the certificate whenever its files change, for as long as the client exists.
             let reloader = client.certificate_reloader().clone();
-            client.keep_running(reloader.follow(files.clone(), credentials, *interval));
+            client.keep_running(reloader.follow(files.clone(), credentials, *poll_interval));
         }
         Ok(client)
     }
 
     async fn operator_credentials(&self) -> Result<Credentials, RaftNodeError> {
-        let load_credentials: Box<dyn FnOnce() -> Result<Credentials, RaftNodeError> + Send> =
-            match &self.operator_source {
-                OperatorSource::None => return Err(RaftNodeError::NoOperator),
-                OperatorSource::Supplied(credentials) => return Ok(Credentials::clone(credentials)),
-                OperatorSource::Development => {
-                    let cluster = self.own_client.credentials().identity().cluster.clone();
-                    Box::new(|| {
-                        Ok(development_authority().issue(Identity { caller: Caller::Operator, cluster })?)
-                    })
-                }
-                #[cfg(feature = "config-base")]
-                OperatorSource::Files(files, _) => {
-                    let files = files.clone();
-                    Box::new(move || {
-                        if files.certificate.exists() {
-                            Ok(files.read()?)
-                        } else {
-                            Err(RaftNodeError::NoOperator)
-                        }
-                    })
-                }
-            };
-        spawn_blocking(load_credentials).await.map_err(|_| RaftNodeError::Cancelled)?
+        let load_task: JoinHandle<Result<Credentials, RaftNodeError>> = match &self.operator_source {
+            OperatorSource::None => return Err(RaftNodeError::NoOperator),
+            OperatorSource::Supplied(credentials) => return Ok(Credentials::clone(credentials)),
+            OperatorSource::Development => {
+                let cluster = self.own_client.credentials().identity().cluster.clone();
+                let identity = Identity { caller: Caller::Operator, cluster };
+                spawn_blocking(move || development_authority().issue(identity).map_err(RaftNodeError::from))
+            }
+            #[cfg(feature = "config-base")]
+            OperatorSource::Files(files, _poll_interval) => {
+                let files = files.clone();
+                spawn_blocking(move || {
+                    if !files.certificate.exists() {
+                        return Err(RaftNodeError::NoOperator);
+                    }
+                    files.read().map_err(RaftNodeError::from)
+                })
+            }
+        };
+        load_task.await.map_err(|_| RaftNodeError::Cancelled)?
     }
 
     /// Returns a future that shuts down all clients and then the node, and waits until the clients' sockets are free.
     pub(super) fn shut_down(&self, node_handle: Handle) -> impl Future<Output = ()> + use<> {
-        let clients = self.begin_shutdown();
+        let close_guard = self.begin_shutdown();
         async move {
-            let drains = clients.clients().map(|client| async move { client.drain_and_close().await });
-            let endpoints = drains.collect::<JoinSet<_>>().join_all().await;
+            let mut drains = JoinSet::new();
+            for client in close_guard.clients() {
+                drains.spawn(async move { client.drain_and_close().await });
+            }
+            // A client that has no endpoint to release, such as a simulated one, yields `None`.
+            let closed_endpoints = drains.join_all().await;
             node_handle.shutdown().await;
-            for endpoint in endpoints.into_iter().flatten() {
+            for endpoint in closed_endpoints.into_iter().flatten() {
                 endpoint.release().await;
             }
         }
     }
 
-    /// Closes all clients at once.
+    /// Closes all clients without waiting for their requests.
     pub(super) fn close(&self) {
-        drop(self.begin_shutdown());
+        let close_guard = self.begin_shutdown();
+        drop(close_guard);
     }
 
-    /// Refuses further clients, and returns the existing ones.
+    /// Refuses further clients, and returns a guard that holds the existing ones.
     fn begin_shutdown(&self) -> CloseGuard {
         lock(&self.other_clients).is_shutting_down = true;
-        CloseGuard(self.all())
+        CloseGuard { clients: self.all() }
     }
 }
 
-/// Closes clients even if the runtime of their node ends before their shutdown does.
-struct CloseGuard(Vec<Client>);
+/// Closes its clients when it is dropped, so that they close even if the runtime ends during a graceful shutdown.
+struct CloseGuard {
+    clients: Vec<Client>,
+}
 
 impl CloseGuard {
     fn clients(&self) -> impl Iterator<Item = Client> {
-        self.0.iter().cloned()
+        self.clients.iter().cloned()
     }
 }
 
 impl Drop for CloseGuard {
     fn drop(&mut self) {
-        self.0.iter().for_each(Client::close);
+        for client in &self.clients {
+            client.close();
+        }
     }
 }

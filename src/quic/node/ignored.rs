@@ -1,4 +1,4 @@
-//! Warns of the settings of a node that do not apply as they are given.
+//! Warnings about settings that a node ignores or adjusts.
 //!
 //! Some are rounded or limited, some need another setting, and for some an existing cluster keeps its own value.
 
@@ -9,16 +9,16 @@ use crate::base::time::Instant;
 use crate::driver::Observer;
 use crate::node::{Config, Node, Partitioning};
 use crate::partition::metadata::NodeState;
-use crate::partition::ring::VIRTUAL_NODES;
+use crate::partition::ring::VIRTUAL_NODES as DEFAULT_VIRTUAL_NODES;
 use crate::raft::TICK;
 
-/// Delay between first knowing a leader and comparing the settings. By then the node has registered, and a new cluster has
-/// its feature level.
+/// Time from when the node first knows a leader until it compares its settings with the cluster's. By then the cluster has
+/// recorded the node's weight, and a new cluster has set its feature level.
 const COMPARISON_DELAY: Duration = Duration::from_secs(10);
 
 /// Returns the warnings that follow from the settings alone.
 ///
-/// `has_gossip` tells whether gossip is enabled. `config.gossip` can be `None` even then, if no certificate was read yet.
+/// `has_gossip` is a separate argument, because `config.gossip` can be `None` until the node's certificate has been read.
 pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let timing = &config.timing;
@@ -28,17 +28,29 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
             "the election timeouts and the heartbeat interval are rounded up to multiples of {TICK:?}"
         ));
     }
-    if !config.votes && config.peers.is_empty() {
+    let is_configured_as_learner = !config.votes;
+    if is_configured_as_learner && config.peers.is_empty() {
         warnings.push(
             "a node without peers founds a cluster and votes in it, although it is set to be a learner"
                 .to_owned(),
         );
     }
-    let are_limits_lowered = config.clone().checked().is_ok_and(|checked| checked != *config);
+    // `checked` validates the configuration, and returns it with oversized limits lowered.
+    let are_limits_lowered = config.clone().checked().is_ok_and(|effective| effective != *config);
     if are_limits_lowered {
         warnings.push("some limits are lowered, so that a command or a batch fits into one message and into the write buffer".to_owned());
     }
-    let Some(partitioning) = &config.partitioning else { return warnings };
+    if let Some(partitioning) = &config.partitioning {
+        warnings.extend(partitioning_warnings(partitioning, has_gossip));
+    }
+    warnings
+}
+
+/// Returns the warnings about the settings for hosting partitions.
+///
+/// A value that is capped causes a warning only if it exceeds its default, which shows that the operator has set it.
+fn partitioning_warnings(partitioning: &Partitioning, has_gossip: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
     let defaults = Partitioning::default();
     if !has_gossip && partitioning.settings.fence_delay != defaults.settings.fence_delay {
         warnings.push(
@@ -46,26 +58,29 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let fetch_wait_max = partitioning.replicas.replica.lag_max / 4;
-    if partitioning.replicas.wait_max > fetch_wait_max.max(defaults.replicas.wait_max) {
+    let fetch_wait = partitioning.replicas.wait_max;
+    let fetch_wait_cap = partitioning.replicas.replica.lag_max / 4;
+    if fetch_wait > fetch_wait_cap && fetch_wait > defaults.replicas.wait_max {
         warnings.push(format!(
-            "a fetch waits for at most {fetch_wait_max:?}, which is a quarter of the maximum lag of a replica"
+            "a fetch waits for at most {fetch_wait_cap:?}, which is a quarter of the maximum lag of a replica"
         ));
     }
-    let hold_max = partitioning.settings.unfence_hold_max;
-    if partitioning.settings.unfence_hold > hold_max.max(defaults.settings.unfence_hold) {
-        warnings.push(format!("the hold before a node is unfenced is at most {hold_max:?}"));
+    // The hold is the time for which a fenced node must send heartbeats before it is unfenced.
+    let hold = partitioning.settings.unfence_hold;
+    let hold_cap = partitioning.settings.unfence_hold_max;
+    if hold > hold_cap && hold > defaults.settings.unfence_hold {
+        warnings.push(format!("the hold before a node is unfenced is at most {hold_cap:?}"));
     }
     warnings
 }
 
-/// The observer that compares the settings of a node with its cluster, once.
+/// An observer that compares the settings of a node with those of its cluster, once, and logs the differences.
 pub(crate) struct SettingsComparison {
-    /// Whether the settings make the node a voter.
+    /// Whether the settings make the node a voter. A node without peers always is one.
     is_configured_as_voter: bool,
-    /// The node's weight in the placement of partitions. `None` if it hosts none.
+    /// The node's weight in the placement of partitions. `None` if the node has no `partitioning` settings.
     weight: Option<u32>,
-    /// The size of the hash ring, if the settings specify one.
+    /// The number of virtual nodes on the hash ring per unit of weight, if the settings specify it.
     virtual_nodes: Option<u32>,
     /// Time at which the node first knew a leader.
     leader_known_since: Option<Instant>,
@@ -90,7 +105,7 @@ impl SettingsComparison {
         let mut warnings = Vec::new();
         let cluster_virtual_nodes = node.cluster_state().virtual_nodes();
         if let Some(virtual_nodes) = self.virtual_nodes
-            && virtual_nodes != cluster_virtual_nodes.unwrap_or(VIRTUAL_NODES)
+            && virtual_nodes != cluster_virtual_nodes.unwrap_or(DEFAULT_VIRTUAL_NODES)
         {
             let cluster_value = match cluster_virtual_nodes {
                 Some(count) => count.to_string(),
@@ -107,15 +122,14 @@ impl SettingsComparison {
                 "the weight is {configured_weight}, but this node keeps the {recorded_weight} that the cluster has recorded"
             ));
         }
-        if self.weight.is_none()
-            && node.metadata().nodes().any(|(_, record)| record.state == NodeState::Active)
-        {
+        let has_partitioning = self.weight.is_some();
+        if !has_partitioning && node.metadata().nodes().any(|(_, record)| record.state == NodeState::Active) {
             warnings.push(
                 "other nodes have `partitioning`, but this one does not; set it on all nodes".to_owned(),
             );
         }
         if !self.is_configured_as_voter
-            && node.membership().is_some_and(|members| members.voters().contains(&node_id))
+            && node.membership().is_some_and(|membership| membership.voters().contains(&node_id))
         {
             warnings.push(
                 "this node is a voter, because the setting for a learner applies only when a node joins"
@@ -131,13 +145,14 @@ impl<S: StateMachine> Observer<S> for SettingsComparison {
         if self.has_compared {
             return;
         }
-        let knows_leader = node.standing().is_some_and(|soft_state| soft_state.leader.is_some());
+        let raft_soft_state = node.standing();
+        let knows_leader = raft_soft_state.is_some_and(|state| state.leader.is_some());
         if !knows_leader {
             return;
         }
         let leader_known_since = *self.leader_known_since.get_or_insert(now);
-        self.has_compared = leader_known_since + COMPARISON_DELAY <= now;
-        if self.has_compared {
+        if now >= leader_known_since + COMPARISON_DELAY {
+            self.has_compared = true;
             for warning in self.differences(node) {
                 tracing::warn!("{warning}");
             }

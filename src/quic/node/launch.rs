@@ -24,12 +24,12 @@ use crate::driver::recorder::{self, Recorder};
 use crate::driver::thread_workers::ThreadWorkers;
 use crate::driver::workers::Workers;
 use crate::driver::{Clock, DriverError, Handle, TokioClock, Watched, inbox, watched};
-use crate::flight::Key;
+use crate::flight::Key as RedactionKey;
 use crate::node::{Caller, Durable, StartError};
 use crate::quic::connection::timeouts::Timeouts;
 use crate::quic::server::joiners::JoinQueue;
 use crate::quic::{BoxFuture, CertificateReloader, Environment, Identity, QuicTransport, TransportError};
-use crate::storage::{Owner, Storage, StorageError, SystemFolder, open_folder};
+use crate::storage::{Owner as StoreOwner, Storage, StorageError, SystemFolder, open_folder};
 
 /// The sockets, store and clock for [`NodeBuilder::start_on`](crate::quic::NodeBuilder::start_on).
 pub struct Parts<St, C> {
@@ -47,7 +47,15 @@ pub struct Parts<St, C> {
 }
 
 impl<St, C: Clock + Send + 'static> Parts<St, C> {
-    /// Erases the type of the clock, and converts the store.
+    /// Erases the types of the store and the clock.
+    pub(super) fn boxed(self) -> Parts<Box<dyn Storage>, BoxedClock>
+    where
+        St: Storage + 'static,
+    {
+        self.convert(|storage| -> Box<dyn Storage> { Box::new(storage) })
+    }
+
+    /// Converts the store, and erases the type of the clock.
     pub(super) fn convert<T>(self, convert_storage: impl FnOnce(St) -> T) -> Parts<T, BoxedClock> {
         let Parts { seams, gossip, storage, durable, clock } = self;
         Parts {
@@ -127,27 +135,37 @@ impl LaunchError {
     }
 }
 
-/// The event loop of a node.
+/// The driver of a node, which is its event loop, as a future.
 pub(super) type DriverFuture = BoxFuture<Result<(), DriverError>>;
 /// The task that runs a [`DriverFuture`].
 pub(super) type DriverJoinHandle = JoinHandle<Result<(), DriverError>>;
 
-/// Ties the task of a node to a value that owns the node.
-#[derive(Default)]
+/// The resources that a node gets from its *owner*, the [`RaftNode`](crate::RaftNode) whose drop stops it.
 pub(super) struct OwnerResources {
-    /// Completes when the owner is dropped. `None` if the node has no owner.
+    /// Never receives a value, and completes when the owner is dropped.
     pub(super) owner_dropped: Option<oneshot::Receiver<!>>,
     /// Temporary directory with the node's data. It is deleted when all nodes that use it have stopped.
     pub(super) _temp_dir: Option<Arc<tempfile::TempDir>>,
     /// Queue for the connections of joining nodes, if the owner serves them.
     pub(super) joiners: Option<JoinQueue>,
-    /// The observers that the owner adds to the node. `None` if the node has no owner.
+    /// The observers that the owner adds to the node.
     pub(super) observers: Option<OwnerObservers>,
-    /// Measures the file system, if the node has a data directory.
+    /// [`NodeSettings::open_and_start`] sets this when it has opened the data directory, with or without an owner.
     pub(super) disk_usage_sampler: Option<DiskUsageSampler>,
 }
 
 impl OwnerResources {
+    /// Returns the value for a node without an owner, as [`NodeBuilder`](crate::quic::NodeBuilder) starts it.
+    pub(super) fn none() -> OwnerResources {
+        OwnerResources {
+            owner_dropped: None,
+            _temp_dir: None,
+            joiners: None,
+            observers: None,
+            disk_usage_sampler: None,
+        }
+    }
+
     /// Waits until the owner is dropped. Without an owner, this never returns.
     async fn wait_for_owner_drop(&mut self) {
         match &mut self.owner_dropped {
@@ -158,7 +176,7 @@ impl OwnerResources {
 }
 
 impl NodeSettings {
-    /// Starts the node on its sockets and its data directory. It stops when its owner is dropped.
+    /// Opens the node's sockets and its data directory, and starts the node on them.
     ///
     /// `embedded` holds the application's state machine and observer.
     pub(super) fn open_and_start(
@@ -168,12 +186,13 @@ impl NodeSettings {
     ) -> Result<RunningNode, LaunchError> {
         let NodeSettings { config, bind, data_dir, credentials, .. } = &self;
         self.check_identity()?;
-        let store_owner = Owner { cluster: credentials.identity().cluster.clone(), node: config.id };
+        let store_owner = StoreOwner { cluster: credentials.identity().cluster.clone(), node: config.id };
         let span = self.span();
         let span_guard = span.enter();
         let folder = SystemFolder::claim(data_dir)?;
         let environment = self.listen(*bind)?;
         let segment_salt = environment.entropy.stream("segment salt", 0).draw();
+        // `durable` is the state that the store has recovered from the disk.
         let (storage, durable) = open_folder(&folder, &store_owner, segment_salt)?;
         let storage = storage.with_index_bytes(self.index_bytes);
         let gossip_environment = match &config.gossip {
@@ -193,14 +212,11 @@ impl NodeSettings {
         drop(span_guard);
         let clock = TokioClock::start();
         let parts = Parts { seams: environment, gossip: gossip_environment, storage, durable, clock };
-        self.start_on(
-            parts.convert(|storage| -> Box<dyn Storage> { Box::new(storage) }),
-            owner_resources,
-            embedded,
-        )
+        self.start_on(parts.boxed(), owner_resources, embedded)
     }
 
-    /// Starts the node, with a thread for its store.
+    /// Starts the node on `parts`, with a thread for its store and a tokio task for its driver.
+    // Inlining would compile the node again in the application's crate.
     #[inline(never)]
     pub(super) fn start_on(
         self,
@@ -211,7 +227,9 @@ impl NodeSettings {
         self.launch(parts, ThreadWorkers::start, Box::new(tokio::spawn), owner_resources, embedded)
     }
 
-    /// Starts the node. `start_workers` starts the workers that access the store, and `spawn` runs the driver.
+    /// Assembles and starts the node. `start_workers` starts the workers that access the store, and `spawn` runs the driver.
+    ///
+    /// The simulator calls this directly, with its own versions of both.
     pub(super) fn launch<St, W: Workers + Send + 'static>(
         self,
         parts: Parts<St, BoxedClock>,
@@ -223,22 +241,23 @@ impl NodeSettings {
         self.check_identity()?;
         // All tasks of the node start inside this span, so that each log line carries the node's ID.
         let span = self.span();
-        let _entered = span.enter();
-        for warning in super::ignored::warnings(&self.config, self.config.gossip.is_some()) {
+        let _span_guard = span.enter();
+        let has_gossip = self.config.gossip.is_some();
+        for warning in super::ignored::warnings(&self.config, has_gossip) {
             tracing::warn!("{warning}");
         }
         let Parts { seams: environment, gossip: gossip_environment, storage, durable, clock } = parts;
         let (mut handle, inbox_receiver) = inbox();
         // Inputs from peers get a queue of their own, apart from the requests of callers.
         let input_receiver = handle.separate_inputs();
-        // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
+        // The node gets a separate seed. Flight recordings contain it, so no other secret may be derivable from it.
         let seed = environment.entropy.child("node", 0);
         // Some observers need the transport, so they are attached after it has started.
         let attach_observers = embedded.start(&self, seed, durable, clock.now())?;
-        let NodeSettings { config, credentials, connections: connection_limits, recorder, .. } = self;
-        let (recorder, recorder_trigger) = match recorder {
+        let NodeSettings { config, credentials, connections: connection_limits, .. } = self;
+        let (recorder, recorder_trigger) = match self.recorder {
             Some(recorder_settings) => {
-                let redaction_key = Key::draw(&mut environment.entropy.stream("flight key", 0));
+                let redaction_key = RedactionKey::draw(&mut environment.entropy.stream("flight key", 0));
                 let (recorder, recorder_trigger) =
                     Recorder::new(recorder_settings, handle.clone(), redaction_key);
                 (Some(recorder), Some(recorder_trigger))
@@ -253,7 +272,7 @@ impl NodeSettings {
         };
         let mut transport =
             QuicTransport::start_with(&environment, &credentials, config.peers, &handle, transport_settings)?;
-        if config.gossip.is_some() {
+        if has_gossip {
             let gossip_environment = gossip_environment.ok_or(LaunchError::NoGossipSocket)?;
             transport = transport.with_gossip(&gossip_environment, &credentials)?;
         }
@@ -270,12 +289,13 @@ impl NodeSettings {
             .map_err(|error| system_error("cannot start the storage thread", error))?;
         let mut driver = EventLoop::new(node, clock, transport, workers, inbox_receiver);
         driver.inputs = input_receiver;
-        driver.describe_host(vitals_callback(
-            &certificate_reloader,
-            &handle,
-            owner_resources.disk_usage_sampler.take(),
-        ));
-        tracing::info!(address = %config.address, listening = environment.socket.local_addr().ok().map(tracing::field::display), "the node has started");
+        let disk_usage_sampler = owner_resources.disk_usage_sampler.take();
+        driver.describe_host(vitals_callback(&certificate_reloader, &handle, disk_usage_sampler));
+        tracing::info!(
+            address = %config.address,
+            listening = environment.socket.local_addr().ok().map(tracing::field::display),
+            "the node has started"
+        );
         let run_driver = async move { driver.run_until(owner_resources.wait_for_owner_drop()).await };
         let task = spawn(Box::pin(run_driver.in_current_span()));
         Ok(RunningNode { handle, watched, task, renewal: certificate_reloader, recorder: recorder_trigger })
@@ -290,10 +310,12 @@ impl NodeSettings {
         Err(LaunchError::OtherIdentity { found: identity.clone(), expected: self.config.id })
     }
 
+    /// Opens a socket on `bind`, and returns the environment of an endpoint on that socket.
     fn listen(&self, bind: SocketAddr) -> Result<Environment, LaunchError> {
         (self.open_socket)(bind).map_err(|error| system_error(&format!("cannot listen on {bind}"), error))
     }
 
+    /// Returns the span that adds the node's ID to log lines. Its level is `ERROR`, so that it is enabled at every log level.
     fn span(&self) -> tracing::Span {
         tracing::error_span!("node", id = self.config.id.value())
     }
@@ -309,6 +331,7 @@ fn vitals_callback(
     let caller_expiries = handle.expiries.clone();
     Box::new(move |vitals| {
         certificate_reloader.fill_vitals(vitals);
+        // Of the connected callers, report the one whose certificate expires first.
         vitals.caller_expires = caller_expiries.first();
         if let Some(disk_usage_sampler) = &disk_usage_sampler {
             disk_usage_sampler.fill_vitals(vitals);
@@ -326,18 +349,18 @@ fn vitals_callback(
 /// Returns [`LaunchError::System`] if the name cannot be resolved.
 pub fn resolve(name: &PeerName) -> Result<SocketAddr, LaunchError> {
     use std::net::ToSocketAddrs as _;
-    let operation = format!("cannot resolve this node's own address {name}");
-    let addresses = name.as_str().to_socket_addrs().map_err(|error| system_error(&operation, error))?;
-    choose_bind_address(name, addresses)
-        .ok_or_else(|| system_error(&operation, io::ErrorKind::NotFound.into()))
+    let context = format!("cannot resolve this node's own address {name}");
+    let addresses = name.as_str().to_socket_addrs().map_err(|error| system_error(&context, error))?;
+    choose_bind_address(name, addresses).ok_or_else(|| system_error(&context, io::ErrorKind::NotFound.into()))
 }
 
 /// Address to which Debian and Ubuntu map a host's own name, even if the host has other addresses.
 const DEBIAN_HOSTNAME_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 fn choose_bind_address(name: &PeerName, addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
-    // `false` sorts first, so this is a loopback address only if there is no other.
-    let preferred = addresses.min_by_key(|address| address.ip().is_loopback())?;
+    let addresses: Vec<SocketAddr> = addresses.collect();
+    let first_non_loopback = addresses.iter().find(|address| !address.ip().is_loopback());
+    let preferred = *first_non_loopback.or(addresses.first())?;
     let is_host_name = name.host().parse::<IpAddr>().is_err();
     if is_host_name && preferred.ip() == DEBIAN_HOSTNAME_IP {
         return Some(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), preferred.port()));

@@ -7,18 +7,21 @@ use crate::quic::ConnectionLimits;
 use crate::wire::FRAME_BYTES_MAX;
 
 const MIB: usize = 1024 * 1024;
-// Each purpose gets the budget divided by its divisor, as in the table of `MemoryBudget`.
+// Each cache or queue gets the budget divided by its divisor, as in the table of `MemoryBudget`.
 const RAFT_LOG_DIVISOR: usize = 16;
+/// For the compacted entries that are retained for followers.
 const RETAINED_ENTRIES_DIVISOR: usize = 32;
+/// For each of the recent records, the records that wait for the disk, and the index of records.
 const RECORD_CACHE_DIVISOR: usize = 16;
-const READS_DIVISOR: usize = 16;
+const QUERIES_DIVISOR: usize = 16;
+/// For the requests and responses of all callers.
 const CALLERS_DIVISOR: usize = 4;
 const RECORDER_DIVISOR: usize = 32;
 
-/// Least memory for requests and responses. It fits two responses of the maximum size.
+/// Minimum memory for the requests and responses of all callers. It fits two responses of the maximum size.
 const CALLERS_BYTES_MIN: usize = 2 * FRAME_BYTES_MAX + MIB;
 
-/// The memory for a node with a small state. It sizes the node's caches and queues.
+/// The memory that a node may use apart from its replicated state. It sizes the node's caches and queues.
 ///
 /// In the YAML file, the budget is `memory_bytes`. Otherwise, pass it to
 /// [`RaftNode::with_memory`](crate::RaftNode::with_memory) or
@@ -33,13 +36,13 @@ const CALLERS_BYTES_MIN: usize = 2 * FRAME_BYTES_MAX + MIB;
 /// | index of records on disk | | 1/16 | 8 MiB | 64 MiB |
 /// | pending queries | `limits.reads_bytes_max` | 1/16 | 8 MiB | 64 MiB |
 /// | requests and responses | `limits.callers_bytes_max` | 1/4, at least 33 MiB | 33 MiB | 256 MiB |
-/// | windows of distant clients | | 1/4 of the row above | 8 MiB | 64 MiB |
+/// | flow control windows of high-latency clients | | 1/4 of the row above | 8 MiB | 64 MiB |
 /// | flight recorder | `recorder.memory_bytes` | 1/32 | 4 MiB | 32 MiB |
 /// | **sum** | | | **89 MiB** | **704 MiB** |
 ///
-/// The rest is for the binary, its threads and the segments that it is reading. A node that an application starts
-/// without a YAML file has the shares of 1 GiB, unless it uses `RaftNode::with_memory`. These come on top of the
-/// budget:
+/// The rest is for the binary, its threads and the log segments that it is reading. A node that an application starts
+/// without a YAML file has the sizes for 1 GiB, unless it uses `RaftNode::with_memory`. The following comes on top of
+/// the budget:
 ///
 /// | Purpose | Memory |
 /// |---|---|
@@ -61,7 +64,8 @@ impl MemoryBudget {
     /// Returns a budget of this many bytes, rounded down to whole MiB, or `None` if that is less than [`MIN`](Self::MIN).
     #[must_use]
     pub fn new(bytes: usize) -> Option<MemoryBudget> {
-        let budget = MemoryBudget(bytes / MIB * MIB);
+        let whole_mebibytes = bytes / MIB;
+        let budget = MemoryBudget(whole_mebibytes * MIB);
         (budget >= MemoryBudget::MIN).then_some(budget)
     }
 
@@ -71,42 +75,48 @@ impl MemoryBudget {
         self.0
     }
 
-    /// Returns the budget that gives replicas these settings.
+    /// Infers the budget from the size of the cache of recent records. Returns `None` if no valid budget results.
     #[cfg(feature = "config-base")]
     pub(crate) fn of_replicas(settings: &replicas::Settings) -> Option<MemoryBudget> {
-        MemoryBudget::new(settings.tail_bytes.checked_mul(RECORD_CACHE_DIVISOR)?)
+        let budget_bytes = settings.tail_bytes.checked_mul(RECORD_CACHE_DIVISOR)?;
+        MemoryBudget::new(budget_bytes)
     }
 
     /// Returns `limits` with the sizes that this budget gives the Raft log and the queries.
     pub(crate) fn limits(self, limits: Limits) -> Limits {
         Limits {
-            snapshot_bytes: to_u64(self.0 / RAFT_LOG_DIVISOR),
-            retained_bytes: to_u64(self.0 / RETAINED_ENTRIES_DIVISOR),
-            reads_bytes_max: self.0 / READS_DIVISOR,
+            snapshot_bytes: to_u64(self.bytes() / RAFT_LOG_DIVISOR),
+            retained_bytes: to_u64(self.bytes() / RETAINED_ENTRIES_DIVISOR),
+            reads_bytes_max: self.bytes() / QUERIES_DIVISOR,
             ..limits
         }
     }
 
-    /// Returns `settings` with the sizes that this budget gives the caches of records.
+    /// Returns `settings` with the sizes that this budget gives the recent records (the tail) and the unwritten ones.
     pub(crate) fn replicas(self, settings: replicas::Settings) -> replicas::Settings {
         replicas::Settings {
-            tail_bytes: self.0 / RECORD_CACHE_DIVISOR,
-            unwritten_bytes_max: self.0 / RECORD_CACHE_DIVISOR,
+            tail_bytes: self.bytes() / RECORD_CACHE_DIVISOR,
+            unwritten_bytes_max: self.bytes() / RECORD_CACHE_DIVISOR,
             ..settings
         }
     }
 
     /// Returns `limits` with the size that this budget gives requests and responses.
     pub(crate) fn connections(self, limits: ConnectionLimits) -> ConnectionLimits {
-        ConnectionLimits { callers_bytes_max: (self.0 / CALLERS_DIVISOR).max(CALLERS_BYTES_MIN), ..limits }
+        let callers_bytes_max = (self.bytes() / CALLERS_DIVISOR).max(CALLERS_BYTES_MIN);
+        ConnectionLimits { callers_bytes_max, ..limits }
     }
 
+    /// Returns the size of the flight recorder's buffer.
     pub(crate) fn recorder_bytes(self) -> usize {
-        self.0 / RECORDER_DIVISOR
+        self.bytes() / RECORDER_DIVISOR
     }
 }
 
-/// Returns the size of the cache of batch positions. It equals that of the cache of records, so it needs no setting of its own.
+/// Returns the memory for the index of records on disk.
+///
+/// The index has no setting of its own. It gets as much as the cache of recent records, and at least its share of the
+/// smallest budget.
 pub(super) fn index_bytes(config: &Config) -> usize {
     let bytes_min = MemoryBudget::MIN.bytes() / RECORD_CACHE_DIVISOR;
     match &config.partitioning {

@@ -12,14 +12,13 @@ use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::saturating_u64;
 use crate::driver::recorder;
 use crate::node::{Caller, Config, Limits, Partitioning};
+use crate::quic::connection::socket::EPHEMERAL_PORT;
 use crate::quic::tls::authority::development_authority;
 use crate::quic::{Credentials, Identity, MemoryBudget, NodeBuilder, RaftNodeError, own_address, resolve};
 use crate::raft::Timing;
 
 /// Default base port. Node `n` listens on this port plus `n`.
 const DEFAULT_BASE_PORT: u16 = 9093;
-/// The port that lets the system choose a free one.
-const EPHEMERAL_PORT: u16 = 0;
 const DEFAULT_CLUSTER_NAME: &str = "development";
 
 /// The configuration of a [`RaftNode`](crate::RaftNode).
@@ -68,7 +67,7 @@ const DEFAULT_CLUSTER_NAME: &str = "development";
 pub struct RaftConfig {
     /// The ID of this node, which must not be 0. Defaults to 1.
     pub node_id: u64,
-    /// The IDs of all other founding nodes, or, to join an existing cluster, of some of its members.
+    /// The IDs of all other initial voters of a new cluster. To join an existing cluster, the IDs of some of its members.
     ///
     /// Defaults to none, which bootstraps a single-node cluster.
     pub peers: Vec<u64>,
@@ -137,30 +136,32 @@ impl Default for RaftConfig {
 }
 
 impl RaftConfig {
-    /// Returns the settings, and the temporary data directory if the node needs one. This blocks.
+    /// Returns the settings, and the temporary data directory if the node needs one. This blocks for DNS lookups.
+    ///
+    /// The node listens on `explicit_bind` if that is given, and otherwise on its entry in `addresses`.
     pub(crate) fn into_settings(
         self,
-        bind: Option<SocketAddr>,
+        explicit_bind: Option<SocketAddr>,
         budget: Option<MemoryBudget>,
     ) -> Result<(NodeSettings, Option<tempfile::TempDir>), RaftNodeError> {
-        let (mut node_config, credentials) = build_config(&self)?;
-        let (data_dir, temp_dir) = data_directory(&self)?;
+        let (mut node_config, credentials) = self.to_node_config()?;
+        let (data_dir, temp_dir) = self.data_directory()?;
         for warning in self.warnings(&credentials) {
             tracing::warn!("{warning}");
         }
-        // If this is `Some`, the node derives the address that it advertises, with this port.
-        let port_of_derived_address = if self.addresses.contains_key(&self.node_id) {
-            // Peers cannot dial a wildcard.
-            wildcard_address(&node_config.address).map(|address| address.port())
-        } else {
-            // Without an entry, the node would advertise a loopback address on which it may not even listen.
-            bind.map(|address| address.port())
-        };
-        let bind = match bind {
+        let bind = match explicit_bind {
             Some(bind) => bind,
             None => resolve(&node_config.address)?,
         };
-        if let Some(port) = port_of_derived_address
+        // The configured address is unusable in two cases, in which the node advertises one that it derives from `bind`.
+        let port_to_advertise = if self.addresses.contains_key(&self.node_id) {
+            // The node's entry is a wildcard, which peers cannot dial.
+            parse_wildcard(&node_config.address).map(|wildcard| wildcard.port())
+        } else {
+            // The node has the default loopback address, but may listen elsewhere.
+            explicit_bind.map(|address| address.port())
+        };
+        if let Some(port) = port_to_advertise
             && port != EPHEMERAL_PORT
         {
             set_advertised_address(&mut node_config, SocketAddr::new(bind.ip(), port))?;
@@ -175,15 +176,75 @@ impl RaftConfig {
         Ok((builder.into(), temp_dir))
     }
 
+    /// Validates the fields, and converts them to the configuration of the sans-IO node and its credentials.
+    fn to_node_config(&self) -> Result<(Config, Credentials), RaftNodeError> {
+        let id = NodeId::new(self.node_id).ok_or(RaftNodeError::NodeIdZero)?;
+        let mut seen_ids = BTreeSet::from([self.node_id]);
+        for peer_id in &self.peers {
+            if !seen_ids.insert(*peer_id) {
+                return Err(RaftNodeError::PeerTwice(self.node_id));
+            }
+        }
+        let Range { start, end } = self.election_timeout_ms;
+        let timing = Timing {
+            election_timeout: Duration::from_millis(start)..Duration::from_millis(end),
+            heartbeat_interval: Duration::from_millis(self.heartbeat_interval_ms),
+        };
+        timing.validate()?;
+        let cluster: ClusterName = self.cluster.parse()?;
+        let credentials = match &self.credentials {
+            Some(credentials) => credentials.clone(),
+            None => development_authority().issue(Identity { caller: Caller::Node(id), cluster })?,
+        };
+        let peers = self.peers.iter().map(|peer_id| self.address_of(*peer_id)).collect::<Result<_, _>>()?;
+        let address = self.address_of(self.node_id)?;
+        let limits = Limits {
+            lease_reads: self.lease_reads,
+            // This allows for DNS caches if the address is a name.
+            address_cache_time: Limits::cache_time_of(&address),
+            ..Limits::default()
+        };
+        let node_config = Config {
+            timing,
+            limits,
+            votes: self.votes,
+            partitioning: self.partitioning.clone(),
+            ..Config::new(id, address, peers)
+        };
+        Ok((node_config, credentials))
+    }
+
+    /// Returns the entry of a node in `addresses`, or its default address on this host.
+    fn address_of(&self, node_id: u64) -> Result<PeerName, RaftNodeError> {
+        if let Some(address) = self.addresses.get(&node_id) {
+            return Ok(address.parse()?);
+        }
+        let Ok(port) = u16::try_from(u64::from(self.base_port).saturating_add(node_id)) else {
+            return Err(RaftNodeError::Port { base_port: self.base_port, node: node_id });
+        };
+        Ok(format!("127.0.0.1:{port}").parse()?)
+    }
+
+    /// Returns the path of the data directory, and its guard if it is temporary.
+    fn data_directory(&self) -> Result<(PathBuf, Option<tempfile::TempDir>), RaftNodeError> {
+        if let Some(directory) = &self.data_dir {
+            return Ok((directory.clone(), None));
+        }
+        let temp_dir = tempfile::tempdir()
+            .map_err(|error| system_error("cannot create a temporary directory", error))?;
+        Ok((temp_dir.path().to_owned(), Some(temp_dir)))
+    }
+
     /// Describes the fields that have no effect, or probably not the intended one.
     fn warnings(&self, credentials: &Credentials) -> Vec<String> {
         let mut warnings = Vec::new();
-        let other_node_ids = Vec::from_iter(self.addresses.keys().filter(|id| **id != self.node_id));
+        let other_node_ids: Vec<_> = self.addresses.keys().filter(|id| **id != self.node_id).collect();
         if self.peers.is_empty() && !other_node_ids.is_empty() {
             warnings.push(format!("`addresses` has the nodes {other_node_ids:?}, but `peers` is empty, so this node founds a cluster alone"));
         }
-        let peers_without_address =
-            Vec::from_iter(self.peers.iter().filter(|id| !self.addresses.contains_key(id)));
+        let peers_without_address: Vec<_> =
+            self.peers.iter().filter(|id| !self.addresses.contains_key(id)).collect();
+        // If `addresses` has no other node at all, the default addresses are probably intended.
         if !peers_without_address.is_empty() && !other_node_ids.is_empty() {
             warnings.push(format!(
                 "`addresses` lacks the peers {peers_without_address:?}, so this node looks for them on 127.0.0.1"
@@ -201,21 +262,20 @@ impl RaftConfig {
 }
 
 /// Returns the socket address in `name` if its IP address is a wildcard.
-fn wildcard_address(name: &PeerName) -> Option<SocketAddr> {
+fn parse_wildcard(name: &PeerName) -> Option<SocketAddr> {
     let address: SocketAddr = name.as_str().parse().ok()?;
     address.ip().is_unspecified().then_some(address)
 }
 
 /// Makes a node advertise the address on which it listens, or a derived one if that is a wildcard.
 fn set_advertised_address(node_config: &mut Config, listen_address: SocketAddr) -> Result<(), RaftNodeError> {
-    let is_wildcard = listen_address.ip().is_unspecified();
-    let member_addresses = &[];
-    let advertised = if is_wildcard {
-        own_address::derive(listen_address, &node_config.peers, member_addresses)
+    let advertised_address = if listen_address.ip().is_unspecified() {
+        let no_known_members = &[];
+        own_address::derive(listen_address, &node_config.peers, no_known_members)
     } else {
         Ok(listen_address)
     };
-    match advertised {
+    match advertised_address {
         Ok(address) => {
             tracing::info!(
                 "node {} advertises {address}; set its entry in `addresses` to use another",
@@ -234,54 +294,4 @@ fn set_advertised_address(node_config: &mut Config, listen_address: SocketAddr) 
         Err(reason) => return Err(RaftNodeError::NoOwnAddress(reason.to_string())),
     }
     Ok(())
-}
-
-/// Checks a configuration, and fills in the defaults.
-fn build_config(config: &RaftConfig) -> Result<(Config, Credentials), RaftNodeError> {
-    let id = NodeId::new(config.node_id).ok_or(RaftNodeError::NodeIdZero)?;
-    let distinct_ids: BTreeSet<u64> = config.peers.iter().copied().chain([config.node_id]).collect();
-    let has_duplicate = distinct_ids.len() != config.peers.len() + 1;
-    if has_duplicate {
-        return Err(RaftNodeError::PeerTwice(config.node_id));
-    }
-    let Range { start, end } = config.election_timeout_ms;
-    let timing = Timing {
-        election_timeout: Duration::from_millis(start)..Duration::from_millis(end),
-        heartbeat_interval: Duration::from_millis(config.heartbeat_interval_ms),
-    };
-    timing.validate()?;
-    let cluster: ClusterName = config.cluster.parse()?;
-    let credentials = match &config.credentials {
-        Some(credentials) => credentials.clone(),
-        None => development_authority().issue(Identity { caller: Caller::Node(id), cluster })?,
-    };
-    let peers = config.peers.iter().map(|peer| address_of(config, *peer)).collect::<Result<_, _>>()?;
-    let address = address_of(config, config.node_id)?;
-    let votes = config.votes;
-    let partitioning = config.partitioning.clone();
-    let address_cache_time = Limits::cache_time_of(&address);
-    let limits = Limits { lease_reads: config.lease_reads, address_cache_time, ..Limits::default() };
-    let node_config = Config { timing, limits, votes, partitioning, ..Config::new(id, address, peers) };
-    Ok((node_config, credentials))
-}
-
-/// Returns the entry of a node in `addresses`, or its default address on this host.
-fn address_of(config: &RaftConfig, node_id: u64) -> Result<PeerName, RaftNodeError> {
-    if let Some(address) = config.addresses.get(&node_id) {
-        return Ok(address.parse()?);
-    }
-    let invalid_port = || RaftNodeError::Port { base_port: config.base_port, node: node_id };
-    let port = u64::from(config.base_port).checked_add(node_id).and_then(|port| u16::try_from(port).ok());
-    let port = port.ok_or_else(invalid_port)?;
-    Ok(format!("127.0.0.1:{port}").parse()?)
-}
-
-/// Returns the path of the data directory, and its guard if it is temporary.
-fn data_directory(config: &RaftConfig) -> Result<(PathBuf, Option<tempfile::TempDir>), RaftNodeError> {
-    if let Some(directory) = &config.data_dir {
-        return Ok((directory.clone(), None));
-    }
-    let temp_dir =
-        tempfile::tempdir().map_err(|error| system_error("cannot create a temporary directory", error))?;
-    Ok((temp_dir.path().to_owned(), Some(temp_dir)))
 }

@@ -18,9 +18,9 @@ use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Health, LinkState, NotReady, Reply, Request, Status};
 use crate::quic::{CertificateReloader, Client, Credentials, RaftNodeError, Reachability};
 
-/// Interval between two readiness checks.
+/// Interval at which [`RaftNode::wait_ready`] checks the node's health.
 const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval at which a wait for readiness reports its progress.
+/// Interval at which [`RaftNode::wait_ready`] logs why the node is not ready.
 const NOT_READY_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A running cluster node, with a client for the whole cluster.
@@ -49,16 +49,16 @@ const NOT_READY_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// # File descriptors and threads
 ///
 /// A `RaftNode` needs eight spare file descriptors to start. After that, a shortage does not halt it. While the process
-/// has no free file descriptor, the segment log waits for one and logs a warning, which to the cluster is a slow disk.
-/// While it cannot start a thread, snapshots and other background jobs run one at a time.
+/// has no free file descriptor, the segment log waits for one and logs a warning. To the cluster, that looks like a slow
+/// disk. While the process cannot start a thread, snapshots and other background jobs run one at a time.
 ///
 /// # Blocking
 ///
 /// A `RaftNode` calls and drops a state machine or a database only where blocking is allowed, with its tokio runtime as
-/// the current one. So `RwLock::blocking_read`, `Handle::block_on` and a driver that owns a runtime all work. There are
+/// the current one. So `RwLock::blocking_read`, `Handle::block_on` and a database driver that owns a runtime all work. There are
 /// three exceptions:
 ///
-/// - The authorizer runs on the node's task, and so do the calls of a state machine that runs inline.
+/// - The authorizer runs on the node's task, and so do the calls of a state machine whose `runs_inline` is `true`.
 /// - `Stored::open` reads the database on the thread that calls it.
 /// - `NodeBuilder::start_on` restores the state machine on the thread that calls it.
 ///
@@ -123,10 +123,12 @@ impl RaftNode {
         self.termination.spawn(task);
     }
 
-    /// Awaits `shutdown` when the node has stopped, or drops it with the node.
+    /// Registers the future that shuts down an attached service, such as the metrics endpoint.
+    ///
+    /// It is awaited when the node has stopped, or dropped if the node is dropped.
     #[cfg(feature = "config-base")]
-    pub(crate) fn on_stopped(&mut self, shutdown: impl Future<Output = ()> + Send + 'static) {
-        self.termination.on_stopped(Box::pin(shutdown));
+    pub(crate) fn on_stopped(&mut self, service_shutdown: impl Future<Output = ()> + Send + 'static) {
+        self.termination.on_stopped(Box::pin(service_shutdown));
     }
 
     /// Waits until the node is [ready](Health::ready).
@@ -135,7 +137,7 @@ impl RaftNode {
     /// process has no `tracing` subscriber, it prints that to standard error. [`RaftNode::health`] has the reason, too.
     ///
     /// It also returns if the node's partition replicas cannot catch up without intervention, because its disk is full,
-    /// it remains fenced, or a copy has made no progress for 20 s. The node still serves requests then, and your
+    /// it remains fenced, or copying replicas has stalled for 20 s. The node still serves requests then, and your
     /// application may need to run in order to delete data.
     ///
     /// # Errors
@@ -144,8 +146,11 @@ impl RaftNode {
     pub async fn wait_ready(&self) -> Result<(), RaftNodeError> {
         let mut next_log_at = Instant::now() + NOT_READY_LOG_INTERVAL;
         loop {
-            let readiness = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
-            let Err(reason) = readiness else { return Ok(()) };
+            let health = self.health().await.ok_or(RaftNodeError::Stopped)?;
+            let reason = match health.ready {
+                Ok(()) => return Ok(()),
+                Err(reason) => reason,
+            };
             let needs_intervention = matches!(
                 reason,
                 NotReady::DiskFull
@@ -166,13 +171,11 @@ impl RaftNode {
 
     /// Logs why the node is not ready, and the peers to which it has no connection.
     async fn log_not_ready(&self, reason: &NotReady) {
-        let Some(Reply::Status(status)) = self.handle.request(Caller::Operator, Request::Status).await else {
-            return;
-        };
+        let Some(status) = self.status().await else { return };
         let mut message = format!("node {} is not ready: {reason}", status.node);
         for peer in &status.peers {
-            if let LinkState::Down { reason } = &peer.state {
-                message += &format!("; {}: {reason}", peer.name);
+            if let LinkState::Down { reason: down_reason } = &peer.state {
+                message += &format!("; {}: {down_reason}", peer.name);
             }
         }
         let lacks_subscriber = tracing::dispatcher::get_default(|dispatcher| {
@@ -187,15 +190,15 @@ impl RaftNode {
 
     /// Returns whether this node is ready and, if not, why. Returns `None` if the node has stopped.
     pub async fn health(&self) -> Option<Health> {
-        Health::of_reply(&self.handle.request(Caller::Operator, NodeRequest::Health.into()).await?)
+        let reply = self.handle.request(Caller::Operator, NodeRequest::Health.into()).await?;
+        Health::of_reply(&reply)
     }
 
-    /// Sets the priority of this node for the leadership, until it stops.
+    /// Sets the priority of this node in the choice of the Raft leader. The value lasts until the node stops.
     ///
-    /// See `docs/internals/consensus.md#leader-eligibility`.
-    ///
-    /// The fit voter with the highest priority becomes the leader, but not in its first 20 election timeouts after a restart.
-    /// The default is 0, or `raft.priority` in the configuration file.
+    /// The eligible voter with the highest priority becomes the leader, but not in its first 20 election timeouts after a
+    /// restart. The default is 0, or `raft.priority` in the configuration file. See
+    /// `docs/internals/consensus.md#leader-eligibility`.
     ///
     /// # Errors
     ///
@@ -230,11 +233,11 @@ impl RaftNode {
 
     /// Opens a client like [`client`](Self::client) that has the rights of an operator.
     ///
-    /// See `docs/operate/access.md#roles`.
+    /// An operator can change the members and transfer the leadership. See `docs/operate/access.md#roles`.
     ///
-    /// It can change the members and transfer the leadership. The leader may be another node, so the client needs an
-    /// operator certificate. A node from a file reads `operator.pem` and `operator.key` next to that file, also after a renewal. A node without
-    /// [credentials](crate::RaftConfig::credentials) gets one from the development CA.
+    /// The leader may be another node, so the client needs an operator certificate. A node that was started from a
+    /// configuration file reads `operator.pem` and `operator.key` next to that file, and reloads them after a renewal. A
+    /// node without [credentials](crate::RaftConfig::credentials) gets the certificate from the development CA.
     ///
     /// # Errors
     ///
@@ -264,24 +267,9 @@ impl RaftNode {
 
     /// Returns the status of this node, or `None` if it has stopped or is too busy to answer.
     pub async fn status(&self) -> Option<Status> {
-        match self.handle.request(Caller::Operator, Request::Status).await? {
-            Reply::Status(status) => Some(*status),
-            Reply::Done { .. }
-            | Reply::Rejected(_)
-            | Reply::Unknown
-            | Reply::Opened { .. }
-            | Reply::Expired
-            | Reply::Answer { .. }
-            | Reply::Ordered { .. }
-            | Reply::Metadata { .. }
-            | Reply::Followed { .. }
-            | Reply::Explained(_)
-            | Reply::Told(_)
-            | Reply::Members(_)
-            | Reply::HandedOver { .. }
-            | Reply::Recorded { .. }
-            | Reply::Entries(_) => None,
-        }
+        let reply = self.handle.request(Caller::Operator, Request::Status).await?;
+        let Reply::Status(status) = reply else { return None };
+        Some(*status)
     }
 
     /// Returns watch channels for the leader and the members of the cluster, as this node sees them.
@@ -333,9 +321,9 @@ impl RaftNode {
     /// member of the cluster. When this returns, its ports, threads and files are released, and its state machine is
     /// dropped, unless the state machine blocks for longer than the time limits below.
     ///
-    /// The clients get at most 10 s. The node gets 2 s, or 10 s while a slow state machine owes results, and then tells
-    /// each client which requests to send elsewhere. It waits 5 s more for a state machine that hangs, and 15 s for a
-    /// disk. You can then start the node again in the same process.
+    /// The clients have at most 10 s to shut down. The node has 2 s, or 10 s while a slow state machine is still applying
+    /// accepted commands, and then notifies each client of the requests to retry elsewhere. It waits 5 s more for a state
+    /// machine that hangs, and 15 s for a disk that hangs. You can then start the node again in the same process.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! Tells an application which members its node can reach.
+//! Publishes to an application which members its node can reach.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::driver::Observer;
 use crate::node::{Input, Node, Output};
 use crate::raft::Membership;
 
-/// The members of a cluster, by whether one node has a connection to them.
+/// The members of a cluster, divided into those to which a node has a connection and the others.
 ///
 /// This is the view of that node alone: others may still reach a member that it has lost. A connection counts as lost as
 /// soon as its peer shuts down, or after 2 s of silence.
@@ -27,10 +27,13 @@ pub struct Reachability {
 /// The observer that updates a [`Reachability`].
 pub(super) struct ReachabilityTracker {
     sender: watch::Sender<Reachability>,
+    /// The membership at the last update. `None` while the node belongs to no cluster.
     membership: Option<Membership>,
+    /// Whether a link, which is a connection to a peer, has come up or gone down since the last update.
     have_links_changed: bool,
 }
 
+/// Creates a tracker, and the watch channel on which it publishes.
 pub(super) fn channel() -> (ReachabilityTracker, watch::Receiver<Reachability>) {
     let (sender, receiver) = watch::channel(Reachability::default());
     (ReachabilityTracker { sender, membership: None, have_links_changed: false }, receiver)
@@ -38,25 +41,34 @@ pub(super) fn channel() -> (ReachabilityTracker, watch::Receiver<Reachability>) 
 
 impl<S: StateMachine> Observer<S> for ReachabilityTracker {
     fn input(&mut self, _now: Instant, input: &Input) {
-        self.have_links_changed |= matches!(input, Input::Link { .. });
+        if let Input::Link { .. } = input {
+            self.have_links_changed = true;
+        }
     }
 
     fn output(&mut self, _now: Instant, output: &Output) {
-        self.have_links_changed |= matches!(output, Output::HangUp(_));
+        // When the node closes a link itself, no input reports that.
+        if let Output::HangUp(_) = output {
+            self.have_links_changed = true;
+        }
     }
 
+    /// Updates the reachability after the driver has drained the node's outputs.
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
-        let have_links_changed = core::mem::take(&mut self.have_links_changed);
-        if !have_links_changed && self.membership.as_ref() == node.membership() {
+        if !self.have_links_changed && self.membership.as_ref() == node.membership() {
             return;
         }
+        self.have_links_changed = false;
         self.membership = node.membership().cloned();
         let connected_nodes = node.connected_nodes();
-        let mut reachability = Reachability::default();
-        if let Some(membership) = &self.membership {
-            (reachability.reachable, reachability.unreachable) =
-                membership.members().partition(|member| connected_nodes.contains(member));
-        }
+        let reachability = match &self.membership {
+            Some(membership) => {
+                let (reachable, unreachable) =
+                    membership.members().partition(|member| connected_nodes.contains(member));
+                Reachability { reachable, unreachable }
+            }
+            None => Reachability::default(),
+        };
         self.sender.send_if_modified(|published| {
             let is_modified = *published != reachability;
             *published = reachability;
@@ -65,6 +77,7 @@ impl<S: StateMachine> Observer<S> for ReachabilityTracker {
     }
 
     fn stopped(&mut self) {
+        // A stopped node reaches no member, so move them all to `unreachable`.
         self.sender.send_modify(|published| published.unreachable.append(&mut published.reachable));
     }
 }

@@ -23,6 +23,7 @@ use crate::application::state_machine::StateMachine;
 use crate::driver::disk::DiskWorkers;
 use crate::driver::{Clock, Disk, Meter, Observer, is_clock_paused};
 use crate::quic::client::DEFAULT_TIMEOUT;
+use crate::quic::connection::socket::EPHEMERAL_PORT;
 use crate::quic::join::{self, SharedSettings};
 use crate::quic::{
     BoxFuture, Client, ClientConfig, Credentials, Environment, LaunchError, MemoryBudget, NodeBuilder, Parts,
@@ -238,8 +239,7 @@ impl RaftNode {
         let client_config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
         let bind_ip = settings.bind.ip();
         let open_socket = Arc::clone(&settings.open_socket);
-        let ephemeral_port = 0;
-        let environment = open_socket(SocketAddr::new(bind_ip, ephemeral_port))
+        let environment = open_socket(SocketAddr::new(bind_ip, EPHEMERAL_PORT))
             .map_err(|error| system_error(&format!("cannot listen on {}", settings.bind), error))?;
         let client = Client::open(&environment, &settings.credentials, client_config.clone())?;
         // A node serves join requests only if it has settings for the joining nodes to inherit.
