@@ -1,4 +1,7 @@
-//! Gives a state on disk a [`Folder`] for its own files.
+//! The directory of a [`Stored`] state machine, whose state is in a database on disk.
+//!
+//! The node accesses it through the trait [`Directory`], which this module implements for any [`Folder`] (a file system
+//! directory, real or simulated). A real one is opened with [`SystemFolder::of_others`], which neither creates nor locks it.
 
 use std::io;
 use std::path::Path;
@@ -20,8 +23,8 @@ impl Stored {
 
     /// Prepares a [directory](Stored::directory) for a start. Call it before you open the engine.
     ///
-    /// - It deletes the file `state.reserve` if the disk has less free space than that, because the engine may have to write in
-    ///   order to recover from a crash.
+    /// - It deletes the ballast file `state.reserve` if the free space is less than the size of that file, because the database
+    ///   engine may have to write in order to recover from a crash.
     /// - On Linux, it syncs the files and evicts them from the page cache. After a failed sync, the cache can have pages that
     ///   will never reach the disk, and an engine that builds on them corrupts its database.
     ///
@@ -31,13 +34,16 @@ impl Stored {
     ///
     /// The error of the file system, with the path.
     pub fn prepare_directory(path: impl AsRef<Path>) -> io::Result<()> {
-        let directory = FolderDirectory(SystemFolder::of_others(path.as_ref()));
-        // `None` sorts first: unknown free space counts as too little, and a missing file is left alone.
-        if directory.free_bytes() < directory.length(BALLAST_FILE)? {
+        let directory = FolderDirectory { folder: SystemFolder::of_others(path.as_ref()) };
+        let free_bytes = directory.free_bytes();
+        // Unknown free space counts as too little.
+        if let Some(ballast_bytes) = directory.length(BALLAST_FILE)?
+            && free_bytes.is_none_or(|free_bytes| free_bytes < ballast_bytes)
+        {
             directory.remove(BALLAST_FILE)?;
         }
         #[cfg(target_os = "linux")]
-        for name in directory.with_path_in_error("", Folder::list)? {
+        for name in directory.list()? {
             directory.with_path_in_error(&name, |folder| folder.evict_from_page_cache(&name))?;
         }
         Ok(())
@@ -57,42 +63,52 @@ impl Stored {
     #[must_use]
     pub fn folder(self, folder: impl Folder) -> Stored {
         let is_user_directory = true;
-        self.handle().set_directory(Box::new(FolderDirectory(folder)), is_user_directory);
+        self.handle().set_directory(Box::new(FolderDirectory { folder }), is_user_directory);
         self
     }
 
     /// Uses the data directory of the node, unless the application has named another one.
     #[cfg(feature = "quic-base")]
     pub(crate) fn set_default_directory(&self, data_dir: &Path) {
-        let directory = FolderDirectory(SystemFolder::of_others(data_dir));
+        let directory = FolderDirectory { folder: SystemFolder::of_others(data_dir) };
         let is_user_directory = false;
         self.handle().set_directory(Box::new(directory), is_user_directory);
     }
 }
 
 /// Adapts a [`Folder`] to the [`Directory`] of a database.
-struct FolderDirectory<F>(F);
+struct FolderDirectory<F> {
+    folder: F,
+}
 
 impl<F: Folder> FolderDirectory<F> {
-    /// Adds the path to the error of an operation on a file.
+    #[cfg(target_os = "linux")]
+    fn list(&self) -> io::Result<Vec<String>> {
+        // With an empty file name, an error has the path of the directory itself.
+        self.with_path_in_error("", Folder::list)
+    }
+
+    /// Runs an operation on the file `name`, and adds the file's path to its error.
     fn with_path_in_error<T>(
         &self,
         name: &str,
         operation: impl FnOnce(&F) -> io::Result<T>,
     ) -> io::Result<T> {
-        operation(&self.0)
-            .map_err(|error| io::Error::new(error.kind(), format!("{}/{name}: {error}", self.0.place())))
+        operation(&self.folder).map_err(|error| {
+            let directory_path = self.folder.place();
+            io::Error::new(error.kind(), format!("{directory_path}/{name}: {error}"))
+        })
     }
 }
 
 impl<F: Folder> Directory for FolderDirectory<F> {
     fn free_bytes(&self) -> Option<u64> {
-        self.0.free_bytes()
+        self.folder.free_bytes()
     }
 
     fn length(&self, name: &str) -> io::Result<Option<u64>> {
         self.with_path_in_error(name, |folder| {
-            // Unlike opening the file, this fails if the directory is missing.
+            // A missing directory must be an error. Opening the file could not tell it from a missing file.
             let exists = folder.list()?.iter().any(|listed_name| listed_name == name);
             if !exists {
                 return Ok(None);
@@ -102,7 +118,8 @@ impl<F: Folder> Directory for FolderDirectory<F> {
     }
 
     fn create(&self, name: &str) -> io::Result<()> {
-        self.with_path_in_error(name, |folder| folder.create(name).map(drop))
+        self.with_path_in_error(name, |folder| folder.create(name))?;
+        Ok(())
     }
 
     fn read(&self, name: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
@@ -124,7 +141,8 @@ impl<F: Folder> Directory for FolderDirectory<F> {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        if self.length(name)?.is_none() {
+        let exists = self.length(name)?.is_some();
+        if !exists {
             return Ok(());
         }
         self.with_path_in_error(name, |folder| folder.remove(name).and_then(|()| folder.sync()))

@@ -43,7 +43,7 @@ pub trait Folder: Send + 'static {
     /// Syncs the directory, which makes all earlier creations, renames and removals durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// Makes the directory's own entry durable, by syncing its ancestors.
+    /// Makes the directory's name, which is its entry in the parent directory, durable by syncing its ancestors.
     ///
     /// Called whenever a store is opened, because the process that created the directory may have crashed before it
     /// synced them. The default implementation does nothing, which is correct for a directory that has always existed.
@@ -58,14 +58,14 @@ pub trait Folder: Send + 'static {
         file.write(offset, bytes).and_then(|()| file.sync())
     }
 
-    /// Runs a slow job, concurrently with the caller if possible. The default implementation runs it inline.
+    /// Runs a slow job in the background if possible. The default implementation runs it inline.
     ///
     /// A job that cannot be started is dropped, so correctness must not depend on it.
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         job();
     }
 
-    /// Finishes the jobs of [`Folder::run`], in an implementation that does not run them by itself.
+    /// Finishes the jobs of [`Folder::run`], in an implementation that only queues them, such as that of the simulator.
     ///
     /// The default implementation does nothing.
     fn wait_for_jobs(&self) {}
@@ -75,16 +75,16 @@ pub trait Folder: Send + 'static {
         None
     }
 
-    /// Returns the location of the directory, for error messages.
+    /// Returns the path of the directory, or another description of it, for error messages.
     fn place(&self) -> String;
 
-    /// Returns another handle to the same directory, for use on another thread.
+    /// Clones the handle to the directory, for use on another thread.
     fn share(&self) -> Self
     where
         Self: Sized;
 }
 
-/// An open file in a [`Folder`].
+/// An open file in a [`Folder`], with positional reads and writes.
 pub trait Bytes: Send + 'static {
     /// Returns the length in bytes.
     fn length(&self) -> io::Result<u64>;
@@ -103,7 +103,7 @@ pub trait Bytes: Send + 'static {
 ///
 /// Reading the part again does not help. Most file systems report `EIO`.
 pub(super) fn is_bad_block(error: &io::Error) -> bool {
-    // The numbers are those of Linux.
+    // These are Linux's error numbers. Apart from `EIO`, they report a medium error, a failed checksum or corrupt metadata.
     const EIO: i32 = 5;
     const ENODATA: i32 = 61;
     const EBADMSG: i32 = 74;
@@ -112,7 +112,7 @@ pub(super) fn is_bad_block(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(EIO | ENODATA | EBADMSG | EILSEQ | EUCLEAN))
 }
 
-/// Converts an error of a directory.
+/// Converts an I/O error in `folder` to a [`StorageError`] that names the directory.
 pub(crate) fn folder_error<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
     StorageError::Failed { place: folder.place(), reason: error.to_string() }
 }
@@ -126,16 +126,16 @@ const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug)]
 pub struct SystemFolder {
     path: PathBuf,
-    /// `None` if the directory is opened only to read it and has no lock file, or if [`SystemFolder::of_others`] has opened it.
+    /// Released with the last clone. `None` after [`SystemFolder::of_others`], and for a read-only directory without a lock file.
     _lock: Option<Arc<LockGuard>>,
     is_writable: bool,
-    /// Whether the file system can write and sync in one call.
+    /// Whether the file system can write and sync in one call (`RWF_DSYNC`).
     supports_dsync: bool,
-    /// Whether a node runs on the directory. Opening a file then waits for a free file descriptor, instead of failing.
+    /// Whether opening a file waits for a free file descriptor, instead of failing. Set once the node has started.
     waits_for_descriptors: Arc<AtomicBool>,
 }
 
-/// A locked file.
+/// Holds an advisory lock on a file, and releases it on drop.
 #[derive(Debug)]
 #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
 struct LockGuard(fs::File);
@@ -159,16 +159,17 @@ impl SystemFolder {
         reason = "this is the folder of the system"
     )]
     pub fn claim(path: &Path) -> Result<SystemFolder, StorageError> {
-        let result = fs::create_dir_all(path).and_then(|()| {
-            fs::File::options().write(true).create(true).truncate(false).open(path.join(LOCK_FILE_NAME))
-        });
-        let lock_file = result.map_err(|error| open_error(path, &error))?;
+        fs::create_dir_all(path).map_err(|error| open_error(path, &error))?;
+        let lock_file = fs::File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path.join(LOCK_FILE_NAME))
+            .map_err(|error| open_error(path, &error))?;
         check_lock_result(path, lock_file.try_lock())?;
-        // The process ID is only for the error messages of other processes. The lock works without it, as on a full
-        // disk.
-        let _ = lock_file
-            .set_len(0)
-            .and_then(|()| (&lock_file).write_all(std::process::id().to_string().as_bytes()));
+        // The process ID is only for the error messages of other processes, so a failed write, as on a full disk, is ignored.
+        let process_id = std::process::id().to_string();
+        let _ = lock_file.set_len(0).and_then(|()| (&lock_file).write_all(process_id.as_bytes()));
         Ok(SystemFolder {
             path: path.to_owned(),
             _lock: Some(Arc::new(LockGuard(lock_file))),
@@ -181,11 +182,12 @@ impl SystemFolder {
     /// Opens the directory read-only and with a shared lock, for [`SystemFolder::look`].
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(super) fn open_read_only(path: &Path) -> Result<SystemFolder, StorageError> {
+        // This only checks that the directory exists and is readable.
         fs::read_dir(path).map_err(|error| open_error(path, &error))?;
         let lock = match fs::File::open(path.join(LOCK_FILE_NAME)) {
-            Ok(lock) => {
-                check_lock_result(path, lock.try_lock_shared())?;
-                Some(Arc::new(LockGuard(lock)))
+            Ok(lock_file) => {
+                check_lock_result(path, lock_file.try_lock_shared())?;
+                Some(Arc::new(LockGuard(lock_file)))
             }
             // The directory is a copy without the lock file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -200,10 +202,13 @@ impl SystemFolder {
         })
     }
 
-    /// Returns a directory that is neither created nor locked, such as one for backups or one that holds a redb file.
+    /// Opens a directory that others own, such as one for backups or one that holds a redb file.
+    ///
+    /// It is neither created nor locked.
     #[doc(hidden)]
     #[must_use]
     pub fn of_others(path: &Path) -> SystemFolder {
+        // The parent of a bare file name is the empty path, which means the working directory.
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         SystemFolder {
             path: path.to_owned(),
@@ -235,6 +240,7 @@ impl SystemFolder {
             result => result?,
         };
         file.sync_data()?;
+        // Offset 0 without a length is the whole file.
         Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
     }
 
@@ -244,11 +250,11 @@ impl SystemFolder {
         let path = self.path.join(name);
         let file = fs::File::options().write(true).create(true).truncate(false).open(&path)?;
         // A file system without locks, such as a mounted bucket, can still store the file.
-        let is_lock_free = !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
-        // Its last holder may have renamed or removed it in the meantime.
+        let is_locked_elsewhere = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+        // The previous holder of the lock may have renamed or removed the file since it was opened here.
         let inode = file.metadata()?.ino();
         let is_same_file = fs::metadata(&path).is_ok_and(|metadata| metadata.ino() == inode);
-        if !is_lock_free || !is_same_file {
+        if is_locked_elsewhere || !is_same_file {
             return Ok(None);
         }
         Ok(Some(SystemFolder { _lock: Some(Arc::new(LockGuard(file))), ..self }))
@@ -259,8 +265,9 @@ impl SystemFolder {
     /// Fails if the limit of open files is so low that it would wait for ever.
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(crate) fn begin_service(&self) -> Result<(), StorageError> {
-        /// Descriptors that a node needs beyond those of its start.
+        /// Number of descriptors that a running node needs in addition to those that it has opened at startup.
         const SPARE_DESCRIPTORS: usize = 8;
+        // This probes the limit: the descriptors are open at the same time, and are then closed again.
         let spare_descriptors: io::Result<Vec<fs::File>> =
             (0..SPARE_DESCRIPTORS).map(|_| fs::File::open(&self.path)).collect();
         spare_descriptors.map_err(|error| open_error(&self.path, &error))?;
@@ -268,9 +275,10 @@ impl SystemFolder {
         Ok(())
     }
 
-    /// Opens a file. In service, waits while the process or the system has no free descriptor.
+    /// Calls `open`. If `waits_for_descriptors` is set, retries while the process or the system has no free descriptor.
     ///
-    /// A lack of descriptors says nothing about the disk, and a peak of load can hit all nodes together. To the node, the wait is a slow disk.
+    /// Failing would halt the node although its disk is healthy, and a load spike can hit all nodes at once. To the node, the
+    /// wait looks like a slow disk.
     #[expect(clippy::disallowed_methods, reason = "the system signals no free descriptor")]
     fn retry_until_descriptor_is_free<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         if !self.waits_for_descriptors.load(Ordering::Relaxed) {
@@ -317,15 +325,21 @@ fn check_lock_result(path: &Path, lock_result: Result<(), fs::TryLockError>) -> 
     }
 }
 
-/// Syncs a directory if it is on this device. Returns whether it is.
+/// The result of [`sync_if_on_device`].
+enum DirectorySync {
+    Synced,
+    OnOtherDevice,
+}
+
+/// Syncs a directory if it is on the file system with this device ID.
 #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
-fn sync_if_on_device(path: &Path, device: u64) -> io::Result<bool> {
+fn sync_if_on_device(path: &Path, device: u64) -> io::Result<DirectorySync> {
     let directory = fs::File::open(path)?;
     if directory.metadata()?.dev() != device {
-        return Ok(false);
+        return Ok(DirectorySync::OnOtherDevice);
     }
     directory.sync_all()?;
-    Ok(true)
+    Ok(DirectorySync::Synced)
 }
 
 /// Returns whether a failed sync of a parent directory can be ignored, because it is unsupported or not permitted. In
@@ -340,10 +354,8 @@ impl Folder for SystemFolder {
     type File = fs::File;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let names = self
-            .retry_until_descriptor_is_free(|| fs::read_dir(&self.path))?
-            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-        names.collect()
+        let entries = self.retry_until_descriptor_is_free(|| fs::read_dir(&self.path))?;
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     }
 
     fn open(&self, name: &str) -> io::Result<fs::File> {
@@ -375,9 +387,9 @@ impl Folder for SystemFolder {
         let device = path.metadata()?.dev();
         for ancestor in path.ancestors().skip(1) {
             match sync_if_on_device(ancestor, device) {
-                Ok(true) => {}
+                Ok(DirectorySync::Synced) => {}
                 // This ancestor is on another file system, so it was not created together with the directory.
-                Ok(false) => break,
+                Ok(DirectorySync::OnOtherDevice) => break,
                 Err(error) if is_sync_unavailable(&error) => break,
                 Err(error) => return Err(error),
             }
@@ -387,6 +399,7 @@ impl Folder for SystemFolder {
 
     fn write_synced(&self, file: &mut fs::File, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if self.supports_dsync {
+            // After a short or refused write, the separate write and sync below start over.
             let is_durable = dsync::write(&*file, offset, bytes)?;
             if is_durable {
                 return Ok(());

@@ -23,6 +23,7 @@ pub fn open(
     owner: &Owner,
 ) -> Result<(SegmentStorage<SystemFolder>, Durable), StorageError> {
     let folder = SystemFolder::claim(directory)?;
+    // The salt makes record checksums unpredictable. `RandomState` has random keys, so any hash is a random number.
     let random_salt = std::hash::RandomState::new().hash_one(());
     let storage_and_state = open_folder(&folder, owner, random_salt)?;
     folder.begin_service()?;
@@ -35,12 +36,20 @@ pub(crate) fn open_folder(
     owner: &Owner,
     salt: u64,
 ) -> Result<(SegmentStorage<SystemFolder>, Durable), StorageError> {
-    let report = StartReport::begin(folder);
-    let open = |folder| SegmentStorage::resume(folder, owner, salt, |progress| report.note(progress));
-    let (storage, durable) = open_or_quarantine(folder, open)?;
-    let Err(error) = durable.check(owner.node) else { return Ok((storage, durable)) };
-    tracing::error!("{error}; this node renames the files to damaged.* and asks its cluster to add it again");
-    drop(storage);
-    quarantine_store(folder)?;
-    open_or_quarantine(folder, open)
+    let progress_report = StartReport::begin(folder);
+    // `resume` opens the log from its checkpoint, and calls back after each segment that it reads.
+    let open_log =
+        |folder| SegmentStorage::resume(folder, owner, salt, |progress| progress_report.note(progress));
+    let (storage, durable) = open_or_quarantine(folder, open_log)?;
+    // Even if all checksums match, the recovered state may contradict itself.
+    if let Err(error) = durable.check(owner.node) {
+        tracing::error!(
+            "{error}; this node renames the files to damaged.* and asks its cluster to add it again"
+        );
+        // The files are closed before they are renamed.
+        drop(storage);
+        quarantine_store(folder)?;
+        return open_or_quarantine(folder, open_log);
+    }
+    Ok((storage, durable))
 }

@@ -3,8 +3,8 @@
 //! # The problem
 //!
 //! A disk can lose or corrupt synced data. A node that continued with the remainder could vote twice in a term, or
-//! count a copy that is gone. With an *empty* store, it could even bootstrap a new cluster with other nodes that have
-//! lost theirs.
+//! be counted in the quorum of an entry that it has lost. With an *empty* store, it could even bootstrap a new cluster with
+//! other nodes that have lost theirs.
 //!
 //! # The idea
 //!
@@ -14,7 +14,7 @@
 //!
 //! ```text
 //!   quarantine.begun   written first: from here on all files are quarantined, even after a crash
-//!   damaged.<n>.<name> the renamed files
+//!   damaged.<n>.<name> the renamed files; n is the number of the quarantine, from 1
 //!   quarantined        replaces quarantine.begun at the end: a fresh store beside it counts as damaged
 //! ```
 //!
@@ -49,9 +49,9 @@ pub fn open_or_quarantine<F: Folder>(
     folder: &F,
     open: impl Fn(F) -> Result<SegmentStorage<F>, StorageError>,
 ) -> Result<(SegmentStorage<F>, Durable), StorageError> {
+    // This fails if the directory has an unfinished restore of a backup.
     check_restored(folder)?;
-    let list_names = || folder.list().map_err(|error| folder_error(folder, &error));
-    if list_names()?.iter().any(|name| name == IN_PROGRESS_MARKER) {
+    if is_being_quarantined(folder)? {
         quarantine_store(folder)?;
     }
     let mut storage = match open(folder.share()) {
@@ -65,7 +65,8 @@ pub fn open_or_quarantine<F: Folder>(
         result => result?,
     };
     let mut durable = storage.recover()?;
-    if durable.standing == FormationState::Fresh && list_names()?.iter().any(|name| name == DONE_MARKER) {
+    // The formation state (`standing`) of an empty store is `Fresh`, even if it replaces a quarantined one.
+    if durable.standing == FormationState::Fresh && has_file(folder, DONE_MARKER)? {
         durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
     }
     Ok((storage, durable))
@@ -77,8 +78,12 @@ pub fn open_or_quarantine<F: Folder>(
 ///
 /// [`StorageError::Failed`] if the directory cannot be listed.
 pub fn is_being_quarantined<F: Folder>(folder: &F) -> Result<bool, StorageError> {
+    has_file(folder, IN_PROGRESS_MARKER)
+}
+
+fn has_file<F: Folder>(folder: &F, file_name: &str) -> Result<bool, StorageError> {
     let names = folder.list().map_err(|error| folder_error(folder, &error))?;
-    Ok(names.iter().any(|name| name == IN_PROGRESS_MARKER))
+    Ok(names.iter().any(|name| name == file_name))
 }
 
 /// Quarantines a store by renaming its files to `damaged.<n>.<name>`, or finishes an interrupted quarantine.
@@ -94,20 +99,26 @@ pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
 fn rename_store_files<F: Folder>(folder: &F) -> io::Result<()> {
     let names = folder.list()?;
     // The number of the last quarantine, or 0 if there was none.
-    let mut number = names.iter().filter_map(|name| quarantine_number(name)).max().unwrap_or(0);
-    // An interrupted quarantine keeps its number, because a salvage reads only the files of one number.
-    let would_overwrite = |name: &String| names.contains(&format!("damaged.{number}.{name}"));
-    let is_resumed = read_marker_number(folder) == Some(number);
-    if !is_resumed || names.iter().any(would_overwrite) {
-        number += 1;
-        write_in_progress_marker(folder, number)?;
-    }
+    let last_number = names.iter().filter_map(|name| quarantine_number(name)).max().unwrap_or(0);
+    let was_interrupted = read_marker_number(folder) == Some(last_number);
+    let has_name_collision = names.iter().any(|name| names.contains(&quarantined_name(last_number, name)));
+    let number = if was_interrupted && !has_name_collision {
+        // An interrupted quarantine keeps its number, because the salvage tool reads only the files of one number.
+        last_number
+    } else {
+        write_in_progress_marker(folder, last_number + 1)?;
+        last_number + 1
+    };
     for name in names.iter().filter(|name| is_store_file(name)) {
-        folder.rename(name, &format!("damaged.{number}.{name}"))?;
+        folder.rename(name, &quarantined_name(number, name))?;
     }
     folder.sync()?;
     folder.rename(IN_PROGRESS_MARKER, DONE_MARKER)?;
     folder.sync()
+}
+
+fn quarantined_name(number: u64, name: &str) -> String {
+    format!("damaged.{number}.{name}")
 }
 
 /// Returns the `<n>` of a file named `damaged.<n>.<name>`.
@@ -115,11 +126,11 @@ fn quarantine_number(name: &str) -> Option<u64> {
     name.strip_prefix("damaged.")?.split('.').next()?.parse().ok()
 }
 
-/// Makes the marker of the quarantine with this number durable.
+/// Writes the number of the quarantine to its marker, and syncs the marker and the directory.
 fn write_in_progress_marker<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
     let is_marker_new = !folder.list()?.iter().any(|name| name == IN_PROGRESS_MARKER);
     let result = folder.create(IN_PROGRESS_MARKER).and_then(|mut file| {
-        // On a full disk, an empty marker must do.
+        // The write fails on a full disk. An empty marker is enough to finish the quarantine after a crash.
         let _ = file.write(0, &number.to_le_bytes());
         file.sync().and_then(|()| folder.sync())
     });
@@ -135,7 +146,7 @@ fn write_in_progress_marker<F: Folder>(folder: &F, number: u64) -> io::Result<()
 
 /// Returns the number of an interrupted quarantine, unless its marker is empty or torn.
 fn read_marker_number<F: Folder>(folder: &F) -> Option<u64> {
-    let mut bytes = [0; 8];
+    let mut bytes = [0; size_of::<u64>()];
     folder.open(IN_PROGRESS_MARKER).ok()?.read(0, &mut bytes).ok()?;
     // Quarantines are numbered from 1, so zeros are a torn write.
     let number = u64::from_le_bytes(bytes);

@@ -9,7 +9,7 @@ use std::path::Path;
 use super::StorageError;
 use super::folder::{Bytes, Folder, SystemFolder};
 
-/// A [`Folder`] wrapper that rejects every change.
+/// A [`Folder`] wrapper that rejects every change and every sync, as a read-only file system would reject a write.
 #[derive(Clone, Debug)]
 pub struct ReadOnly<F>(pub F);
 
@@ -83,14 +83,14 @@ impl<B: Bytes> Bytes for ReadOnlyFile<B> {
 }
 
 impl SystemFolder {
-    /// Opens a directory read-only.
+    /// Opens a directory read-only, to inspect the log in it.
     ///
     /// Nothing is written, not even a lock file, so the directory can be on a read-only file system. Several processes
     /// can read it concurrently, but not while a node is running in it.
     ///
     /// # Errors
     ///
-    /// The same as for [`SystemFolder::claim`].
+    /// The same as for [`SystemFolder::claim`], which opens a directory for writing.
     pub fn look(path: &Path) -> Result<ReadOnly<SystemFolder>, StorageError> {
         SystemFolder::open_read_only(path).map(ReadOnly)
     }

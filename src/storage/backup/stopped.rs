@@ -1,4 +1,4 @@
-//! Writes the backup of a stopped node, in the order in which its store has the records.
+//! Writes the backup of a stopped node. The batches of its partitions are copied in the order in which they are stored.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -27,12 +27,14 @@ pub fn back_up(
     owner: &Owner,
     out: &mut impl Write,
 ) -> Result<Contents, BackupError> {
-    Ok(back_up_with(storage, None, owner, OnGap::Fail, out)?.contents)
+    let state_machine = None;
+    Ok(back_up_with(storage, state_machine, owner, OnGap::Fail, out)?.contents)
 }
 
 /// Like [`back_up`], but can include a [state on disk](crate::state_machine::Stored), and continue past damaged records.
 ///
-/// For a state on disk, pass the state machine with which the node would start.
+/// For a state on disk, pass the state machine with which the node would start. `on_gap` says whether damaged records, which
+/// would leave a [`Gap`] in the backup, are an error.
 ///
 /// # Errors
 ///
@@ -45,7 +47,9 @@ pub fn back_up_with(
     out: &mut impl Write,
 ) -> Result<Report, BackupError> {
     let durable = storage.recover()?;
-    if durable.standing.cluster().is_none() {
+    // `standing` is the node's progress in bootstrapping or joining a cluster.
+    let belongs_to_cluster = durable.standing.cluster().is_some();
+    if !belongs_to_cluster {
         return Err(StartError::NoMember.into());
     }
     durable.check(owner.node)?;
@@ -54,20 +58,18 @@ pub fn back_up_with(
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
     let snapshot = snapshot.ok_or(StartError::SnapshotMissing)?;
+    // Tombstone logs hold only the headers of deleted batches, and are not backed up.
     let logs = logs.without_tombstones();
-    let last_index = entries.last().map_or(snapshot.at, |entry| entry.at).index;
+    let last_index = match entries.last() {
+        Some(last_entry) => last_entry.at.index,
+        None => snapshot.at.index,
+    };
     let partition_count = logs.iter().count();
-    let mut writer = Writer::begin(
-        out,
-        Format { has_database: database_handle.is_some(), is_interleaved: partition_count > 1 },
-    )?;
-    writer.write_frame(&BackupFrame::Head(Box::new(Head {
-        owner: owner.clone(),
-        snapshot,
-        entries,
-        hard_state,
-        standing,
-    })))?;
+    // The batches of different partitions alternate in the store, and so they do in the backup.
+    let format = Format { has_database: database_handle.is_some(), is_interleaved: partition_count > 1 };
+    let mut writer = Writer::begin(out, format)?;
+    let head = Head { owner: owner.clone(), snapshot, entries, hard_state, standing };
+    writer.write_frame(&BackupFrame::Head(Box::new(head)))?;
     let gaps = write_logs(storage, &logs, &metadata, on_gap, &mut writer)?;
     if let Some(database_handle) = database_handle {
         database::export(&database_handle, last_index, |part| {
@@ -81,19 +83,26 @@ pub fn back_up_with(
         partitions: partition_count,
         record_bytes: writer.record_bytes,
     };
-    let partitions_elsewhere = partitions_elsewhere(&metadata, owner.node);
+    let partitions_elsewhere = partitions_without_replica_on(&metadata, owner.node);
     Ok(Report { contents, gaps, deleted_topics: Vec::new(), partitions_elsewhere })
 }
 
 /// Returns the topic name and the number of each partition of which `node` has no replica.
-fn partitions_elsewhere(metadata: &Metadata, node: NodeId) -> Vec<(String, u32)> {
-    let remote_partitions =
-        metadata.all_partitions().filter(|(_, partition)| !partition.replicas.contains(&node));
-    remote_partitions
-        .filter_map(|(id, _)| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number)))
-        .collect()
+fn partitions_without_replica_on(metadata: &Metadata, node: NodeId) -> Vec<(String, u32)> {
+    let mut partitions = Vec::new();
+    for (id, partition) in metadata.all_partitions() {
+        if !partition.replicas.contains(&node)
+            && let Some(topic) = metadata.topic(id.topic)
+        {
+            partitions.push((topic.spec.name.clone(), id.number));
+        }
+    }
+    partitions
 }
 
+/// Writes each partition log as the changes that rebuild it, and returns the ranges of damaged records.
+///
+/// `logs` has only the bounds and batch headers. The records are read from `storage`.
 fn write_logs(
     storage: &mut (impl Storage + ?Sized),
     logs: &Logs<()>,
@@ -109,15 +118,17 @@ fn write_logs(
         if batch.records.is_empty() {
             on_gap.add_or_fail(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
         }
-        // The first batch may be partly trimmed.
+        // `Restart` creates an empty log at an offset. The first batch may begin before the log's start, and is trimmed below.
         let is_first_batch = written_partitions.insert(partition);
         if is_first_batch {
             writer.write_change(Change { partition, what: What::Restart(batch.first) })?;
         }
-        Ok(writer.write_change(Change { partition, what: What::Append(batch) })?)
+        writer.write_change(Change { partition, what: What::Append(batch) })?;
+        Ok(())
     };
+    // The visitor cannot return an error. It keeps the error in `write_result`, and returns `false` to stop the read.
     storage.read_all(logs, &mut |partition, batch| {
-        // A store may also visit its tombstone logs.
+        // A store may also visit its tombstone logs, which are not in `logs`.
         if logs.get(partition).is_some() {
             write_result = write_batch(partition, batch);
         }
@@ -125,6 +136,7 @@ fn write_logs(
     })?;
     write_result?;
     for (partition, log) in logs.iter() {
+        // A log without batches has not been created yet.
         if !written_partitions.contains(&partition) {
             writer.write_change(Change { partition, what: What::Restart(log.start()) })?;
         }

@@ -8,8 +8,11 @@
 //!   table "partition batches":  topic, partition, first offset ──► batch
 //! ```
 //!
-//! Each value, except the parts of snapshots, is a record: a checksum (XXH3-64) of its key and its body, then
-//! the body. Since the checksum covers the key, an intact record in the wrong place is detected, too. A write
+//! `boot` numbers the starts of the node, and `standing` is its progress in bootstrapping or joining a cluster. The table
+//! "log" is the Raft log.
+//!
+//! Each value, except the parts of snapshots, consists of a checksum (XXH3-64) of its key and its body, then
+//! the body. Since the checksum covers the key, an intact value in the wrong place is detected, too. A write
 //! batch is one redb transaction, which is atomic, and durable when the commit returns.
 
 mod logs;
@@ -52,9 +55,10 @@ const SNAPSHOTS: TableDefinition<'_, PartKey, &[u8]> = TableDefinition::new("sna
 /// Size of one part of a snapshot's state, in bytes.
 const PART_BYTES: usize = 256 * 1024;
 
-/// Record that names the current snapshot. The state of the snapshot is in another table.
+/// Describes the current snapshot, whose state is in [`SNAPSHOTS`].
 #[derive(serde::Deserialize, serde::Serialize)]
 struct SnapshotHeader {
+    /// Index and term of the last entry that the snapshot covers.
     at: Position,
     membership: Membership,
     /// Length of the state, in bytes.
@@ -126,8 +130,9 @@ impl RedbStorage {
         if !path.exists() {
             Self::create(path, owner)?;
         }
-        // Make the name of the file durable, too: the process that created it may have ended before that.
-        let folder = SystemFolder::of_others(path.parent().unwrap_or(Path::new("")));
+        // The process that created the file may have crashed before its path was durable. So this syncs its directory, and with
+        // `sync_name` the ancestors. `of_others` opens the directory without a lock.
+        let folder = SystemFolder::of_others(path.parent().unwrap_or(Path::new(".")));
         folder.sync().and_then(|()| folder.sync_name()).map_err(|error| folder_error(&folder, &error))?;
         Self::open_file(place, owner, path)
     }
@@ -137,14 +142,14 @@ impl RedbStorage {
         let file = std::fs::File::options().read(true).write(true).create(true).truncate(false).open(path);
         let backend = file.map_err(DatabaseError::from).and_then(FileBackend::new);
         match backend {
-            Ok(backend) => Self::open_with(place, owner, backend),
+            Ok(backend) => Self::open_backend(backend, &place, owner),
             Err(error) => Err(StorageError::Open { place, reason: error.to_string() }),
         }
     }
 
     /// Creates a store under another name and renames it to `path`.
     ///
-    /// If the process crashed while redb creates its file, redb could never open that file again.
+    /// redb can never open a file whose creation a crash has interrupted, so such a file must not appear at `path`.
     fn create(path: &Path, owner: &Owner) -> Result<(), StorageError> {
         let temporary_path = path.with_extension("new");
         let place = temporary_path.display().to_string();
@@ -175,27 +180,20 @@ impl RedbStorage {
         place: &str,
         owner: &Owner,
     ) -> Result<RedbStorage, StorageError> {
-        Self::open_with(place.to_owned(), owner, backend)
-    }
-
-    fn open_with(
-        place: String,
-        owner: &Owner,
-        backend: impl StorageBackend,
-    ) -> Result<RedbStorage, StorageError> {
+        let place = place.to_owned();
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES);
         let open_database = || builder.create_with_backend(RewritingBackend::new(backend));
-        // The outer error is a panic of redb.
-        let result = catch_unwind(AssertUnwindSafe(open_database));
+        let Ok(result) = catch_unwind(AssertUnwindSafe(open_database)) else {
+            return Err(panic_error(&place));
+        };
         let database = match result {
-            Ok(Ok(database)) => database,
-            Ok(Err(DatabaseError::DatabaseAlreadyOpen)) => return Err(StorageError::InUse { place }),
-            Ok(Err(DatabaseError::Storage(redb::StorageError::Corrupted(reason)))) => {
+            Ok(database) => database,
+            Err(DatabaseError::DatabaseAlreadyOpen) => return Err(StorageError::InUse { place }),
+            Err(DatabaseError::Storage(redb::StorageError::Corrupted(reason))) => {
                 return Err(damage_error(&place, "the file", &reason));
             }
-            Ok(Err(error)) => return Err(StorageError::Open { place, reason: error.to_string() }),
-            Err(_) => return Err(damage_error(&place, "the file", "its structure cannot be read")),
+            Err(error) => return Err(StorageError::Open { place, reason: error.to_string() }),
         };
         let mut store = RedbStorage { database: PanicSafeDatabase(Some(database)), place };
         store.check_pages()?;
@@ -205,28 +203,29 @@ impl RedbStorage {
 
     /// Checks every page against its checksum.
     ///
-    /// redb itself does so only after a crash. A damaged page can look like a table with fewer records, which
-    /// the checksums of the records would not reveal.
+    /// redb itself does so only after a crash. A damaged page can look like a table with fewer rows, which
+    /// the checksums of the values would not reveal.
     fn check_pages(&mut self) -> Result<(), StorageError> {
         let RedbStorage { database, place } = self;
-        // The outer error is a panic of redb, and the flag says whether the file was intact.
-        let result = catch_unwind(AssertUnwindSafe(|| database.check_integrity()));
+        let Ok(result) = catch_unwind(AssertUnwindSafe(|| database.check_integrity())) else {
+            return Err(panic_error(place));
+        };
         match result {
-            Ok(Ok(true)) => Ok(()),
-            Ok(Ok(false)) => Err(damage_error(place, "the file", "the checksum of a page does not match")),
-            Ok(Err(DatabaseError::Storage(redb::StorageError::Io(error)))) => {
+            Ok(is_intact) if is_intact => Ok(()),
+            Ok(_) => Err(damage_error(place, "the file", "the checksum of a page does not match")),
+            Err(DatabaseError::Storage(redb::StorageError::Io(error))) => {
                 Err(StorageError::Failed { place: place.clone(), reason: error.to_string() })
             }
-            Ok(Err(error)) => Err(damage_error(place, "the file", &error.to_string())),
-            Err(_) => Err(damage_error(place, "the file", "its structure cannot be read")),
+            Err(error) => Err(damage_error(place, "the file", &error.to_string())),
         }
     }
 
-    /// Writes the owner to a new store, or checks the owner of an existing one.
+    /// Writes the tables, the format and the owner to a new store, or checks the format and the owner of an existing one.
     fn initialize_or_check_owner(&self, owner: &Owner) -> Result<(), StorageError> {
         let transaction = self.begin_write()?;
         {
             let mut meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
+            // Opening a table for writing creates it.
             transaction.open_table(RAFT_LOG).map_err(|error| self.storage_error(error))?;
             transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
             self.create_log_tables(&transaction)?;
@@ -251,6 +250,7 @@ impl RedbStorage {
         transaction.commit().map_err(|error| self.storage_error(error))
     }
 
+    /// Reads the state from which a node starts. In a new store, each part of it has its default value.
     fn read_durable(&self) -> Result<Durable, StorageError> {
         let transaction = self.database.begin_read().map_err(|error| self.storage_error(error))?;
         let meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
@@ -279,7 +279,7 @@ impl RedbStorage {
         })
     }
 
-    /// Begins a transaction that is durable, and known to be so, when its commit returns.
+    /// Begins a transaction with a two-phase commit, which records on disk that the commit is complete.
     ///
     /// With a one-phase commit, redb syncs once and uses checksums to decide whether the last commit is complete. After
     /// a crash, it would mistake a corrupt commit for an unfinished one and roll it back, so the node would forget an
@@ -290,7 +290,7 @@ impl RedbStorage {
         Ok(transaction)
     }
 
-    /// Writes a batch in one transaction. Each table that is opened costs time, so only those that change are.
+    /// Writes a batch in one transaction. Opening a table takes time, so each step opens only the tables that it changes.
     fn write_batch(&self, batch: &WriteBatch) -> Result<(), StorageError> {
         let transaction = self.begin_write()?;
         self.write_meta(&transaction, batch)?;
@@ -300,10 +300,17 @@ impl RedbStorage {
     }
 
     fn write_meta(&self, transaction: &WriteTransaction, batch: &WriteBatch) -> Result<(), StorageError> {
-        let WriteBatch { boot, standing, hard_state, snapshot, compact, .. } = batch;
-        let has_snapshot = snapshot.is_some() || compact.is_some();
-        let has_state = boot.is_some() || standing.is_some() || hard_state.is_some();
-        if !has_state && !has_snapshot {
+        let WriteBatch {
+            boot,
+            standing,
+            hard_state,
+            snapshot: installed_snapshot,
+            compact: compaction_snapshot,
+            ..
+        } = batch;
+        let has_snapshot = installed_snapshot.is_some() || compaction_snapshot.is_some();
+        let has_node_state = boot.is_some() || standing.is_some() || hard_state.is_some();
+        if !has_node_state && !has_snapshot {
             return Ok(());
         }
         let mut meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
@@ -316,7 +323,7 @@ impl RedbStorage {
         if has_snapshot {
             let mut snapshots =
                 transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
-            for snapshot in snapshot.iter().chain(compact) {
+            for snapshot in [installed_snapshot, compaction_snapshot].into_iter().flatten() {
                 self.set_current_snapshot(&mut meta, &mut snapshots, snapshot)?;
             }
         }
@@ -327,16 +334,16 @@ impl RedbStorage {
     }
 
     fn write_entries(&self, transaction: &WriteTransaction, batch: &WriteBatch) -> Result<(), StorageError> {
-        let WriteBatch { snapshot, compact, entries, .. } = batch;
-        if snapshot.is_none() && compact.is_none() && entries.is_empty() {
+        let WriteBatch { snapshot: installed_snapshot, compact: compaction_snapshot, entries, .. } = batch;
+        if installed_snapshot.is_none() && compaction_snapshot.is_none() && entries.is_empty() {
             return Ok(());
         }
         let mut raft_log = transaction.open_table(RAFT_LOG).map_err(|error| self.storage_error(error))?;
-        // Each `retain_in` removes its whole range. An installed snapshot replaces all entries.
-        if snapshot.is_some() {
+        // Each `retain_in` retains nothing, and so removes its whole range. An installed snapshot replaces all entries.
+        if installed_snapshot.is_some() {
             raft_log.retain_in::<u64, _>(.., |_, _| false).map_err(|error| self.storage_error(error))?;
         }
-        if let Some(snapshot) = compact {
+        if let Some(snapshot) = compaction_snapshot {
             let compacted_range = ..=snapshot.at.index.value();
             raft_log.retain_in(compacted_range, |_, _| false).map_err(|error| self.storage_error(error))?;
         }
@@ -352,8 +359,7 @@ impl RedbStorage {
         Ok(())
     }
 
-    /// Makes a snapshot the current one. The first snapshot of a new cluster was not saved before, so it is
-    /// saved here.
+    /// Makes a snapshot the current one. Also stores its state if it is unsaved, like a new cluster's first snapshot.
     fn set_current_snapshot(
         &self,
         meta: &mut redb::Table<'_, &'static str, &'static [u8]>,
@@ -379,23 +385,25 @@ impl RedbStorage {
         let position = snapshot.at;
         let mut parts: Vec<&[u8]> = snapshot.state.chunks(PART_BYTES).collect();
         if parts.is_empty() {
+            // A snapshot counts as saved only if it has a part.
             parts.push(&[]);
         }
-        for (number, part) in (0..).zip(parts) {
-            let key = (position.index.value(), position.term.value(), number);
+        for (part_number, part) in parts.into_iter().enumerate() {
+            let key = (position.index.value(), position.term.value(), to_u64(part_number));
             snapshots.insert(key, part).map_err(|error| self.storage_error(error))?;
         }
         Ok(())
     }
 
-    /// Stores the state of a snapshot, and removes that of all others but the current one. A later batch makes it current.
+    /// Stores the state of `snapshot`, which a later write batch makes current.
+    ///
+    /// Of the other snapshots, only the current one is kept.
     fn save_snapshot(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let transaction = self.begin_write()?;
         {
             let meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
-            let current_position = self
-                .read_meta::<SnapshotHeader>(&meta, "snapshot")?
-                .map(|current_position| current_position.at);
+            let current_position =
+                self.read_meta::<SnapshotHeader>(&meta, "snapshot")?.map(|header| header.at);
             let mut snapshots =
                 transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
             let is_current =
@@ -417,10 +425,10 @@ impl RedbStorage {
     ) -> Result<Snapshot, StorageError> {
         let snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
         let mut state = BytesMut::new();
-        for part in
+        for row in
             snapshots.range(part_keys_of(stored_header.at)).map_err(|error| self.storage_error(error))?
         {
-            let (_, part) = part.map_err(|error| self.storage_error(error))?;
+            let (_key, part) = row.map_err(|error| self.storage_error(error))?;
             state.extend_from_slice(part.value());
         }
         let snapshot = Snapshot {
@@ -429,7 +437,7 @@ impl RedbStorage {
             state: state.freeze(),
         };
         let actual_header = SnapshotHeader::of(&snapshot);
-        if (actual_header.length, actual_header.checksum) != (stored_header.length, stored_header.checksum) {
+        if actual_header.length != stored_header.length || actual_header.checksum != stored_header.checksum {
             let reason = format!(
                 "it has {} bytes with checksum {:016x}, not {} with {:016x}",
                 actual_header.length, actual_header.checksum, stored_header.length, stored_header.checksum
@@ -463,6 +471,7 @@ impl RedbStorage {
         Ok(())
     }
 
+    /// Verifies the checksum of a value that is stored under `key`, and decodes it. `name` describes the value in errors.
     fn decode_value<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -487,8 +496,7 @@ impl RedbStorage {
 
     /// Runs `work`, and returns an error if redb panics because the structure of the file is damaged.
     fn catch_panic<T>(&self, work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
-        catch_unwind(AssertUnwindSafe(work))
-            .unwrap_or_else(|_| Err(damage_error(&self.place, "the file", "its structure cannot be read")))
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(panic_error(&self.place)))
     }
 }
 
@@ -507,6 +515,7 @@ impl Storage for RedbStorage {
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
         match task {
+            // This store supports neither background verification nor measuring its free space.
             Upkeep::Scrub | Upkeep::Measure { .. } => Ok(UpkeepResult::Declined),
             Upkeep::Repair { partition, batches } => self.catch_panic(|| self.repair(*partition, batches)),
         }
@@ -517,6 +526,7 @@ impl Storage for RedbStorage {
     }
 }
 
+/// Encodes a value after its checksum, which also covers `key`.
 fn encode_value<T: Serialize>(key: &[u8], value: &T) -> Vec<u8> {
     let body = codec::encode(value);
     let mut encoded = checksum(key, &body).to_le_bytes().to_vec();
@@ -532,8 +542,14 @@ fn checksum(key: &[u8], body: &[u8]) -> u64 {
     hasher.digest()
 }
 
-fn damage_error(place: &str, record: &str, reason: &str) -> StorageError {
-    StorageError::Damaged { place: place.to_owned(), record: record.to_owned(), reason: reason.to_owned() }
+/// Returns the error for a damaged `item` of the store whose path or name is `place`.
+fn damage_error(place: &str, item: &str, reason: &str) -> StorageError {
+    StorageError::Damaged { place: place.to_owned(), record: item.to_owned(), reason: reason.to_owned() }
+}
+
+/// Returns the error for a panic of redb, which means that the file is damaged.
+fn panic_error(place: &str) -> StorageError {
+    damage_error(place, "the file", "its structure cannot be read")
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //!
 //! After a failed sync, Linux may keep the pages in memory, mark them as clean, and report success the next
 //! time. redb could then read a transaction that is not on the disk, and build on it. So the whole file is
-//! written again and synced before redb reads the first byte. This costs little more, because redb reads every
-//! page at its start in any case.
+//! written again and synced before redb reads the first byte. The extra cost is small, because the store reads
+//! every page at startup anyway.
 
 use core::ops::Bound;
 use std::io;
@@ -47,7 +47,7 @@ impl<B: StorageBackend> RewritingBackend<B> {
     }
 }
 
-/// redb takes its locks before it reads anything, so the content is written only under the lock.
+/// The rewrite waits for the first read, because redb has locked the file against other processes by then.
 impl<B: StorageBackend> StorageBackend for RewritingBackend<B> {
     fn len(&self) -> io::Result<u64> {
         self.backend.len()

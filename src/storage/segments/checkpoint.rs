@@ -1,7 +1,7 @@
 //! The checkpoint: the cached result of replaying a prefix of the segments, so that startup reads only the rest.
 //!
 //! ```text
-//!   checkpoint:   XXH3-64 of the rest, seeded with the format 8 │ a `Replay`
+//!   checkpoint:   checksum (8 bytes: XXH3-64 of the body, seeded with `FORMAT`) │ body: an encoded `Replay`
 //! ```
 //!
 //! The checkpoint holds nothing that the segments lack, and is valid only if the next segment continues after its last
@@ -24,7 +24,7 @@ use super::folder::DynFolder;
 use super::gap::Gap;
 use super::replay::{Replay, Successor};
 use crate::base::codec;
-use crate::base::primitives::to_usize;
+use crate::base::primitives::{to_u64, to_usize};
 use crate::storage::folder::Bytes as FileBytes;
 
 pub(super) const FILE_NAME: &str = "checkpoint";
@@ -34,15 +34,41 @@ const FORMAT: u64 = 1;
 const CHECKSUM_BYTES: usize = 8;
 /// Minimum number of segments between two checkpoints.
 pub(super) const INTERVAL_SEGMENTS_MIN: u64 = 2;
-/// Minimum ratio of the bytes of segments between two checkpoints to those of a checkpoint.
+/// The log must grow by this multiple of a checkpoint's size before the next one, which bounds the write amplification.
 const SEGMENT_BYTES_PER_CHECKPOINT_BYTE: u64 = 8;
-/// Maximum number of intervals that one job replays, because a store that is closed waits for it.
+/// Maximum number of checkpoint intervals that one job replays, because closing the store waits for the job.
 const INTERVALS_PER_JOB: u64 = 16;
 
 /// Reads the checkpoint, if it belongs to a log that consists of the segments `segment_numbers`.
 pub(super) fn load(folder: &dyn DynFolder, owner_hash: u64, segment_numbers: &[u64]) -> Option<Replay> {
+    let mut replay = read_and_verify(folder)?;
+    let oldest_number = *segment_numbers.first()?;
+    let last_covered_segment = *replay.full_segments.back()?;
+
+    // Segments may have been released since the checkpoint. The snapshot must then cover their Raft entries.
+    while let Some(released_segment) =
+        replay.full_segments.pop_front_if(|segment| segment.number < oldest_number)
+    {
+        replay.required_snapshot_index = replay.required_snapshot_index.max(released_segment.highest_index);
+    }
+
+    // The log must begin with the remaining covered segments, and the next segment must continue the last of them.
+    let mut expected_numbers: Vec<u64> = replay.full_segments.iter().map(|segment| segment.number).collect();
+    expected_numbers.push(last_covered_segment.number + 1);
+    if !segment_numbers.starts_with(&expected_numbers) {
+        return None;
+    }
+    let is_continued = match Successor::after(folder, last_covered_segment.number, owner_hash)? {
+        Successor::Record(first_record) => replay.continues_with(first_record.header),
+        Successor::Gap(gap) => gap.previous_end == last_covered_segment.end,
+    };
+    is_continued.then_some(replay)
+}
+
+/// Reads the checkpoint file. Returns `None` if it is missing, damaged, inconsistent or in another format.
+fn read_and_verify(folder: &dyn DynFolder) -> Option<Replay> {
     let bytes = read_file(folder, FILE_NAME, FileBytes::read).ok()?;
-    let (checksum, body) = bytes.split_first_chunk()?;
+    let (checksum, body) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
     if u64::from_le_bytes(*checksum) != xxh3_64_with_seed(body, FORMAT) {
         return None;
     }
@@ -50,24 +76,9 @@ pub(super) fn load(folder: &dyn DynFolder, owner_hash: u64, segment_numbers: &[u
     if !replay.summaries.has_consistent_sizes() || !replay.index.is_consistent() {
         return None;
     }
+    // The per-partition summaries in a checkpoint of version 0.1.3 may include trimmed records.
     replay.trim_summaries();
-    let first_number = *segment_numbers.first()?;
-    let last_segment = *replay.full_segments.back()?;
-    while let Some(released_segment) =
-        replay.full_segments.pop_front_if(|segment| segment.number < first_number)
-    {
-        replay.required_snapshot_index = replay.required_snapshot_index.max(released_segment.highest_index);
-    }
-    let expected_segments: Vec<u64> =
-        replay.full_segments.iter().map(|segment| segment.number).chain([last_segment.number + 1]).collect();
-    if !segment_numbers.starts_with(&expected_segments) {
-        return None;
-    }
-    let is_continued = match Successor::after(folder, last_segment.number, owner_hash)? {
-        Successor::Record(first_record) => replay.continues_with(first_record.header),
-        Successor::Gap(gap) => gap.previous_end == last_segment.end,
-    };
-    is_continued.then_some(replay)
+    Some(replay)
 }
 
 /// Replaces the checkpoint. Returns its length in bytes, or `None` if it cannot be written.
@@ -87,12 +98,12 @@ pub(super) fn save(folder: &dyn DynFolder, replay: &Replay) -> Option<u64> {
         let _ = folder.remove(TEMPORARY_NAME);
         return None;
     }
-    u64::try_from(bytes.len()).ok()
+    Some(to_u64(bytes.len()))
 }
 
-/// Replays up to `segments_max` of the `full_segments` after the checkpoint, and saves the result. Returns its length in bytes.
+/// Replays up to `segments_max` of the `full_segments` that the checkpoint does not cover yet, and saves a new checkpoint.
 ///
-/// It gives up if a segment is released meanwhile, or has damage outside of payloads.
+/// Returns its length in bytes, or `None` if a segment is released meanwhile, or has damage outside of payloads.
 fn advance(
     folder: &dyn DynFolder,
     owner_hash: u64,
@@ -100,12 +111,12 @@ fn advance(
     segments_max: u64,
 ) -> Option<u64> {
     let segment_numbers: Vec<u64> = full_segments.iter().map(|segment| segment.number).collect();
+    // Without a valid checkpoint, the replay begins at the first segment.
     let mut replay = load(folder, owner_hash, &segment_numbers).unwrap_or_default();
-    for (replayed_count, expected_segment) in
-        full_segments.iter().skip(replay.full_segments.len()).enumerate()
-    {
+    let uncovered_segments = full_segments.iter().skip(replay.full_segments.len());
+    for (replayed_count, expected_segment) in uncovered_segments.enumerate() {
         let number = expected_segment.number;
-        // Only the last record ties a checkpoint to its log, so it cannot end with a gap.
+        // A checkpoint is tied to its log by its last record, which is unknown after a gap. So it cannot end there.
         if replayed_count >= to_usize(segments_max) && replay.knows_last_record() {
             break;
         }
@@ -116,14 +127,14 @@ fn advance(
         }
         let mut loaded_segment =
             LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
-        let replayed_segment = replay
-            .replay_segment(&mut loaded_segment, || Successor::after(folder, number, owner_hash))
-            .ok()?
-            .info;
+        let read_successor = || Successor::after(folder, number, owner_hash);
+        let replayed_segment = replay.replay_segment(&mut loaded_segment, read_successor).ok()?.info;
+        // The replay stops early at damage.
         if replayed_segment.end != expected_segment.end {
             return None;
         }
         replay.full_segments.push_back(replayed_segment);
+        // A checkpoint has no Raft entries, so they need not stay in memory.
         replay.entries.clear();
     }
     if !replay.knows_last_record() {
@@ -132,58 +143,68 @@ fn advance(
     save(folder, &replay)
 }
 
-/// Runs the jobs that bring the checkpoint forward, one at a time.
+/// Runs the background jobs that advance the checkpoint, one at a time.
 pub(super) struct Checkpointer {
     folder: Box<dyn DynFolder>,
-    /// Receives the length of the checkpoint when the running job has released the directory.
-    job_result: Option<mpsc::Receiver<Option<u64>>>,
+    /// The running job, if there is one.
+    job_result: Option<JobResultReceiver>,
     /// Number of the segment that was the current one when the last job began.
     last_job_segment: u64,
-    /// Length of the last checkpoint, in bytes.
+    /// Length of the last checkpoint that a job has saved, or 0 before the first one.
     checkpoint_bytes: u64,
 }
 
+/// Receives the result of [`advance`], after the job has dropped its handle to the directory.
+type JobResultReceiver = mpsc::Receiver<Option<u64>>;
+
 impl Checkpointer {
-    pub(super) fn new(folder: Box<dyn DynFolder>, segment: u64) -> Checkpointer {
-        Checkpointer { folder, job_result: None, last_job_segment: segment, checkpoint_bytes: 0 }
+    pub(super) fn new(folder: Box<dyn DynFolder>, current_segment: u64) -> Checkpointer {
+        Checkpointer { folder, job_result: None, last_job_segment: current_segment, checkpoint_bytes: 0 }
     }
 
     /// Starts a job if the previous job has ended, and enough segments were filled since it began.
     pub(super) fn start_if_due(&mut self, owner_hash: u64, full_segments: &[SegmentInfo]) {
-        match self.job_result.as_ref().map(mpsc::Receiver::try_recv) {
-            Some(Err(TryRecvError::Empty)) => return,
-            Some(Ok(Some(length))) => self.checkpoint_bytes = length,
-            Some(Ok(None) | Err(TryRecvError::Disconnected)) | None => {}
+        if let Some(job_result) = &self.job_result {
+            match job_result.try_recv() {
+                Err(TryRecvError::Empty) => return,
+                Ok(Some(checkpoint_bytes)) => self.checkpoint_bytes = checkpoint_bytes,
+                // The job has saved no checkpoint, or could not be started.
+                Ok(None) | Err(TryRecvError::Disconnected) => {}
+            }
         }
         self.job_result = None;
         let Some(last_segment) = full_segments.last() else { return };
+        // A checkpoint cannot end with a gap.
         if last_segment.is_gap() {
             return;
         }
-        let interval_segments = INTERVAL_SEGMENTS_MIN
-            .max(self.checkpoint_bytes * SEGMENT_BYTES_PER_CHECKPOINT_BYTE / last_segment.length);
-        if last_segment.number + 1 < self.last_job_segment + interval_segments {
+        let interval_bytes = self.checkpoint_bytes * SEGMENT_BYTES_PER_CHECKPOINT_BYTE;
+        let interval_segments = (interval_bytes / last_segment.length).max(INTERVAL_SEGMENTS_MIN);
+        let current_segment = last_segment.number + 1;
+        if current_segment < self.last_job_segment + interval_segments {
             return;
         }
-        let (sender, job) = mpsc::channel();
-        self.job_result = Some(job);
-        self.last_job_segment = last_segment.number + 1;
+        let (sender, receiver) = mpsc::channel();
+        self.job_result = Some(receiver);
+        self.last_job_segment = current_segment;
         let folder = self.folder.share();
         let full_segments = full_segments.to_vec();
         self.folder.run(Box::new(move || {
-            let length = advance(&*folder, owner_hash, &full_segments, interval_segments * INTERVALS_PER_JOB);
+            let checkpoint_bytes =
+                advance(&*folder, owner_hash, &full_segments, interval_segments * INTERVALS_PER_JOB);
+            // The handle keeps the directory locked, so it is dropped before the job reports its end.
             drop(folder);
-            let _ = sender.send(length);
+            let _ = sender.send(checkpoint_bytes);
         }));
     }
 }
 
-/// Releases the directory, so that it can be opened again at once.
+/// Waits for the running job, which holds the lock of the directory, so that the store can be opened again at once.
 impl Drop for Checkpointer {
     fn drop(&mut self) {
-        if let Some(job) = self.job_result.take() {
+        if let Some(job_result) = self.job_result.take() {
             self.folder.wait_for_jobs();
-            let _ = job.recv();
+            let _ = job_result.recv();
         }
     }
 }

@@ -1,8 +1,11 @@
 //! A segment in memory, and the records that are valid in it.
 //!
+//! The body of a record consists of a *head* and the *payloads* of partition batches. The head ends with the *seal*, which is a
+//! checksum of the head alone (see [`logs`]). Records of earlier versions have no seal.
+//!
 //! A single flipped bit in a payload is corrected. The CRC of the record locates it, and the payload's own checksum confirms
 //! the result. A damaged header, of the segment or of a record, is rebuilt from the records around it, if a checksum confirms the
-//! result. The rest of a record's body is never corrected.
+//! result. The head is never corrected.
 
 use std::io;
 
@@ -21,7 +24,7 @@ use crate::partition::records;
 use crate::storage::StorageError;
 use crate::storage::folder::{Bytes as FileBytes, is_bad_block};
 
-/// Number of bytes that are given up together when the disk cannot read one of them.
+/// Size of a disk block. If the disk cannot read one byte, its whole block counts as lost.
 const BLOCK_BYTES: usize = 4096;
 
 /// A segment in memory.
@@ -30,7 +33,7 @@ pub(super) struct LoadedSegment {
     pub(super) bytes: Vec<u8>,
     /// The bytes that were corrected. The file still has the wrong ones.
     pub(super) corrections: Vec<Correction>,
-    /// The last record that was read.
+    /// The last record that was verified, from which a damaged header after it can be rebuilt.
     previous_record: Option<PreviousRecord>,
 }
 
@@ -68,10 +71,11 @@ pub(super) struct DecodedRecord {
     segment: u64,
     /// Offset of the record's first payload in that segment.
     payloads_offset: u64,
+    /// Total length of its payloads.
     pub(super) payload_bytes: u64,
     /// Offsets of the damaged payloads in the segment, in ascending order.
     pub(super) damaged_payloads: Vec<u64>,
-    /// Whether a checksum confirms the record apart from its payloads: that of the whole record, or its seal.
+    /// Whether the head is known to be intact, from the checksum of the whole record or from its seal.
     pub(super) is_confirmed: bool,
 }
 
@@ -83,7 +87,9 @@ impl DecodedRecord {
 
     /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is a placeholder.
     pub(super) fn lacks_payload_of(&self, entry: &Entry<PayloadLocation>) -> bool {
-        entry.length == 0 || self.damaged_payloads.binary_search(&entry.records.offset).is_ok()
+        let payload: PayloadLocation = entry.records;
+        let is_placeholder = entry.length == 0;
+        is_placeholder || self.damaged_payloads.binary_search(&payload.offset).is_ok()
     }
 }
 
@@ -93,15 +99,17 @@ pub(super) enum SegmentError {
     Io(io::Error),
     /// The segment belongs to another node or cluster.
     OtherOwner,
+    /// The segment's header is invalid, and cannot be rebuilt.
     Header(HeaderError),
     /// Its content is damaged, for this reason.
     Damaged(String),
 }
 
 impl SegmentError {
-    pub(super) fn into_storage_error(self, place: &str, number: u64) -> StorageError {
-        let place = place.to_owned();
-        let record = segment_name(number);
+    pub(super) fn into_storage_error(self, directory: &str, segment_number: u64) -> StorageError {
+        let place = directory.to_owned();
+        // The `record` of a `StorageError` is any damaged item, here a file.
+        let record = segment_name(segment_number);
         match self {
             SegmentError::Io(error) if is_bad_block(&error) => {
                 StorageError::Damaged { place, record, reason: format!("the disk cannot read it: {error}") }
@@ -147,21 +155,17 @@ impl LoadedSegment {
         number: u64,
         owner_hash: u64,
     ) -> Result<LoadedSegment, SegmentError> {
-        LoadedSegment::from_bytes(
-            read_file(folder, name, read_with_bad_blocks_zeroed).map_err(SegmentError::Io)?,
-            number,
-            owner_hash,
-        )
+        let bytes = read_file(folder, name, read_with_bad_blocks_zeroed).map_err(SegmentError::Io)?;
+        LoadedSegment::from_bytes(bytes, number, owner_hash)
     }
 
     fn from_bytes(bytes: Vec<u8>, number: u64, owner_hash: u64) -> Result<LoadedSegment, SegmentError> {
         let header = match SegmentHeader::decode(&bytes) {
-            Err(HeaderError::Torn) => {
-                SegmentHeader::rebuild(&bytes, number, owner_hash).ok_or(HeaderError::Torn)
-            }
-            decoded => decoded,
+            Ok(header) => header,
+            Err(HeaderError::Torn) => SegmentHeader::rebuild(&bytes, number, owner_hash)
+                .ok_or(SegmentError::Header(HeaderError::Torn))?,
+            Err(error @ HeaderError::Format(_)) => return Err(SegmentError::Header(error)),
         };
-        let header = header.map_err(SegmentError::Header)?;
         if header.owner_hash != owner_hash {
             return Err(SegmentError::OtherOwner);
         }
@@ -170,6 +174,7 @@ impl LoadedSegment {
         }
         let mut segment =
             LoadedSegment { segment_header: header, bytes, corrections: Vec::new(), previous_record: None };
+        // The segment's header is at offset 0. Its bytes change only if it was rebuilt.
         segment.correct_header(0, &header.encode());
         Ok(segment)
     }
@@ -180,9 +185,9 @@ impl LoadedSegment {
         if actual == expected {
             return;
         }
-        for (position, (actual, expected)) in actual.iter().zip(expected).enumerate() {
-            if actual != expected {
-                self.corrections.push(Correction { offset: offset + to_u64(position), byte: *expected });
+        for (position, (actual_byte, expected_byte)) in actual.iter().zip(expected).enumerate() {
+            if actual_byte != expected_byte {
+                self.corrections.push(Correction { offset: offset + to_u64(position), byte: *expected_byte });
             }
         }
         actual.copy_from_slice(expected);
@@ -193,34 +198,40 @@ impl LoadedSegment {
         metrics::counter!("rivven_damage_found_total").increment(1);
     }
 
-    /// Rebuilds the invalid header at `offset`, if a record must begin there and its body is intact.
+    /// Rebuilds the invalid header at `offset`, if it is the first one or follows the previous record, and its body is intact.
     fn rebuild_header(&mut self, offset: u64) -> Option<RecordHeader> {
         let bytes = self.bytes.get(to_usize(offset)..)?;
         let damaged_header = RecordHeader::decode_unchecked(bytes)?;
-        let rest = &bytes[RECORD_HEADER_BYTES..];
+        let after_header = &bytes[RECORD_HEADER_BYTES..];
         let links = self.possible_links(offset, damaged_header)?;
-        // The stored length may be damaged, so the body supplies it. Its head is the part before the payloads.
-        let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(rest).ok()?;
+
+        // The stored length may be damaged, so the length of the body is computed from its head.
+        let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(after_header).ok()?;
         let payload_bytes = to_usize(logs::payload_bytes(record.logs()));
-        let body = rest.get(..head_bytes.checked_add(payload_bytes)?)?;
+        let body_bytes = head_bytes.checked_add(payload_bytes)?;
+        let body = after_header.get(..body_bytes)?;
+
+        // Each possible link yields a candidate header, which the next header or the damaged one must confirm.
         let next_header = self.intact_record_header(offset + record_bytes(body.len()));
-        let mut candidates = links.into_iter().map(|link| {
-            self.segment_header.build_record_header(offset, link.serial, link.previous_checksum, body)
-        });
-        // A header that continues a known predecessor is no leftover in a recycled file, so its other fields confirm it.
         let has_predecessor = offset > SEGMENT_HEADER_BYTES;
-        let header = candidates.find(|candidate| {
+        let is_confirmed = |candidate: &RecordHeader| {
             let is_confirmed_by_next =
                 next_header.is_some_and(|next_header| next_header.previous_checksum == candidate.checksum);
-            candidate.is_confirmed_by(&damaged_header)
-                || (has_predecessor && candidate.differs_only_in_checksum(&damaged_header))
-                || is_confirmed_by_next
-        })?;
+            // A header that links to a known predecessor cannot be stale data in a recycled file, so its other fields suffice.
+            let is_confirmed_by_link = has_predecessor && candidate.differs_only_in_checksum(&damaged_header);
+            candidate.is_confirmed_by(&damaged_header) || is_confirmed_by_link || is_confirmed_by_next
+        };
+        let header = links
+            .into_iter()
+            .map(|link| {
+                self.segment_header.build_record_header(offset, link.serial, link.previous_checksum, body)
+            })
+            .find(is_confirmed)?;
         self.correct_header(offset, &header.encode());
         Some(header)
     }
 
-    /// Returns the links that the damaged header at `offset` may have had, or `None` if no record must begin there.
+    /// Returns the links that the damaged header at `offset` may have had, or `None` if no record is known to begin there.
     fn possible_links(&self, offset: u64, damaged_header: RecordHeader) -> Option<Vec<ChainLink>> {
         if let Some(PreviousRecord { end, header }) = self.previous_record
             && end == offset
@@ -230,8 +241,8 @@ impl LoadedSegment {
         if offset != SEGMENT_HEADER_BYTES {
             return None;
         }
-        // The predecessor is in another segment, and so unknown. This tries each change of one byte of the link, and keeps
-        // those that make the header valid.
+        // The predecessor is in another segment, and so unknown. This tries all other values of each single byte of the link,
+        // and keeps those that make the header valid.
         let mut links = Vec::new();
         for position in CHAIN_LINK_RANGE {
             for mask in 1..=u8::MAX {
@@ -272,32 +283,38 @@ impl LoadedSegment {
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
     ///
-    /// Without a seal, no checksum confirms the head of the body, which is the part before the payloads. The record is then
-    /// accepted as unconfirmed in two cases:
+    /// With a seal, the seal must be valid. Without one, no checksum confirms the head, and the record is accepted as unconfirmed
+    /// only if it is unlikely that one damaged range covers both the head and the first payload:
     ///
-    /// - Its first payload is intact, so the damage has not spread from the head to the payloads.
-    /// - The head ends with the length of a batch. Damage that spreads from the head to the first payload changes that length,
-    ///   and then the record does not decode. Only high watermarks may follow that length, so the caller must not use them.
+    /// - The first payload is intact.
+    /// - Or the head ends with the length field of a batch, and the record has decoded with that length. High watermarks may
+    ///   follow that field and be damaged unnoticed, so the caller must not use them.
     pub(super) fn decode_invalid_record(&self, offset: u64) -> Option<DecodedRecord> {
         let header = self.intact_record_header(offset)?;
         let decoded = self.decode(offset, header).ok()?;
-        let payloads = decoded.changes().filter_map(|change| change.batch().map(|(_, entry)| entry.records));
-        let is_damaged = |payload: &PayloadLocation| {
-            payload.length > 0 && !records::is_sound(&self.bytes[payload.range()])
-        };
-        let damaged_payloads: Vec<u64> = payloads.filter(is_damaged).map(|payload| payload.offset).collect();
+        let mut damaged_payloads = Vec::new();
+        for payload in decoded.changes().filter_map(|change| change.payload()) {
+            // `is_sound` verifies the payload's own checksum. The empty payload of a placeholder has none.
+            if payload.length > 0 && !records::is_sound(&self.bytes[payload.range()]) {
+                damaged_payloads.push(payload.offset);
+            }
+        }
         if logs::has_seal(decoded.record.logs()) {
             let head = &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_offset)];
-            return logs::has_valid_seal(head, header.serial)
-                .then_some(DecodedRecord { damaged_payloads, ..decoded });
+            if !logs::has_valid_seal(head, header.serial) {
+                return None;
+            }
+            return Some(DecodedRecord { damaged_payloads, ..decoded });
         }
         let changes_without_watermarks = decoded
             .changes()
             .filter(|change| !matches!(change, LocatedChange::Changed(_, What::Committed(_))));
         let last_change = changes_without_watermarks.last()?;
         let ends_with_batch_length = last_change.batch().is_some();
-        // Without a damaged payload, the damage is in the head.
-        let first_damaged_offset = *damaged_payloads.first()?;
+        let Some(&first_damaged_offset) = damaged_payloads.first() else {
+            // All payloads are intact, so the damage is in the head.
+            return None;
+        };
         let is_first_payload_intact = first_damaged_offset > decoded.payloads_offset;
         let is_plausible = is_first_payload_intact || ends_with_batch_length;
         is_plausible.then_some(DecodedRecord { damaged_payloads, is_confirmed: false, ..decoded })
@@ -339,18 +356,20 @@ impl LoadedSegment {
 
     /// Corrects a record in which one bit of a payload has flipped. Returns whether it was such a record.
     fn correct_flipped_bit(&mut self, offset: u64, header: RecordHeader) -> bool {
-        let Some(bit) = self.segment_header.find_flipped_bit(offset, header, self.body(offset, header))
-        else {
+        let body = self.body(offset, header);
+        let Some(bit_in_body) = self.segment_header.find_flipped_bit(offset, header, body) else {
             return false;
         };
-        let byte_offset = to_usize(offset) + RECORD_HEADER_BYTES + bit / 8;
-        let mask = 1 << (bit % 8);
+        let byte_offset = to_usize(offset) + RECORD_HEADER_BYTES + bit_in_body / 8;
+        let mask = 1 << (bit_in_body % 8);
         self.bytes[byte_offset] ^= mask;
-        let is_now_intact = |change: LocatedChange<'_>| {
-            let Some(payload) = change.batch().map(|(_, entry)| entry.records.range()) else { return false };
-            payload.contains(&byte_offset) && records::is_sound(&self.bytes[payload])
+        let confirms_correction = |change: LocatedChange<'_>| {
+            let Some(payload) = change.payload() else { return false };
+            payload.range().contains(&byte_offset) && records::is_sound(&self.bytes[payload.range()])
         };
-        if !self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(is_now_intact)) {
+        let is_confirmed =
+            self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(confirms_correction));
+        if !is_confirmed {
             // No payload confirms the correction, so it is undone.
             self.bytes[byte_offset] ^= mask;
             return false;
@@ -400,27 +419,28 @@ pub(super) fn read_first_record(
 ///
 /// If the disk misdirects a write onto the last records, the misplaced record is the only sign that they are lost.
 pub(super) fn has_later_record(segment: &LoadedSegment, offset: u64, serial: u64) -> bool {
-    let length = segment.length();
-
+    let segment_length = segment.length();
     let offset_finder = OffsetFinder::new(&segment.segment_header);
-    let has_later_record_at = |position: u64| {
-        let bytes = &segment.bytes[to_usize(position)..];
+    let has_later_record_at = |actual_offset: u64| {
+        let bytes = &segment.bytes[to_usize(actual_offset)..];
         let Some(header) = RecordHeader::decode(bytes) else { return false };
         if header.serial <= serial {
             return false;
         }
+        // The header's checksum covers the offset for which the record was written, and so reveals that offset.
         let original_offset = offset_finder.find(&header);
-        // Bytes that are no header rarely yield a possible offset, so few bodies are checksummed in vain.
-        let is_possible = original_offset < length && original_offset.is_multiple_of(ALIGNMENT);
+        // Random bytes rarely yield a possible offset, so this check saves most checksums of bodies.
+        let is_possible_offset =
+            original_offset < segment_length && original_offset.is_multiple_of(ALIGNMENT);
         let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
-        is_possible && segment.segment_header.is_valid_body(original_offset, header, body)
+        is_possible_offset && segment.segment_header.is_valid_body(original_offset, header, body)
     };
-    // A write that has replaced the first record can begin in the padding of the segment's header.
+    // A misdirected write over the first record can begin in the padding of the segment's header, so that is searched too.
     let search_start = if offset == SEGMENT_HEADER_BYTES { 0 } else { offset };
-    (search_start..length).step_by(to_usize(ALIGNMENT)).any(has_later_record_at)
+    (search_start..segment_length).step_by(to_usize(ALIGNMENT)).any(has_later_record_at)
 }
 
-/// Reads a whole file with `read`.
+/// Reads a whole file with `read`, which is [`FileBytes::read`] or [`read_with_bad_blocks_zeroed`].
 pub(super) fn read_file(
     folder: &dyn DynFolder,
     name: &str,
@@ -438,6 +458,7 @@ pub(super) fn read_with_bad_blocks_zeroed(
     mut offset: u64,
     mut buffer: &mut [u8],
 ) -> io::Result<()> {
+    // Only if one large read meets a bad block is the range read again, block by block.
     match file.read(offset, buffer) {
         Err(error) if is_bad_block(&error) => {}
         result => return result,

@@ -1,4 +1,7 @@
 //! The segments of an open log: the current one that receives new records, the full ones, and the one being emptied.
+//!
+//! Each segment but the first of a log begins with a *state record*, which holds the [`State`](super::format::State). Offsets
+//! in a segment count bytes from the beginning of its file.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,34 +18,36 @@ use crate::base::primitives::to_u64;
 pub(super) struct CurrentSegment {
     pub(super) file: BoxedFile,
     pub(super) header: SegmentHeader,
+    /// Length of the preallocated file, in bytes.
     pub(super) length: u64,
-    /// Offset of the first record after the state.
+    /// Offset of the first record after the state record.
     pub(super) records_start: u64,
     /// Offset at which the next record begins.
     pub(super) end: u64,
-    /// Serial number and checksum of the last record.
+    /// Serial number of the log's last record, which may be in an earlier segment. It is 0 in an empty log.
     pub(super) last_serial: u64,
+    /// Checksum of the log's last record.
     pub(super) last_checksum: u32,
-    /// Highest index of a Raft entry in the segment.
+    /// Highest index of a Raft entry in the segment, or 0 if it has none.
     pub(super) highest_index: u64,
 }
 
-/// A segment that receives no more records.
+/// Describes a segment, usually a full one.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct SegmentInfo {
     pub(super) number: u64,
-    /// Length of the file, in bytes.
+    /// Length of the file in bytes, or 0 if a [gap](super::gap) has replaced it.
     pub(super) length: u64,
-    /// Bytes of records in the segment, without the state at its beginning.
+    /// Bytes of records in the segment, without the state record.
     pub(super) written_bytes: u64,
     /// Offset after its last record.
     pub(super) end: u64,
-    /// Highest index of a Raft entry in the segment.
+    /// Highest index of a Raft entry in the segment, or 0 if it has none.
     pub(super) highest_index: u64,
 }
 
 impl SegmentInfo {
-    /// Describes a segment that a [gap](super::gap) has replaced.
+    /// Describes a damaged segment that a [gap](super::gap) has replaced. It has no file and no records.
     pub(super) fn gap(number: u64, highest_index: u64) -> SegmentInfo {
         SegmentInfo { number, length: 0, written_bytes: 0, end: 0, highest_index }
     }
@@ -53,14 +58,13 @@ impl SegmentInfo {
 }
 
 impl CurrentSegment {
-    /// Creates the file of a segment, from zeros or from a spare file. It is durable under its name when this
-    /// returns.
+    /// Creates a segment from the `spare` file, or else from a new file of `new_file_length` zeros.
     ///
-    /// Its first record continues after the record with this serial number and checksum.
+    /// The file and its name are durable when this returns. Its first record will link to `last_serial` and `last_checksum`.
     pub(super) fn create(
         folder: &dyn DynFolder,
         header: SegmentHeader,
-        length: u64,
+        new_file_length: u64,
         spare: Option<Spare>,
         last_serial: u64,
         last_checksum: u32,
@@ -68,8 +72,9 @@ impl CurrentSegment {
         let (mut file, temporary_name, length) = match &spare {
             Some(spare) => (folder.open(&spare.name)?, spare.name.as_str(), spare.length),
             None => {
-                let (file, temporary_name) = create_zeroed(folder, Creation::Now, length)?;
-                (file, temporary_name, length)
+                // No file was preallocated, so the write waits for one.
+                let (file, temporary_name) = create_zeroed(folder, Creation::Now, new_file_length)?;
+                (file, temporary_name, new_file_length)
             }
         };
         file.write(0, &header.encode())?;
@@ -88,24 +93,30 @@ impl CurrentSegment {
         })
     }
 
-    /// Returns whether a crash has left this segment without its state. Only the earlier segments have the state then.
+    /// Returns whether a crash has left this segment without its state record. Only the earlier segments have the state then.
     pub(super) fn lacks_state(&self) -> bool {
-        self.end == SEGMENT_HEADER_BYTES && self.last_serial > 0
+        let is_segment_empty = self.end == SEGMENT_HEADER_BYTES;
+        let has_earlier_records = self.last_serial > 0;
+        is_segment_empty && has_earlier_records
     }
 
-    /// Writes the record in `buffer`, which contains the state, and syncs the file.
+    pub(super) fn has_space_for(&self, record_length: u64) -> bool {
+        self.end + record_length <= self.length
+    }
+
+    /// Appends the state record in `buffer`, and syncs the file.
     pub(super) fn write_state(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
         self.write_record(buffer)?;
         self.records_start = self.end;
         self.file.sync()
     }
 
-    /// Writes the record in `buffer` after the last one, without a sync.
+    /// Appends the record in `buffer`, without a sync.
     pub(super) fn write_record(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
         self.write_record_with(buffer, |file, offset, bytes| file.write(offset, bytes))
     }
 
-    /// Passes the record in `buffer` to `write`, with the offset after the last one.
+    /// Fills in the header and the padding of the record in `buffer`, and appends it by calling `write(file, offset, bytes)`.
     pub(super) fn write_record_with(
         &mut self,
         buffer: &mut Vec<u8>,
@@ -120,7 +131,7 @@ impl CurrentSegment {
         Ok(())
     }
 
-    /// Returns the description of this segment, after its last record.
+    /// Describes this segment with the records that it has now.
     pub(super) fn info(&self) -> SegmentInfo {
         let CurrentSegment { length, end, highest_index, .. } = *self;
         SegmentInfo {
@@ -133,13 +144,23 @@ impl CurrentSegment {
     }
 }
 
-/// The progress of moving the live batches out of one segment.
+/// The progress of [moving](super::mover) the live batches out of one segment. The default value has nothing to move.
 #[derive(Debug, Default)]
 pub(super) struct MoveProgress {
+    /// Number of the segment that is being emptied, or that was emptied last.
     pub(super) segment: u64,
-    /// Logs that may still have batches in it, each with the offset before which it has none.
-    pub(super) pending: VecDeque<(PartitionId, Offset)>,
+    /// The partitions that may still have batches in the segment.
+    pub(super) pending: VecDeque<PendingPartition>,
+    /// Whether the move has found records that the disk has lost.
     pub(super) is_damaged: bool,
+}
+
+/// A partition whose batches are still to be moved.
+#[derive(Debug)]
+pub(super) struct PendingPartition {
+    pub(super) partition: PartitionId,
+    /// The offset in the partition at which the move continues.
+    pub(super) next_offset: Offset,
 }
 
 impl MoveProgress {
@@ -147,7 +168,7 @@ impl MoveProgress {
         self.pending.is_empty()
     }
 
-    /// Returns whether records were lost in this segment.
+    /// Returns whether the latest move was out of this segment, and has found lost records in it.
     pub(super) fn has_found_damage(&self, segment: u64) -> bool {
         self.is_damaged && self.segment == segment
     }

@@ -1,4 +1,7 @@
-//! The store of a node that has never run. It has at most the [founding record](crate::formation#a-founding-record).
+//! Recognizes the store of a node that has never run.
+//!
+//! Such a store has at most the [founding record](crate::formation#a-founding-record), which the `init` command writes so that
+//! the node may bootstrap a cluster.
 
 use super::content::{LoadedSegment, has_later_record, read_file};
 use super::file_names::is_store_file;
@@ -7,7 +10,7 @@ use super::format::{Record, StoredWriteBatch};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
 use super::spares::{Creation, FIRST_SEGMENT_NUMBER, segment_name};
 use crate::formation::FormationState;
-use crate::storage::folder::Bytes;
+use crate::storage::folder::Bytes as FileBytes;
 
 /// Returns whether `folder` has a store to which no node has written. An error counts as `false`.
 pub(crate) fn has_unused_store(folder: &dyn DynFolder) -> bool {
@@ -15,29 +18,34 @@ pub(crate) fn has_unused_store(folder: &dyn DynFolder) -> bool {
     let store_files: Vec<&String> = names.iter().filter(|name| is_store_file(name)).collect();
     match store_files[..] {
         [name] if *name == segment_name(FIRST_SEGMENT_NUMBER) => {
-            has_only_founding_record(folder) == Some(true)
+            load_first_segment(folder).is_some_and(has_at_most_founding_record)
         }
-        // A crash has interrupted the creation of the first segment.
+        // This is the temporary name of a new segment, so a crash has interrupted the creation of the first one.
         [name] => name == Creation::Now.name(),
         _ => false,
     }
 }
 
-/// Returns whether the first segment has at most the founding record, or `None` if it cannot be read.
-fn has_only_founding_record(folder: &dyn DynFolder) -> Option<bool> {
-    let bytes = read_file(folder, &segment_name(FIRST_SEGMENT_NUMBER), Bytes::read).ok()?;
+/// Reads the first segment, whichever node owns it. Returns `None` if it cannot be read.
+fn load_first_segment(folder: &dyn DynFolder) -> Option<LoadedSegment> {
+    // Loading checks the owner, so the expected owner is taken from the segment's own header.
+    let bytes = read_file(folder, &segment_name(FIRST_SEGMENT_NUMBER), FileBytes::read).ok()?;
     let owner_hash = SegmentHeader::decode(&bytes).ok()?.owner_hash;
-    let mut segment = LoadedSegment::load(folder, FIRST_SEGMENT_NUMBER, owner_hash).ok()?;
+    LoadedSegment::load(folder, FIRST_SEGMENT_NUMBER, owner_hash).ok()
+}
+
+fn has_at_most_founding_record(mut segment: LoadedSegment) -> bool {
     let Some(first_record) = segment.decode_allowing_damaged_payloads(SEGMENT_HEADER_BYTES) else {
-        // Serial numbers count from 1, so every record is later than 0.
+        // The first record is absent or damaged. Serial numbers count from 1, so any other record is later than 0.
         let has_any_record = has_later_record(&segment, SEGMENT_HEADER_BYTES, 0);
-        return Some(!has_any_record);
+        return !has_any_record;
     };
-    // The first write of a node that runs has a boot number, and the founding record has none.
+    // The founding record sets the formation state (`standing`) to the promise to bootstrap. Unlike the first write of a
+    // running node, it has no boot number.
     let is_founding_record = matches!(
         first_record.record,
         Record::Batch(StoredWriteBatch { boot: None, standing: Some(FormationState::Pledged(_)), .. })
     );
-    let end = SEGMENT_HEADER_BYTES + record_bytes(first_record.header.length);
-    Some(is_founding_record && !has_later_record(&segment, end, first_record.header.serial))
+    let first_record_end = SEGMENT_HEADER_BYTES + record_bytes(first_record.header.length);
+    is_founding_record && !has_later_record(&segment, first_record_end, first_record.header.serial)
 }

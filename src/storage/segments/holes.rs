@@ -1,4 +1,7 @@
-//! Replaces a segment that has holes by a [gap](super::gap).
+//! Replaces segments that have holes by [gaps](super::gap).
+//!
+//! A *hole* is damage outside of payloads, which a replay cannot pass. The background [scrub](super::scrub) finds holes. A *gap*
+//! is a small file that stands in for such a segment, once its live batches have been moved to the end of the log.
 
 use std::io;
 
@@ -7,26 +10,31 @@ use super::current::SegmentInfo;
 use super::gap::{self, Gap, quarantine};
 use super::segment_log::SegmentLog;
 use super::spares::{is_disk_full, segment_name};
+use crate::base::sorted_map::SortedMap;
 use crate::storage::folder::is_bad_block;
 
 impl SegmentLog {
-    /// Takes the next step towards replacing the first segment with holes: empties it, or writes its gap.
+    /// Replaces the segments that have holes, oldest first.
+    ///
+    /// Stops at one that is still needed, and starts to empty it if possible.
     pub(super) fn replace_segments_with_holes(&mut self) -> io::Result<()> {
-        // A replay needs a state after each gap.
+        // A replay needs a state record after each gap, and a crash may have left the current segment without one.
         if self.current.lacks_state() {
             return Ok(());
         }
         while self.mover.is_idle()
             && let Some(segment_number) = self.scrub.next_to_replace()
         {
+            // The replacement has to wait for a snapshot, or for the next segment.
             if self.has_uncompacted_entries_up_to(segment_number)
                 || segment_number == self.current.header.number
             {
                 break;
             }
             if self.index.is_in_use(segment_number) {
-                // The moved batches must not use up the reserve.
-                if self.try_ensure_next_file()? {
+                // The moved batches must not use up the spare files that are reserved for a full disk.
+                let has_space = self.try_ensure_next_file()?;
+                if has_space {
                     self.start_moving(segment_number);
                 }
                 break;
@@ -35,6 +43,7 @@ impl SegmentLog {
                 Err(error) if is_disk_full(&error) => break,
                 result => result?,
             }
+            // The gap must be durable before the segment disappears.
             self.folder.sync()?;
             self.discard_damaged_segment(segment_number)?;
             self.folder.sync()?;
@@ -42,7 +51,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Returns whether the segments up to `segment_number` have entries that no snapshot covers.
+    /// Returns whether the segments up to `segment_number`, inclusive, have Raft entries that no snapshot covers.
     pub(super) fn has_uncompacted_entries_up_to(&self, segment_number: u64) -> bool {
         let segments = self.full_segments.iter().copied().chain([self.current.info()]);
         segments
@@ -50,10 +59,11 @@ impl SegmentLog {
             .any(|segment| segment.highest_index > self.state.snapshot_index())
     }
 
-    /// Writes a gap again if its file is damaged or missing.
+    /// Verifies the file of a gap, and writes it again if it is damaged or missing.
     pub(super) fn scrub_gap(&mut self, segment_number: u64) -> io::Result<()> {
         match Gap::load(&*self.folder, segment_number, self.owner_hash) {
             Ok(Some(_)) => return Ok(()),
+            // This error may be transient, and does not show that the file is damaged.
             Err(SegmentError::Io(error)) if !is_bad_block(&error) => {
                 tracing::warn!(%error, "the scrub cannot read {}", gap::file_name(segment_number));
                 return Ok(());
@@ -67,25 +77,35 @@ impl SegmentLog {
         );
         metrics::counter!("rivven_damage_found_total").increment(1);
         match self.write_gap(segment_number) {
+            Ok(()) => self.folder.sync(),
+            // The next pass of the scrub tries again.
             Err(error) if is_disk_full(&error) => Ok(()),
-            result => result.and_then(|()| self.folder.sync()),
+            Err(error) => Err(error),
         }
     }
 
+    /// Saves a gap for one of the full segments, and marks that segment as replaced.
     fn write_gap(&mut self, segment_number: u64) -> io::Result<()> {
         let position = self.full_segments.partition_point(|segment| segment.number < segment_number);
-        let earlier_extents = self.index.all_extents().filter(|(_, extent)| extent.segment < segment_number);
+        let mut live_ends = SortedMap::new();
+        for (partition, extent) in self.index.all_extents() {
+            // The extents of a partition are in the order of their offsets, so its highest end is inserted last.
+            if extent.segment < segment_number {
+                live_ends.insert(partition, extent.end);
+            }
+        }
         let gap = Gap {
+            // If the previous segment was released, a replay has no end to compare with this one.
             previous_end: self.segment(segment_number - 1).map_or(0, |previous| previous.end),
             highest_index: self.full_segments[position].highest_index,
-            live_ends: earlier_extents.map(|(partition, extent)| (partition, extent.end)).collect(),
+            live_ends,
         };
         gap.save(&*self.folder, segment_number, self.owner_hash)?;
         self.full_segments[position] = SegmentInfo::gap(segment_number, gap.highest_index);
         Ok(())
     }
 
-    /// Removes the file of a damaged segment instead of using it again. Keeps it if it has records that were not repaired.
+    /// Removes the file of a damaged segment instead of recycling it, or quarantines it if it has records that were not repaired.
     pub(super) fn discard_damaged_segment(&mut self, segment_number: u64) -> io::Result<()> {
         self.forget_segment(segment_number);
         let result = if self.mover.has_found_damage(segment_number) {

@@ -7,6 +7,8 @@
 //!
 //! The positions of all batches may not fit into memory. So the index only knows in which segment a batch is.
 //! Its position there is read from the segment's [trailer](super::trailer).
+//!
+//! Data is *live* until it is trimmed, truncated, removed or moved. A segment without live data can be released.
 
 use std::collections::VecDeque;
 
@@ -20,17 +22,18 @@ use crate::partition::log::{Entry, What};
 
 /// Approximate size of a batch in a segment without its payload, in bytes.
 const BATCH_OVERHEAD_BYTES: u64 = 64;
-/// Maximum number of extents from which the size of a log is computed.
+/// Maximum number of extents that are sampled to estimate the size of a log.
 const SAMPLED_EXTENTS_MAX: usize = 256;
 
 /// Location of all parts of all logs, and the live bytes in each segment.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct Index {
     logs: SortedMap<PartitionId, IndexedLog>,
-    /// The data that is not deleted, by segment number. Segments without any are absent.
+    /// The live data, by segment number. Segments without any are absent.
     live: SortedMap<u64, LiveData>,
 }
 
+/// The log of one partition, which has the offsets `start..end`.
 #[derive(Debug, Deserialize, Serialize)]
 struct IndexedLog {
     start: Offset,
@@ -40,7 +43,7 @@ struct IndexedLog {
     extents: VecDeque<LogExtent>,
 }
 
-/// A contiguous part of a log in one segment, of one leader epoch.
+/// The offsets `first..end` of a log, which are all in one segment and of one leader epoch.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct LogExtent {
     pub(super) first: Offset,
@@ -51,7 +54,7 @@ pub(super) struct LogExtent {
     bytes: u64,
 }
 
-/// Data in a segment that is not deleted.
+/// The amount of live data in a segment.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 struct LiveData {
     /// Number of extents.
@@ -62,14 +65,15 @@ struct LiveData {
 /// The result of [`Index::live_bytes`].
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct LiveBytes {
-    /// Live bytes in the segments up to the given one.
+    /// Live bytes in the oldest segments, up to and including `last_segment`.
     pub(super) in_prefix: u64,
     /// Live bytes in all segments.
     pub(super) total: u64,
 }
 
 impl LogExtent {
-    fn of(entry: &Entry<PayloadLocation>) -> LogExtent {
+    /// Returns the extent of a single batch. An [`Entry`] is the batch's header, and its `records` locate the payload.
+    fn from_batch(entry: &Entry<PayloadLocation>) -> LogExtent {
         let bytes = u64::from(entry.length) + BATCH_OVERHEAD_BYTES;
         LogExtent {
             first: entry.first,
@@ -81,16 +85,17 @@ impl LogExtent {
     }
 
     fn continues_with(&self, next: &LogExtent) -> bool {
-        (self.segment, self.epoch, self.end) == (next.segment, next.epoch, next.first)
+        self.segment == next.segment && self.epoch == next.epoch && self.end == next.first
     }
 
-    /// Returns the part between these offsets. Its size in bytes is estimated.
+    /// Returns the intersection with `first..end`. Its size in bytes is estimated from its share of the records.
     fn slice(&self, first: Offset, end: Offset) -> LogExtent {
         let first = self.first.max(first);
         let end = self.end.min(end);
-        let record_count = |first: Offset, end: Offset| u128::from(end.value().saturating_sub(first.value()));
+        let kept_records = u128::from(end.value().saturating_sub(first.value()));
+        let all_records = u128::from(self.end.value().saturating_sub(self.first.value()));
         let estimated_bytes =
-            u128::from(self.bytes) * record_count(first, end) / record_count(self.first, self.end).max(1);
+            if self.is_empty() { 0 } else { u128::from(self.bytes) * kept_records / all_records };
         LogExtent { first, end, bytes: u64::try_from(estimated_bytes).unwrap_or(self.bytes), ..*self }
     }
 
@@ -106,8 +111,11 @@ impl IndexedLog {
 }
 
 impl Index {
-    /// Sets the bounds of a log. The replay adds the missing extents when it reaches the records to which their batches were moved.
-    pub(super) fn set_bounds(&mut self, LogBounds { partition, start, end, high_watermark }: LogBounds) {
+    /// Sets the bounds of a log, from the state record that follows released segments.
+    ///
+    /// The log may then lack extents. The replay adds them when it reaches the later segments to which their batches were moved.
+    pub(super) fn set_bounds(&mut self, bounds: LogBounds) {
+        let LogBounds { partition, start, end, high_watermark } = bounds;
         let log = self.logs.entry(partition).or_insert_with(|| IndexedLog::new(start));
         log.start = start;
         log.end = end;
@@ -142,6 +150,10 @@ impl Index {
         sums == self.live
     }
 
+    pub(super) fn has_logs(&self) -> bool {
+        !self.logs.is_empty()
+    }
+
     pub(super) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         self.logs.keys().copied()
     }
@@ -156,13 +168,14 @@ impl Index {
         self.logs.get(&partition).map(|log| log.high_watermark)
     }
 
-    /// Returns whether a batch begins at the end of its log, in an epoch that is not older than the last one.
+    /// Returns whether a batch begins at the end of its log, in an epoch that is not older than that of the log's last batch.
     pub(super) fn is_continued_by(&self, partition: PartitionId, entry: &Entry<PayloadLocation>) -> bool {
-        let log = self.logs.get(&partition);
-        let last_extent = log.and_then(|log| log.extents.back());
-        let log_end = log.map_or(Offset::default(), |log| log.end);
-        let is_epoch_in_order = last_extent.is_none_or(|last_extent| last_extent.epoch <= entry.epoch);
-        entry.first == log_end && is_epoch_in_order
+        let Some(log) = self.logs.get(&partition) else {
+            // A new log begins at offset 0.
+            return entry.first == Offset::new(0);
+        };
+        let is_epoch_in_order = log.extents.back().is_none_or(|last_extent| last_extent.epoch <= entry.epoch);
+        entry.first == log.end && is_epoch_in_order
     }
 
     /// Returns the bounds of all logs.
@@ -176,21 +189,25 @@ impl Index {
         self.logs.iter().map(bounds_of).collect()
     }
 
-    /// Returns the extents of a log from the offset `from` on.
+    /// Returns the extents of a log that end after the offset `from`. An unknown log has none.
     pub(super) fn extents(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = LogExtent> {
-        let extents = self.logs.get(&partition).map(|log| &log.extents);
-        let position = extents.map_or(0, |extents| extents.partition_point(|extent| extent.end <= from));
-        // An unknown log has no extents.
-        extents.into_iter().flatten().skip(position).copied()
+        let log = self.logs.get(&partition);
+        log.into_iter().flat_map(move |log| {
+            let position = log.extents.partition_point(|extent| extent.end <= from);
+            log.extents.range(position..).copied()
+        })
     }
 
     /// Returns the bytes that a log takes in the segments. For a long log, they are estimated from a sample of its extents.
     pub(super) fn estimated_bytes_of(&self, partition: PartitionId) -> u64 {
         let Some(IndexedLog { extents, .. }) = self.logs.get(&partition) else { return 0 };
-        let sample_step = extents.len().div_ceil(SAMPLED_EXTENTS_MAX).max(1);
-        let sample = extents.iter().step_by(sample_step);
-        let sample_count = to_u64(sample.len()).max(1);
-        sample.map(|extent| extent.bytes).sum::<u64>() * to_u64(extents.len()) / sample_count
+        if extents.is_empty() {
+            return 0;
+        }
+        let sample = extents.iter().step_by(extents.len().div_ceil(SAMPLED_EXTENTS_MAX));
+        let sample_count = to_u64(sample.len());
+        let sample_bytes: u64 = sample.map(|extent| extent.bytes).sum();
+        sample_bytes * to_u64(extents.len()) / sample_count
     }
 
     /// Returns the extents of all logs.
@@ -203,14 +220,14 @@ impl Index {
         match change {
             LocatedChange::Appended(partition, entry) => self.append(*partition, entry),
             LocatedChange::Moved(partition, entry) => self.relocate(*partition, entry),
-            LocatedChange::Changed(partition, what) => self.change(*partition, what),
+            LocatedChange::Changed(partition, what) => self.apply_other_change(*partition, what),
         }
     }
 
     fn append(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
-        let log = self.logs.entry(partition).or_insert_with(|| IndexedLog::new(Offset::default()));
+        let log = self.logs.entry(partition).or_insert_with(|| IndexedLog::new(Offset::new(0)));
         log.end = entry.end();
-        let new_extent = LogExtent::of(entry);
+        let new_extent = LogExtent::from_batch(entry);
         let live = self.live.entry(new_extent.segment).or_default();
         live.bytes += new_extent.bytes;
         match log.extents.back_mut() {
@@ -228,20 +245,21 @@ impl Index {
     /// Records that a batch was moved to another segment. This splits its old extent into a prefix, the batch and a suffix.
     fn relocate(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
         let Some(log) = self.logs.get_mut(&partition) else { return };
-        let from = entry.first.max(log.start);
-        let position = log.extents.partition_point(|extent| extent.end <= from);
-        let new_extent = LogExtent { first: from, ..LogExtent::of(entry) };
-        // During a replay, the earlier place of the batch may be in a segment that was released.
-        let has_old_extent = log.extents.get(position).is_some_and(|old_extent| old_extent.first <= from);
-        let old_extent = if has_old_extent && let Some(old_extent) = log.extents.remove(position) {
-            subtract_from_live_data(&mut self.live, &old_extent);
-            old_extent
-        } else {
-            // This makes the prefix and the suffix empty.
-            new_extent
+        // A batch is moved whole, even if its first records were trimmed.
+        let first_live_offset = entry.first.max(log.start);
+        let new_extent = LogExtent { first: first_live_offset, ..LogExtent::from_batch(entry) };
+        let position = log.extents.partition_point(|extent| extent.end <= first_live_offset);
+        let old_extent = match log.extents.get(position).copied() {
+            Some(old_extent) if old_extent.first <= first_live_offset => {
+                log.extents.remove(position);
+                subtract_from_live_data(&mut self.live, &old_extent);
+                old_extent
+            }
+            // During a replay, the batch may come from a segment that was released. The prefix and the suffix are then empty.
+            Some(_) | None => new_extent,
         };
-        let prefix = old_extent.slice(old_extent.first, from);
-        // The size of the moved batch is known, so the size of the rest is a difference, not an estimate.
+        let prefix = old_extent.slice(old_extent.first, first_live_offset);
+        // The suffix gets the remaining bytes instead of an estimate, because the size of the moved batch is known.
         let suffix = LogExtent {
             bytes: old_extent.bytes.saturating_sub(prefix.bytes + new_extent.bytes),
             ..old_extent.slice(new_extent.end, old_extent.end)
@@ -251,11 +269,11 @@ impl Index {
             let live = self.live.entry(part.segment).or_default();
             live.bytes += part.bytes;
             if insert_position > 0
-                && let Some(last_extent) = log.extents.get_mut(insert_position - 1)
-                && last_extent.continues_with(&part)
+                && let Some(previous_extent) = log.extents.get_mut(insert_position - 1)
+                && previous_extent.continues_with(&part)
             {
-                last_extent.end = part.end;
-                last_extent.bytes += part.bytes;
+                previous_extent.end = part.end;
+                previous_extent.bytes += part.bytes;
             } else {
                 live.extents += 1;
                 log.extents.insert(insert_position, part);
@@ -264,20 +282,21 @@ impl Index {
         }
     }
 
-    /// Applies a change that is not an append.
-    fn change(&mut self, partition: PartitionId, change: &What) {
+    /// Applies a change that neither appends nor moves a batch.
+    fn apply_other_change(&mut self, partition: PartitionId, change: &What) {
         let Index { logs, live } = self;
         match change {
+            // An append always arrives as `LocatedChange::Appended`.
             What::Append(_) => {}
             What::Restart(start) => {
-                let old_log = logs.insert(partition, IndexedLog::new(*start));
-                for removed_extent in old_log.iter().flat_map(|log| &log.extents) {
+                let Some(old_log) = logs.insert(partition, IndexedLog::new(*start)) else { return };
+                for removed_extent in &old_log.extents {
                     subtract_from_live_data(live, removed_extent);
                 }
             }
             What::Remove => {
-                let old_log = logs.remove(&partition);
-                for removed_extent in old_log.iter().flat_map(|log| &log.extents) {
+                let Some(old_log) = logs.remove(&partition) else { return };
+                for removed_extent in &old_log.extents {
                     subtract_from_live_data(live, removed_extent);
                 }
             }
@@ -293,9 +312,9 @@ impl Index {
                 log.end = log.end.max(log.start);
                 log.drop_extents_outside_range(live);
             }
-            What::Committed(end) => {
+            What::Committed(high_watermark) => {
                 if let Some(log) = logs.get_mut(&partition) {
-                    log.high_watermark = *end;
+                    log.high_watermark = *high_watermark;
                 }
             }
         }
@@ -327,17 +346,21 @@ impl IndexedLog {
     fn drop_extents_outside_range(&mut self, live: &mut SortedMap<u64, LiveData>) {
         let start = self.start;
         let end = self.end;
-        let is_outside = |extent: &mut LogExtent| extent.first < start || end < extent.end;
-        while let Some(first_extent) = self.extents.pop_front_if(is_outside) {
+        let exceeds_bounds = |extent: &mut LogExtent| extent.first < start || end < extent.end;
+        while let Some(first_extent) = self.extents.pop_front_if(exceeds_bounds) {
             subtract_from_live_data(live, &first_extent);
-            if let Some(remainder) = add_to_live_data(live, first_extent.slice(start, end)) {
+            let remainder = first_extent.slice(start, end);
+            if !remainder.is_empty() {
+                add_to_live_data(live, &remainder);
                 self.extents.push_front(remainder);
                 break;
             }
         }
-        while let Some(last_extent) = self.extents.pop_back_if(is_outside) {
+        while let Some(last_extent) = self.extents.pop_back_if(exceeds_bounds) {
             subtract_from_live_data(live, &last_extent);
-            if let Some(remainder) = add_to_live_data(live, last_extent.slice(start, end)) {
+            let remainder = last_extent.slice(start, end);
+            if !remainder.is_empty() {
+                add_to_live_data(live, &remainder);
                 self.extents.push_back(remainder);
                 break;
             }
@@ -345,15 +368,11 @@ impl IndexedLog {
     }
 }
 
-/// Adds what remains of an extent to the live data of its segment. Returns it, unless it is empty.
-fn add_to_live_data(live: &mut SortedMap<u64, LiveData>, remainder: LogExtent) -> Option<LogExtent> {
-    if remainder.is_empty() {
-        return None;
-    }
-    let live_data = live.entry(remainder.segment).or_default();
+/// Adds a new extent to the live data of its segment.
+fn add_to_live_data(live: &mut SortedMap<u64, LiveData>, new_extent: &LogExtent) {
+    let live_data = live.entry(new_extent.segment).or_default();
     live_data.extents += 1;
-    live_data.bytes += remainder.bytes;
-    Some(remainder)
+    live_data.bytes += new_extent.bytes;
 }
 
 /// Subtracts a removed extent from the live data of its segment.
@@ -414,15 +433,15 @@ mod tests {
     #[test]
     fn moved_or_deleted_batches_do_not_pin_a_segment() {
         let mut index = index();
-        index.change(LOG, &What::Trim(Offset::new(485)));
+        index.apply_other_change(LOG, &What::Trim(Offset::new(485)));
         index.relocate(LOG, &batch(480, 3));
         assert_eq!(extents(&index), [(485, 490, 3), (490, 500, 1), (500, 1000, 2)]);
         index.relocate(LOG, &batch(490, 3));
         assert!(!index.is_in_use(1));
         assert!(index.is_consistent());
-        index.change(LOG, &What::Truncate(Offset::new(495)));
+        index.apply_other_change(LOG, &What::Truncate(Offset::new(495)));
         assert_eq!((extents(&index), index.is_in_use(2)), (vec![(485, 495, 3)], false));
-        index.change(LOG, &What::Remove);
+        index.apply_other_change(LOG, &What::Remove);
         assert_eq!((index.is_in_use(3), index.live_bytes(9)), (false, LiveBytes { in_prefix: 0, total: 0 }));
     }
 }

@@ -1,14 +1,14 @@
 //! Partition logs in the segments: how their batches are stored, and how they are moved out of old segments.
 //!
-//! Log records contain the batches of all partitions, next to the Raft entries. An in-memory [index](super::index) maps
-//! each part of a partition's log to its segment. The producers' data, the *payloads*, come last in a log record, so
-//! that each can be read on its own:
+//! The records of a segment contain the batches of all partitions, next to the Raft entries. An in-memory [index](super::index)
+//! maps each part of a partition's log to its segment. The producers' data, the *payloads*, come last in a record, so that each
+//! can be read on its own. The rest of the record's body is its *head*, which ends with the seal:
 //!
 //! ```text
 //!   record:  header │ state of Raft, entries, headers of batches │ seal │ payload │ payload │ …
 //! ```
 //!
-//! The checksum in the header covers the payloads too. The *seal* is a second checksum of what precedes it, so that a damaged
+//! The checksum in the header covers the payloads too. The *seal* is a second checksum, of the head alone, so that a damaged
 //! payload costs only its own batch. It is encoded as the high watermark of a partition that cannot exist, which versions
 //! without seals ignore.
 //!
@@ -25,15 +25,17 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::codec;
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, TopicId};
-use crate::base::primitives::saturating_u32;
+use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::time::WallSeconds;
 use crate::partition::log::{self, Entry, Logs, What};
 use crate::partition::replica::io::{Batch, Stamp};
 
-/// Partition of the change that holds a seal.
+/// The partition that cannot exist, whose high watermark holds the seal.
 const SEAL_PARTITION: PartitionId = PartitionId { topic: TopicId::new(0), number: u32::MAX };
-/// Length of a seal in bytes. It is that of an encoded `u64` whose highest bit is set.
+/// Length of a seal in bytes, which is that of the longest variable-length encoding of a `u64`.
 const SEAL_BYTES: usize = 9;
+/// The bit that is set in every seal, so that its encoding always has [`SEAL_BYTES`].
+const SEAL_HIGH_BIT: u64 = 1 << 63;
 
 /// Location of a payload.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -42,15 +44,18 @@ pub(super) struct PayloadLocation {
     /// Offset of the payload in the segment.
     pub(super) offset: u64,
     pub(super) length: u32,
-    /// All zeros, unless the location comes from the [positions](super::positions) of a segment.
+    /// Known only if the location comes from the [positions](super::positions) of a segment, and all zeros otherwise.
     pub(super) fingerprint: Fingerprint,
 }
 
-/// The first bytes of a payload's checksum. After a lost write, they tell it from an intact old payload in a recycled file.
+/// The first bytes of a payload, which belong to its checksum.
+///
+/// If the disk loses a write to a recycled file, an intact stale payload may remain in its place. The fingerprint detects that.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Fingerprint([u8; 4]);
 
 impl Fingerprint {
+    /// Returns the fingerprint of a payload, or zeros for the empty payload of a placeholder.
     pub(super) fn of(payload: &[u8]) -> Fingerprint {
         Fingerprint(payload.first_chunk().copied().unwrap_or_default())
     }
@@ -61,11 +66,9 @@ impl PayloadLocation {
         PayloadLocation { segment, offset, length, fingerprint: Fingerprint::default() }
     }
 
-    /// Returns the bytes that the payload takes in its segment.
+    /// Returns the byte range of the payload in its segment.
     pub(super) fn range(&self) -> Range<usize> {
-        let start = usize::try_from(self.offset).unwrap_or(usize::MAX);
-        let end = usize::try_from(self.offset + u64::from(self.length)).unwrap_or(usize::MAX);
-        start..end
+        to_usize(self.offset)..to_usize(self.offset + u64::from(self.length))
     }
 }
 
@@ -91,7 +94,7 @@ enum LogOperation {
     Append(BatchHeader),
     /// Moves a batch to this record from an earlier one.
     Moved(BatchHeader),
-    /// Any other change.
+    /// Any other change, such as a truncation or a new high watermark.
     Change(What),
 }
 
@@ -105,18 +108,21 @@ struct BatchHeader {
     count: u32,
     /// Its producer and sequence number, if it has them.
     stamp: Option<Stamp>,
+    /// Time at which the leader wrote it.
     time: WallSeconds,
     /// Length of its payload, in bytes.
     length: u32,
 }
 
 impl BatchHeader {
-    fn of<T>(entry: &Entry<T>) -> BatchHeader {
-        let Entry { first, epoch, count, stamp, time, length, .. } = *entry;
+    fn from_batch(batch: &Batch) -> BatchHeader {
+        let Batch { first, epoch, count, stamp, time, .. } = *batch;
+        let length = saturating_u32(batch.records.len());
         BatchHeader { first, epoch, count, stamp, time, length }
     }
 
-    fn entry(&self, location: PayloadLocation) -> Entry<PayloadLocation> {
+    /// Returns the [`Entry`] of a partition's log that has this header, and the location in place of the batch's records.
+    fn with_location(&self, location: PayloadLocation) -> Entry<PayloadLocation> {
         let BatchHeader { first, epoch, count, stamp, time, length } = *self;
         Entry { first, epoch, count, stamp, time, length, records: location }
     }
@@ -136,7 +142,7 @@ impl LogWrites {
             let operation = match &change.what {
                 What::Append(batch) => {
                     log_writes.payloads.push(batch.records.clone());
-                    LogOperation::Append(BatchHeader::of(&Entry::of(batch, ())))
+                    LogOperation::Append(BatchHeader::from_batch(batch))
                 }
                 other @ (What::Truncate(_)
                 | What::Trim(_)
@@ -153,7 +159,7 @@ impl LogWrites {
     ///
     /// It must come before the changes of the write batch, because these may delete it.
     pub(super) fn push_moved(&mut self, partition: PartitionId, batch: Batch) {
-        let operation = LogOperation::Moved(BatchHeader::of(&Entry::of(&batch, ())));
+        let operation = LogOperation::Moved(BatchHeader::from_batch(&batch));
         self.changes.push(StoredChange { partition, operation });
         self.payloads.push(batch.records);
     }
@@ -163,7 +169,7 @@ impl LogWrites {
         if self.payloads.is_empty() {
             return false;
         }
-        // The placeholder has the length of a seal in the encoding, and `write_seal` overwrites it.
+        // `u64::MAX` is encoded in `SEAL_BYTES`, which `write_seal` overwrites.
         let operation = LogOperation::Change(What::Committed(Offset::new(u64::MAX)));
         self.changes.push(StoredChange { partition: SEAL_PARTITION, operation });
         true
@@ -181,13 +187,15 @@ impl LogWrites {
         }
     }
 
-    pub(super) fn append(&mut self, other: LogWrites) {
-        self.changes.extend(other.changes);
-        self.payloads.extend(other.payloads);
+    /// Inserts `earlier` before these changes.
+    pub(super) fn prepend(&mut self, mut earlier: LogWrites) {
+        earlier.changes.append(&mut self.changes);
+        earlier.payloads.append(&mut self.payloads);
+        *self = earlier;
     }
 }
 
-/// Fills in the seal at the end of `head`, which is the body of the record `serial` without its payloads.
+/// Fills in the seal at the end of a record's `head`. The seal also covers the record's serial number.
 pub(super) fn write_seal(head: &mut [u8], serial: u64) {
     let (covered_bytes, seal) = head.split_at_mut(head.len() - SEAL_BYTES);
     seal.copy_from_slice(&encode_seal(covered_bytes, serial));
@@ -195,8 +203,8 @@ pub(super) fn write_seal(head: &mut [u8], serial: u64) {
 
 /// Returns whether `head` ends with a valid seal.
 pub(super) fn has_valid_seal(head: &[u8], serial: u64) -> bool {
-    head.split_last_chunk::<SEAL_BYTES>()
-        .is_some_and(|(covered_bytes, seal)| *encode_seal(covered_bytes, serial) == *seal)
+    let Some((covered_bytes, seal)) = head.split_last_chunk::<SEAL_BYTES>() else { return false };
+    encode_seal(covered_bytes, serial).as_slice() == seal.as_slice()
 }
 
 /// Returns whether these changes end with a seal, valid or not.
@@ -204,9 +212,10 @@ pub(super) fn has_seal(changes: &[StoredChange]) -> bool {
     changes.last().is_some_and(|last| last.partition == SEAL_PARTITION)
 }
 
-/// Returns the seal for these bytes. Its highest bit is set, so that its encoding always has [`SEAL_BYTES`].
+/// Returns the seal for these bytes of the record with this serial number.
 fn encode_seal(covered_bytes: &[u8], serial: u64) -> Vec<u8> {
-    codec::encode(&(xxh3_64_with_seed(covered_bytes, serial) | 1 << 63))
+    let seal = xxh3_64_with_seed(covered_bytes, serial) | SEAL_HIGH_BIT;
+    codec::encode(&seal)
 }
 
 /// Returns the batch without a payload that stands for lost records.
@@ -252,37 +261,40 @@ impl LocatedChange<'_> {
             LocatedChange::Changed(..) => None,
         }
     }
+
+    /// Returns the location of the payload that is appended or moved.
+    pub(super) fn payload(&self) -> Option<PayloadLocation> {
+        self.batch().map(|(_, entry)| entry.records)
+    }
 }
 
-/// Returns these changes with the locations of their payloads, which begin at `offset` in `segment`.
+/// Returns these changes, without the seal, with the locations of their payloads. These begin at `payloads_offset` in `segment`.
 pub(super) fn locate(
-    records: &[StoredChange],
+    changes: &[StoredChange],
     segment: u64,
-    mut offset: u64,
+    payloads_offset: u64,
 ) -> impl Iterator<Item = LocatedChange<'_>> {
-    let mut location = move |length: u32| {
-        let location = PayloadLocation::new(segment, offset, length);
-        offset += u64::from(length);
-        location
+    let mut next_offset = payloads_offset;
+    let mut locate_next_batch = move |header: &BatchHeader| {
+        let location = PayloadLocation::new(segment, next_offset, header.length);
+        next_offset += u64::from(header.length);
+        header.with_location(location)
     };
-    let changes = records.iter().filter(|change| change.partition != SEAL_PARTITION);
-    changes.map(move |StoredChange { partition, operation }| match operation {
-        LogOperation::Append(header) => {
-            LocatedChange::Appended(*partition, header.entry(location(header.length)))
-        }
-        LogOperation::Moved(header) => {
-            LocatedChange::Moved(*partition, header.entry(location(header.length)))
-        }
+    let changes_without_seal = changes.iter().filter(|change| change.partition != SEAL_PARTITION);
+    changes_without_seal.map(move |StoredChange { partition, operation }| match operation {
+        LogOperation::Append(header) => LocatedChange::Appended(*partition, locate_next_batch(header)),
+        LogOperation::Moved(header) => LocatedChange::Moved(*partition, locate_next_batch(header)),
         LogOperation::Change(what) => LocatedChange::Changed(*partition, what),
     })
 }
 
-/// Applies a change to the logs.
+/// Applies a change to logs that keep only the headers of their batches, with `()` in place of the payloads.
 pub(super) fn apply_change(logs: &mut Logs<()>, change: &LocatedChange<'_>) {
     match change {
         LocatedChange::Appended(partition, entry) => logs.append(*partition, entry.with(())),
         LocatedChange::Moved(partition, entry) => {
             if let Some(log) = logs.get_mut(*partition) {
+                // The batch is inserted at its offset. A repaired copy replaces the placeholder for its lost records.
                 log.place_over_placeholder(entry.with(()));
             }
         }

@@ -35,8 +35,8 @@
 //! dropping acknowledged batches. This includes a record at the wrong offset, because a misdirected write may have
 //! overwritten the last batches.
 //!
-//! To detect damage to the last batch too, the store appends an empty record when the disk is idle and when it is
-//! closed.
+//! To detect damage to the last batch too, the store *confirms* it with an empty record when the disk is idle and when the
+//! store is closed.
 //!
 //! At startup, a node reads only the segments after the [checkpoint] and those that contain Raft entries. Damage in
 //! other segments is found by the [scrub], or when their records are read. Startup also continues past damage that is
@@ -84,6 +84,7 @@ use self::logs::{LogWrites, StoredChange};
 use self::positions::BatchPositions;
 use self::record::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
 use self::recovery::lost_records_error;
+use self::segment_log::SegmentLog;
 use self::snapshots::SnapshotFiles;
 use super::{SnapshotSaver, Storage, StorageError};
 use crate::base::codec;
@@ -93,17 +94,19 @@ use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{self, Logs, Read};
 use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
+use crate::raft::Snapshot;
 
 pub(crate) use self::file_names::is_store_file;
 pub(crate) use self::founding::has_unused_store;
 pub use self::public::SegmentStorage;
 pub use self::recovery::Progress;
 pub use self::salvage::Salvage;
-use self::segment_log::SegmentLog;
 pub use self::sweep::Survey;
 
 /// Maximum length of a record that is written and synced in one call, in bytes.
 const SHORT_RECORD_BYTES: usize = 4096;
+/// The largest record for which a segment ends early to keep the space for its trailer is the segment's length divided by this.
+const EARLY_ROTATION_DIVISOR: u64 = 4;
 
 impl SegmentLog {
     /// Writes a batch as one record, and makes it durable.
@@ -111,51 +114,48 @@ impl SegmentLog {
         self.append_with(batch, LogWrites::from_changes(&batch.logs))
     }
 
-    /// Writes a batch, with these changes of partition logs.
+    /// Writes a batch with `log_writes` in place of its own changes of partition logs. Rotates and releases segments as needed.
     fn append_with(&mut self, batch: &WriteBatch, mut log_writes: LogWrites) -> io::Result<()> {
-        let metadata = |snapshot: &crate::raft::Snapshot| SnapshotMetadata {
-            at: snapshot.at,
-            membership: snapshot.membership.clone(),
-        };
         if batch.logs.iter().any(log::Change::adds_records) {
             self.ensure_space_for_records(batch)?;
         }
+        // Each write also carries some live batches out of an old segment, if one is being emptied.
         let has_emptied_segment = self.move_next_batches(&mut log_writes)?;
+        // The seal is a checksum of the record without its payloads.
         let has_seal = log_writes.reserve_seal();
-        let change = StoredWriteBatch {
+        let record = Record::Batch(StoredWriteBatch {
             boot: batch.boot,
             standing: batch.standing.clone(),
             hard_state: batch.hard_state,
-            snapshot: batch.snapshot.as_ref().map(metadata),
-            compact: batch.compact.as_ref().map(metadata),
+            snapshot: batch.snapshot.as_ref().map(SnapshotMetadata::from_snapshot),
+            compact: batch.compact.as_ref().map(SnapshotMetadata::from_snapshot),
             entries: Cow::Borrowed(&batch.entries),
             logs: Cow::Borrowed(&log_writes.changes),
-        };
-        let record = Record::Batch(change);
+        });
         self.encode_into_buffer(&record);
-        let payloads_start = self.buffer.len();
+        let head_end = self.buffer.len();
         log_writes.copy_payloads_to(&mut self.buffer);
         let has_snapshot = batch.snapshot.is_some() || batch.compact.is_some();
         if !batch.entries.is_empty() && !has_snapshot {
+            // On a full disk, Raft entries must leave the end of the segment (the margin) for the next start.
             self.check_margin()?;
         }
         let has_written_state = self.rotate_if_needed(log_writes.payloads().len())?;
         if has_seal {
-            // The seal covers the serial number, which a state record before this one has just changed if there is one.
-            logs::write_seal(
-                &mut self.buffer[RECORD_HEADER_BYTES..payloads_start],
-                self.current.last_serial + 1,
-            );
+            // The seal covers the serial number, which is known only now, because a state record may have taken one.
+            let serial = self.current.last_serial + 1;
+            logs::write_seal(&mut self.buffer[RECORD_HEADER_BYTES..head_end], serial);
         }
         if let Some(last_entry) = batch.entries.last() {
             self.current.highest_index = self.current.highest_index.max(last_entry.at.index.value());
         }
-        let payloads_offset = self.current.end + to_u64(payloads_start);
+        let payloads_offset = self.current.end + to_u64(head_end);
         self.write_and_sync()?;
+
         self.is_last_batch_confirmed = false;
         self.index_changes(&log_writes, payloads_offset);
-        if let Record::Batch(change) = &record {
-            self.state.apply(change);
+        if let Record::Batch(stored_batch) = &record {
+            self.state.apply(stored_batch);
         }
         if has_snapshot {
             self.on_snapshot_written()?;
@@ -166,7 +166,7 @@ impl SegmentLog {
             self.release_segments()?;
         }
         // Without partition logs, a checkpoint saves no time.
-        if has_written_state && self.index.partitions().next().is_some() {
+        if has_written_state && self.index.has_logs() {
             self.checkpointer.start_if_due(self.owner_hash, self.full_segments.make_contiguous());
         }
         self.preallocate_if_due();
@@ -192,6 +192,7 @@ impl SegmentLog {
         lock(&self.snapshot_state).current = snapshot_position;
         self.spares.set_segments_per_snapshot(segment_number - self.last_compaction_segment);
         self.last_compaction_segment = segment_number;
+        // Obsolete snapshots otherwise stay until the next one is saved, but a full disk needs their space now.
         if self.has_reported_full {
             self.snapshots.remove_obsolete()?;
         }
@@ -200,10 +201,10 @@ impl SegmentLog {
 
     /// Writes the record in the buffer, and makes it durable.
     ///
-    /// A separate sync is what latency monitors and fault injectors look for. So it is merged with the write only where a
-    /// system call matters: in a series of short records.
+    /// Latency monitors and fault injectors watch for separate sync calls. So the sync is merged with the write only where saving
+    /// a system call matters: in a burst of short records.
     fn write_and_sync(&mut self) -> io::Result<()> {
-        // The last batch is confirmed only when the store is idle, so this record then begins a new series.
+        // Only an idle store confirms its last batch with an empty record, so this write is then not part of a burst.
         let follows_idle_time = self.is_last_batch_confirmed;
         if follows_idle_time || self.buffer.len() > SHORT_RECORD_BYTES {
             self.current.write_record(&mut self.buffer)?;
@@ -215,63 +216,72 @@ impl SegmentLog {
         })
     }
 
-    /// Makes sure that the record in the buffer fits, and that the segment begins with the state.
+    /// Makes sure that the current segment begins with a state record, and has space for the record in the buffer.
     ///
-    /// The state is missing if the segment was created just before a crash. It is made durable before the
-    /// records after it. The record has `batch_count` batches of partitions. Returns whether a state was written.
-    fn rotate_if_needed(&mut self, batch_count: usize) -> io::Result<bool> {
+    /// The record in the buffer has `payload_count` partition batches. Returns whether a state record was written and synced.
+    fn rotate_if_needed(&mut self, payload_count: usize) -> io::Result<bool> {
+        // The state record is missing if the segment was created just before a crash.
         let lacks_state = self.current.lacks_state();
-        let record_length = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
-        let has_holes = self.scrub.has_holes(self.current.header.number);
-        // Whether to begin the next segment even if the record fits into this one.
-        let rotates_early = if self.is_out_of_space {
-            false
-        } else if has_holes {
-            true
-        } else if self.displaces_trailer(record_length, batch_count) {
-            self.try_ensure_next_file()?
-        } else {
-            false
-        };
-        if !lacks_state && !rotates_early && self.current.end + record_length <= self.current.length {
+        let record_length = self.buffered_record_length();
+        let rotates_early = self.should_rotate_early(record_length, payload_count)?;
+        if !lacks_state && !rotates_early && self.current.has_space_for(record_length) {
             return Ok(false);
         }
         let batch_record = core::mem::take(&mut self.buffer);
         self.state.logs = self.index.log_bounds();
         self.encode_into_buffer(&Record::State(Cow::Owned(self.state.clone())));
-        let state_and_record_bytes = record_length + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
+        let state_record_length = self.buffered_record_length();
         if lacks_state {
             // This segment needs a state even if the batch goes to the next one: recovery treats an empty segment as damage,
-            // unless it is the last.
+            // unless it is the last. The write pads its buffer, so it gets a copy, and `rotate` can still use the original.
             self.current.write_state(&mut self.buffer.clone())?;
         }
-        if rotates_early || self.current.end + record_length > self.current.length {
-            self.rotate(state_and_record_bytes)?;
+        if rotates_early || !self.current.has_space_for(record_length) {
+            self.rotate(state_record_length + record_length)?;
         }
         self.buffer = batch_record;
         Ok(true)
     }
 
+    /// Returns the length of the record in the buffer, with its header and its padding.
+    fn buffered_record_length(&self) -> u64 {
+        let body_bytes = self.buffer.len() - RECORD_HEADER_BYTES;
+        record_bytes(body_bytes)
+    }
+
+    /// Returns whether to begin the next segment even if the record fits into this one. May create the file for that segment.
+    fn should_rotate_early(&mut self, record_length: u64, payload_count: usize) -> io::Result<bool> {
+        if self.is_out_of_space {
+            return Ok(false);
+        }
+        // A segment with holes (damage outside of payloads) can be replaced only after it has ended.
+        if self.scrub.has_holes(self.current.header.number) {
+            return Ok(true);
+        }
+        Ok(self.displaces_trailer(record_length, payload_count) && self.try_ensure_next_file()?)
+    }
+
     /// Returns whether a record of `record_length` bytes fits into the current segment, but only in place of its trailer.
     ///
-    /// A record of more than a quarter of the segment does not count, because the trailer is not worth that much unused space.
-    fn displaces_trailer(&self, record_length: u64, batch_count: usize) -> bool {
-        let CurrentSegment { length, records_start, end, .. } = self.current;
-        let positions = self.position_cache.get(self.current.header.number);
-        let trailer_bytes = to_u64(positions.map_or(0, |positions| positions.trailer_bytes(batch_count)));
-        let has_records = records_start < end;
+    /// A large record does not count, because the trailer is not worth that much unused space.
+    fn displaces_trailer(&self, record_length: u64, payload_count: usize) -> bool {
+        let CurrentSegment { length: segment_length, records_start, end, .. } = self.current;
+        let Some(positions) = self.position_cache.get(self.current.header.number) else { return false };
+        let trailer_length = to_u64(positions.trailer_bytes(payload_count));
+        let record_end = end + record_length;
         let fits_only_without_trailer =
-            (end + record_length..end + record_length + trailer_bytes).contains(&length);
-        let is_trailer_worth_rotating = record_length <= length / 4;
-        has_records && is_trailer_worth_rotating && fits_only_without_trailer
+            record_end <= segment_length && record_end + trailer_length > segment_length;
+        let has_records = records_start < end;
+        let is_small_record = record_length <= segment_length / EARLY_ROTATION_DIVISOR;
+        has_records && is_small_record && fits_only_without_trailer
     }
 
     /// Writes the trailer of the current segment, unless it has no batches, is damaged, or has no space.
     fn write_trailer(&mut self) -> io::Result<()> {
         let segment = self.current.info();
         let Some(positions) = self.position_cache.get(segment.number) else { return Ok(()) };
-        let has_batches = positions.trailer_bytes(0) > 0;
-        if !has_batches || positions.has_damage || !positions.corrections.is_empty() {
+        let is_damaged = positions.has_damage || !positions.corrections.is_empty();
+        if !positions.has_batches() || is_damaged {
             return Ok(());
         }
         let Some((offset, bytes)) = trailer::encode(positions, self.owner_hash, &segment) else {
@@ -288,7 +298,7 @@ impl SegmentLog {
         codec::encode_into(record, &mut self.buffer);
     }
 
-    /// Begins the next segment with the state in the buffer, and with space for `needed_bytes` bytes.
+    /// Begins the next segment with the state record in the buffer. The segment has space for at least `needed_bytes` of records.
     fn rotate(&mut self, needed_bytes: u64) -> io::Result<()> {
         self.write_trailer()?;
         let header = SegmentHeader {
@@ -299,6 +309,7 @@ impl SegmentLog {
         let length = self.segment_bytes.max(SEGMENT_HEADER_BYTES + needed_bytes);
         let mut spare = self.spares.take(length);
         if spare.is_none() {
+            // A background job may be about to finish a spare file.
             self.preallocator.wait();
             spare = self.spares.take(length);
         }
@@ -312,6 +323,7 @@ impl SegmentLog {
         )?;
         let previous = core::mem::replace(&mut self.current, next);
         self.full_segments.push_back(previous.info());
+        // The permission to use the margin applied only to the previous segment.
         self.is_margin_rationed = false;
         self.position_cache.add_current(header.number, BatchPositions::default());
         self.current.write_state(&mut self.buffer)
@@ -323,6 +335,7 @@ impl SegmentLog {
 }
 
 impl Record<'_> {
+    /// Returns its changes of partition logs.
     fn logs(&self) -> &[StoredChange] {
         match self {
             Record::State(_) => &[],
@@ -332,24 +345,25 @@ impl Record<'_> {
 }
 
 impl State {
-    /// Returns the last index that the snapshot replaces.
+    /// Returns the last Raft index that the snapshot covers, or 0 without a snapshot.
     fn snapshot_index(&self) -> u64 {
         self.snapshot.as_ref().map_or(0, |metadata| metadata.at.index.value())
     }
 
-    fn apply(&mut self, change: &StoredWriteBatch<'_>) {
-        self.boot = change.boot.unwrap_or(self.boot);
-        self.hard_state = change.hard_state.unwrap_or(self.hard_state);
-        if let Some(standing) = &change.standing {
+    fn apply(&mut self, batch: &StoredWriteBatch<'_>) {
+        self.boot = batch.boot.unwrap_or(self.boot);
+        self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
+        if let Some(standing) = &batch.standing {
             self.standing = standing.clone();
         }
-        for metadata in change.snapshot.iter().chain(&change.compact) {
-            self.snapshot = Some(metadata.clone());
+        if let Some(installed_snapshot) = &batch.snapshot {
+            self.snapshot = Some(installed_snapshot.clone());
+            self.last_index = installed_snapshot.at.index;
         }
-        if let Some(snapshot) = &change.snapshot {
-            self.last_index = snapshot.at.index;
+        if let Some(compaction_snapshot) = &batch.compact {
+            self.snapshot = Some(compaction_snapshot.clone());
         }
-        if let Some(last_entry) = change.entries.last() {
+        if let Some(last_entry) = batch.entries.last() {
             self.last_index = last_entry.at.index;
         }
     }
@@ -360,7 +374,7 @@ impl Storage for SegmentLog {
         if let Some(durable) = self.recovered.take() {
             return Ok(durable);
         }
-        // A restore recovers its target, which the caller may have checked before.
+        // An empty store can be recovered twice: a restore of a backup does so after its caller may have checked the store.
         if self.state == State::default() && self.index.total_live_bytes() == 0 {
             return Ok(Durable::default());
         }
@@ -373,7 +387,7 @@ impl Storage for SegmentLog {
     }
 
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        // The first snapshot of a new cluster was not saved before.
+        // A snapshot is usually saved before the batch that names it, but the first one of a new cluster is not.
         if let Some(snapshot) = &batch.snapshot {
             self.snapshots.save_unless_saved(snapshot)?;
         }
@@ -381,14 +395,20 @@ impl Storage for SegmentLog {
     }
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
-        let outcome = self.read_batches(read);
-        // The outer error is a failure of the file system, and the inner one has the offsets of lost records.
-        let has_failed = !matches!(outcome, Ok(Ok(_)));
-        if has_failed && let Some(extent) = self.index.extents(read.partition, read.from).next() {
+        let result = match self.read_batches(read) {
+            Ok(Ok(batches)) => Ok(batches),
+            Ok(Err(lost_offsets)) => {
+                Err(lost_records_error(self.folder.place(), read.partition, lost_offsets))
+            }
+            Err(io_error) => Err(self.storage_error(&io_error)),
+        };
+        // The scrub verifies the segment of a failed read next.
+        if result.is_err()
+            && let Some(extent) = self.index.extents(read.partition, read.from).next()
+        {
             self.scrub.mark_suspect(extent.segment);
         }
-        let batches = outcome.map_err(|error| self.storage_error(&error))?;
-        batches.map_err(|offsets| lost_records_error(self.folder.place(), read.partition, offsets))
+        result
     }
 
     fn read_all(
@@ -396,6 +416,7 @@ impl Storage for SegmentLog {
         _: &Logs<()>,
         visit: &mut dyn FnMut(PartitionId, Batch) -> bool,
     ) -> Result<(), StorageError> {
+        // A sweep reads the batches of all partitions in one pass over the segments.
         self.sweep(visit)
     }
 
@@ -418,7 +439,7 @@ impl Storage for SegmentLog {
         }
     }
 
-    fn save(&mut self, snapshot: &crate::raft::Snapshot) -> Result<(), StorageError> {
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.snapshots.save(snapshot)
     }
 

@@ -137,6 +137,11 @@ impl BatchPositions {
         self.bytes
     }
 
+    /// Returns whether a batch was [added](BatchPositions::add_batch).
+    pub(super) fn has_batches(&self) -> bool {
+        self.trailer_bytes_max > 0
+    }
+
     /// Returns an upper bound on the size of the trailer after `more_batches` further batches, in bytes.
     pub(super) fn trailer_bytes(&self, more_batches: usize) -> usize {
         self.trailer_bytes_max + more_batches * (STORED_BLOCK_BYTES_MAX + PACKED_BYTES_MAX)

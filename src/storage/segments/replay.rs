@@ -375,7 +375,7 @@ impl Replay {
 
     /// Returns whether the replay has summaries of partition logs. Without any, a checkpoint saves no time.
     pub(super) fn is_worth_a_checkpoint(&self) -> bool {
-        self.all_batches.is_none() && self.index.partitions().next().is_some()
+        self.all_batches.is_none() && self.index.has_logs()
     }
 
     /// Returns the lost records that are still a part of their logs.
