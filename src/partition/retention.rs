@@ -42,13 +42,13 @@ use crate::base::time::{Instant, WallSeconds};
 /// Divisor for the size of a chunk. A batch that would make a chunk larger than 1/`CHUNK_DIVISOR` of the log, in bytes or in
 /// time, begins a new chunk.
 const CHUNK_DIVISOR: u32 = 512;
-/// Divisor for small chunks, of up to [`SMALL_CHUNK_BYTES`] and [`CLOCK_SKEW_MAX`] seconds. They may take 1/`SMALL_CHUNK_DIVISOR`
+/// Divisor for small chunks, of up to [`SMALL_CHUNK_BYTES`] and [`CLOCK_SKEW_SECONDS_MAX`] seconds. They may take 1/`SMALL_CHUNK_DIVISOR`
 /// of the log, so that a short log does not get one chunk for each batch.
 const SMALL_CHUNK_DIVISOR: u32 = 16;
 /// Size up to which a chunk counts as small.
 const SMALL_CHUNK_BYTES: u64 = 16 * 1024;
 /// Number of seconds by which two clocks may differ although both are right.
-pub(super) const CLOCK_SKEW_MAX: u32 = 60;
+pub(super) const CLOCK_SKEW_SECONDS_MAX: u32 = 60;
 
 /// Value of `Chunk::contradicted_by` if no earlier timestamp contradicts the chunk's own.
 const NO_CONTRADICTION: WallSeconds = WallSeconds(0);
@@ -115,23 +115,29 @@ struct Chunk {
     /// Time at which its last record was written, if known.
     last_written_at: WallSeconds,
     /// Evidence of a wrong clock: the lowest timestamp earlier in the log that exceeds this chunk's by more than
-    /// [`CLOCK_SKEW_MAX`]. It is [`NO_CONTRADICTION`] if there is none.
+    /// [`CLOCK_SKEW_SECONDS_MAX`]. It is [`NO_CONTRADICTION`] if there is none.
     contradicted_by: WallSeconds,
     /// Time at which this process received its last batch, or `None` until [`Chunks::mark_received`] is called.
     received_at: Option<Instant>,
 }
 
 impl Chunks {
-    /// Appends a batch of `length` bytes that was written at `time`.
-    pub fn push(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds) {
-        let written_at = time;
-        self.add(first, end, length, time, written_at);
+    /// Appends a batch of `batch_bytes` bytes that was written at `timestamp`.
+    pub fn push(&mut self, first: Offset, end: Offset, batch_bytes: u32, timestamp: WallSeconds) {
+        let written_at = timestamp;
+        self.add(first, end, batch_bytes, timestamp, written_at);
     }
 
-    /// Appends an uncommitted batch of `length` bytes. Its age does not count from its timestamp `time`.
-    pub(crate) fn push_uncommitted(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds) {
+    /// Appends an uncommitted batch of `batch_bytes` bytes. Its age does not count from its timestamp `timestamp`.
+    pub(crate) fn push_uncommitted(
+        &mut self,
+        first: Offset,
+        end: Offset,
+        batch_bytes: u32,
+        timestamp: WallSeconds,
+    ) {
         let written_at = WallSeconds::UNKNOWN;
-        self.add(first, end, length, time, written_at);
+        self.add(first, end, batch_bytes, timestamp, written_at);
     }
 
     /// Appends a batch with `timestamp` in its header. Its age counts from `written_at`, which may be unknown.
@@ -139,12 +145,12 @@ impl Chunks {
         &mut self,
         first: Offset,
         end: Offset,
-        length: u32,
+        batch_bytes: u32,
         timestamp: WallSeconds,
         written_at: WallSeconds,
     ) {
         let contradicted_by = self.lowest_contradiction(timestamp);
-        let bytes = u64::from(length);
+        let bytes = u64::from(batch_bytes);
         let new_chunk = Chunk {
             first,
             end,
@@ -155,17 +161,17 @@ impl Chunks {
             received_at: None,
         };
         let has_timestamp_fallen = timestamp < self.last_timestamp;
-        self.record_timestamps(&new_chunk);
+        self.update_timestamps(&new_chunk);
         self.bytes += bytes;
-        let bytes_max = chunk_limit(self.bytes, SMALL_CHUNK_BYTES);
+        let chunk_bytes_max = chunk_limit(self.bytes, SMALL_CHUNK_BYTES);
         let log_seconds =
             self.last_timestamp.0.saturating_sub(self.oldest_timestamp.unwrap_or(self.last_timestamp).0);
-        let span_seconds_max = chunk_limit(log_seconds.into(), CLOCK_SKEW_MAX.into());
+        let span_seconds_max = chunk_limit(log_seconds.into(), CLOCK_SKEW_SECONDS_MAX.into());
         let can_merge = |last_chunk: &Chunk| {
             let is_within_span =
                 u64::from(timestamp.0.abs_diff(last_chunk.first_timestamp.0)) <= span_seconds_max;
             let has_same_clock = !has_timestamp_fallen && last_chunk.contradicted_by == contradicted_by;
-            last_chunk.bytes + bytes <= bytes_max && is_within_span && has_same_clock
+            last_chunk.bytes + bytes <= chunk_bytes_max && is_within_span && has_same_clock
         };
         match self.chunks.back_mut() {
             Some(last_chunk) if can_merge(last_chunk) => {
@@ -182,7 +188,7 @@ impl Chunks {
     ///
     /// The lowest is enough: if it lies in the future, so do all others that contradict `timestamp`.
     fn lowest_contradiction(&self, timestamp: WallSeconds) -> WallSeconds {
-        let is_far_above = |other: &WallSeconds| timestamp.0.saturating_add(CLOCK_SKEW_MAX) < other.0;
+        let is_far_above = |other: &WallSeconds| timestamp.0.saturating_add(CLOCK_SKEW_SECONDS_MAX) < other.0;
         if !is_far_above(&self.newest_timestamp) {
             return NO_CONTRADICTION;
         }
@@ -199,7 +205,7 @@ impl Chunks {
     }
 
     /// Updates the timestamps of the index for the chunk `new_chunk`, which is about to be appended.
-    fn record_timestamps(&mut self, new_chunk: &Chunk) {
+    fn update_timestamps(&mut self, new_chunk: &Chunk) {
         if new_chunk.first_timestamp < self.last_timestamp
             && let Some(peak_chunk) =
                 self.chunks.iter_mut().rfind(|chunk| chunk.first_timestamp != WallSeconds::UNKNOWN)
@@ -230,7 +236,8 @@ impl Chunks {
         let newest_timestamp = self.newest_timestamp;
         self.chunks.reserve_exact(later_chunks.chunks.len());
         for mut chunk in later_chunks.chunks.iter().copied() {
-            let is_contradicted = chunk.last_written_at.0.saturating_add(CLOCK_SKEW_MAX) < newest_timestamp.0;
+            let is_contradicted =
+                chunk.last_written_at.0.saturating_add(CLOCK_SKEW_SECONDS_MAX) < newest_timestamp.0;
             if is_contradicted {
                 let earlier_contradiction = self.lowest_contradiction(chunk.last_written_at);
                 let has_own_contradiction = chunk.contradicted_by != NO_CONTRADICTION;
@@ -240,7 +247,7 @@ impl Chunks {
                     earlier_contradiction
                 };
             }
-            self.record_timestamps(&chunk);
+            self.update_timestamps(&chunk);
             self.chunks.push_back(chunk);
         }
         self.bytes += later_chunks.bytes;
@@ -273,7 +280,8 @@ impl Chunks {
     /// Returns the timestamp for a batch that is written now. It is lower than the last one only if a clock was wrong.
     pub(crate) fn next_timestamp(&self, wall_clock_time: Option<WallSeconds>) -> WallSeconds {
         let Some(wall_clock_time) = wall_clock_time else { return WallSeconds::UNKNOWN };
-        let is_within_skew = self.last_timestamp.0 <= wall_clock_time.0.saturating_add(CLOCK_SKEW_MAX);
+        let is_within_skew =
+            self.last_timestamp.0 <= wall_clock_time.0.saturating_add(CLOCK_SKEW_SECONDS_MAX);
         if is_within_skew { wall_clock_time.max(self.last_timestamp) } else { wall_clock_time }
     }
 
@@ -286,7 +294,7 @@ impl Chunks {
     /// is in that part, or follows it.
     ///
     /// A timestamp that is missing, or below an earlier one, does not show that its batch was written before `time`.
-    pub(crate) fn search(&self, time: WallSeconds) -> Range<Offset> {
+    pub(crate) fn search_by_timestamp(&self, time: WallSeconds) -> Range<Offset> {
         let mut offsets = Offset::default()..Offset::default();
         let mut highest_timestamp = WallSeconds::default();
         for chunk in self.chunks.iter().filter(|chunk| chunk.first_timestamp != WallSeconds::UNKNOWN) {
@@ -312,7 +320,7 @@ impl Chunks {
 
     /// Returns whether the size is the sum of those of the chunks. Only a decoded index can lack that property.
     #[cfg(feature = "storage")]
-    pub(crate) fn adds_up(&self) -> bool {
+    pub(crate) fn is_size_consistent(&self) -> bool {
         self.chunks.iter().try_fold(0, |sum: u64, chunk| sum.checked_add(chunk.bytes)) == Some(self.bytes)
     }
 
@@ -353,22 +361,23 @@ impl Chunks {
 
     /// Returns the offset at which the log begins after applying retention, or `None` if nothing can be deleted.
     #[must_use]
-    pub fn begin(&self, keep: &Keep) -> Option<Offset> {
+    pub fn begin(&self, inputs: &Keep) -> Option<Offset> {
         // Uncommitted records may be truncated. So they do not count towards the size that is kept.
-        let is_uncommitted = |chunk: &&Chunk| chunk.end > keep.committed;
+        let is_uncommitted = |chunk: &&Chunk| chunk.end > inputs.committed;
         let uncommitted_bytes: u64 =
             self.chunks.iter().rev().take_while(is_uncommitted).map(|chunk| chunk.bytes).sum();
         let mut remaining_bytes = self.bytes - uncommitted_bytes;
         let mut new_start = None;
-        let mut credible_chunks = self.chunks.iter().filter(|chunk| keep.is_credible(chunk)).peekable();
-        for chunk in self.chunks.iter().take_while(|chunk| keep.may_drop(chunk)) {
+        let mut plausible_chunks =
+            self.chunks.iter().filter(|chunk| inputs.has_plausible_time(chunk)).peekable();
+        for chunk in self.chunks.iter().take_while(|chunk| inputs.may_delete(chunk)) {
             remaining_bytes -= chunk.bytes;
             // A chunk was written no later than the first credible chunk at or after it.
-            credible_chunks.next_if(|credible_chunk| credible_chunk.end < chunk.end);
-            let written_at = credible_chunks
+            plausible_chunks.next_if(|plausible_chunk| plausible_chunk.end < chunk.end);
+            let written_at = plausible_chunks
                 .peek()
-                .map_or(WallSeconds::UNKNOWN, |credible_chunk| credible_chunk.last_written_at);
-            if !keep.exceeds_size(remaining_bytes) && !keep.is_too_old(chunk, written_at) {
+                .map_or(WallSeconds::UNKNOWN, |plausible_chunk| plausible_chunk.last_written_at);
+            if !inputs.meets_retention_size(remaining_bytes) && !inputs.is_expired(chunk, written_at) {
                 break;
             }
             new_start = Some(chunk.end);
@@ -402,29 +411,29 @@ pub struct Keep {
 }
 
 impl Keep {
-    fn may_drop(&self, chunk: &Chunk) -> bool {
+    fn may_delete(&self, chunk: &Chunk) -> bool {
         let is_past_retry_window =
             chunk.received_at.is_some_and(|received_at| received_at + self.retries_within <= self.now);
         is_past_retry_window && chunk.end <= self.committed
     }
 
     /// Returns whether the log still has its retention size if only `remaining_bytes` are left.
-    fn exceeds_size(&self, remaining_bytes: u64) -> bool {
+    fn meets_retention_size(&self, remaining_bytes: u64) -> bool {
         self.retention.bytes.is_some_and(|retention_bytes| remaining_bytes >= retention_bytes)
     }
 
     /// Returns whether nothing shows that the clock was wrong when this chunk was written.
-    fn is_credible(&self, chunk: &Chunk) -> bool {
+    fn has_plausible_time(&self, chunk: &Chunk) -> bool {
         let Some(wall_clock_time) = self.wall else { return true };
         if chunk.last_written_at == WallSeconds::UNKNOWN {
             return true;
         }
-        let is_future = |time: WallSeconds| wall_clock_time.0.saturating_add(CLOCK_SKEW_MAX) < time.0;
+        let is_future = |time: WallSeconds| wall_clock_time.0.saturating_add(CLOCK_SKEW_SECONDS_MAX) < time.0;
         let was_clock_behind = chunk.contradicted_by != NO_CONTRADICTION && !is_future(chunk.contradicted_by);
         !is_future(chunk.last_written_at) && !was_clock_behind
     }
 
-    fn is_too_old(&self, chunk: &Chunk, written_at: WallSeconds) -> bool {
+    fn is_expired(&self, chunk: &Chunk, written_at: WallSeconds) -> bool {
         let Some(retention_seconds) = self.retention.seconds else { return false };
         let expires_at =
             chunk.received_at.map(|received_at| received_at + Duration::from_secs(retention_seconds.into()));
@@ -462,7 +471,7 @@ mod tests {
     }
 
     fn begin(chunks: &Chunks, retention: Retention, wall: u32) -> Option<u64> {
-        chunks.begin(&keep(retention, wall)).map(Offset::value)
+        chunks.begin(&inputs(retention, wall)).map(Offset::value)
     }
 
     #[test]
@@ -565,7 +574,7 @@ mod tests {
         let times: Vec<u32> = (5000..5400).chain(4000..4100).chain([u32::MAX]).chain(5500..5600).collect();
         let chunks = stamped(&times);
         let found = |time: u32| {
-            let part = chunks.search(WallSeconds(time));
+            let part = chunks.search_by_timestamp(WallSeconds(time));
             let start = to_usize(part.start.value());
             let end = to_usize(part.end.value());
             start + times[start..end].partition_point(|own| *own < time)

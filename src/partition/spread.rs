@@ -7,7 +7,7 @@ use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 
 /// How many more replicas a rack must have than another one, for a move between them to improve the spread.
-const DIFFERENCE_MIN: usize = 2;
+const IMBALANCE_MIN: usize = 2;
 
 /// The racks of the nodes that can take a replica: those that are active and not draining.
 pub(crate) struct Racks<'a> {
@@ -25,17 +25,21 @@ pub(crate) struct Crowding<'a> {
 
 impl<'a> Racks<'a> {
     pub(crate) fn of(metadata: &'a Metadata) -> Racks<'a> {
-        let mut available_count = SortedMap::new();
-        for (_, record) in metadata.nodes().filter(|(_, record)| is_available(record)) {
-            *available_count.entry(record.rack.as_deref()).or_default() += 1;
+        let mut available_by_rack = SortedMap::new();
+        for (_, node) in metadata.nodes().filter(|(_, node)| is_available(node)) {
+            *available_by_rack.entry(node.rack.as_deref()).or_default() += 1;
         }
-        Racks { metadata, available_by_rack: available_count }
+        Racks { metadata, available_by_rack }
     }
 
     /// Returns whether a partition has a replica outside of its ISR, has too few replicas, or could span more racks.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn is_under_replicated(&self, partition: &super::metadata::Partition, factor: u16) -> bool {
-        partition.in_sync.len() < partition.replicas.len().max(factor.into())
+    pub(crate) fn is_under_replicated(
+        &self,
+        partition: &super::metadata::Partition,
+        replication_factor: u16,
+    ) -> bool {
+        partition.in_sync.len() < partition.replicas.len().max(replication_factor.into())
             || self.crowding(partition.original_replicas()).is_some()
     }
 
@@ -47,19 +51,19 @@ impl<'a> Racks<'a> {
         let racks = records().filter_map(|record| record.rack.as_deref());
         let rack_counts = racks.map(|rack| Crowding { rack, replicas: records_in_rack(Some(rack)).count() });
         let fullest_rack = rack_counts.max_by_key(|crowding| crowding.replicas)?;
-        if fullest_rack.replicas < DIFFERENCE_MIN {
+        if fullest_rack.replicas < IMBALANCE_MIN {
             return None;
         }
-        let replicas_max = fullest_rack.replicas - DIFFERENCE_MIN;
-        let is_better_rack = |(rack, available_count): (&Option<&'a str>, &usize)| {
+        let replicas_max = fullest_rack.replicas - IMBALANCE_MIN;
+        let can_take_replica = |(rack, available_count): (&Option<&'a str>, &usize)| {
             let has_free_node =
                 records_in_rack(*rack).filter(|record| is_available(record)).count() < *available_count;
             has_free_node && (rack.is_none() || records_in_rack(*rack).count() <= replicas_max)
         };
-        self.available_by_rack.iter().any(is_better_rack).then_some(fullest_rack)
+        self.available_by_rack.iter().any(can_take_replica).then_some(fullest_rack)
     }
 }
 
-fn is_available(record: &NodeRecord) -> bool {
-    record.state == NodeState::Active && !record.is_draining
+fn is_available(node: &NodeRecord) -> bool {
+    node.state == NodeState::Active && !node.is_draining
 }

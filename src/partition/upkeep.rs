@@ -123,7 +123,7 @@ impl Ranges {
     pub(crate) fn remove(&mut self, partition: PartitionId, offsets: Range<Offset>) {
         let Range { start, end } = offsets;
         while start < end
-            && let Some(range) = self.last_before(partition, end)
+            && let Some(range) = self.last_starting_before(partition, end)
             && start < range.end
         {
             self.0.remove(&(partition, range.start));
@@ -133,14 +133,14 @@ impl Ranges {
     }
 
     /// Returns the last range that starts before `end`.
-    fn last_before(&self, partition: PartitionId, end: Offset) -> Option<Range<Offset>> {
+    fn last_starting_before(&self, partition: PartitionId, end: Offset) -> Option<Range<Offset>> {
         let ((_, start), end) = self.0.range((partition, Offset::default())..(partition, end)).next_back()?;
         Some(*start..*end)
     }
 
     /// Returns whether a range has one of these offsets.
     pub(crate) fn overlaps(&self, partition: PartitionId, offsets: Range<Offset>) -> bool {
-        self.last_before(partition, offsets.end).is_some_and(|range| offsets.start < range.end)
+        self.last_starting_before(partition, offsets.end).is_some_and(|range| offsets.start < range.end)
     }
 
     /// Iterates over the ranges that begin at `from` or later.

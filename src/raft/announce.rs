@@ -87,14 +87,14 @@ impl Announcement {
 
     /// Sends the commit index to each follower that has the whole log, once, if the time for that has come. Returns whether it
     /// has sent anything.
-    pub(super) fn send(&mut self, raft: &mut raft::Raft<Log>) -> bool {
+    pub(super) fn send_if_due(&mut self, raft: &mut raft::Raft<Log>) -> bool {
         let Announcement::Committed { informed_followers: Some(informed_followers), .. } = self else {
             return false;
         };
-        let commit = raft.raft_log.committed;
+        let commit_index = raft.raft_log.committed;
         let mut uninformed_followers = Vec::new();
         for (node, progress) in raft.prs().iter() {
-            let is_caught_up = *node != raft.id && progress.matched == commit;
+            let is_caught_up = *node != raft.id && progress.matched == commit_index;
             if is_caught_up && !informed_followers.contains(node) {
                 uninformed_followers.push(*node);
             }
@@ -106,7 +106,7 @@ impl Announcement {
             message.from = raft.id;
             message.to = to;
             message.term = raft.term;
-            message.commit = commit;
+            message.commit = commit_index;
             raft.msgs.push(message);
         }
         !uninformed_followers.is_empty()

@@ -88,17 +88,19 @@ impl Raft {
     }
 
     /// Appends a change, if this node leads and the change is valid.
-    pub(super) fn handle_change(&mut self, id: Option<RequestId>, change: &Change) {
-        let ids: Vec<RequestId> = id.into_iter().collect();
+    pub(super) fn handle_change(&mut self, request_id: Option<RequestId>, change: &Change) {
+        let request_ids: Vec<RequestId> = request_id.into_iter().collect();
         if self.raw.raft.state != StateRole::Leader {
-            return self.outputs.push_back(Output::Declined { ids, reason: Decline::NotLeader });
+            return self.outputs.push_back(Output::Declined { ids: request_ids, reason: Decline::NotLeader });
         }
         if let Err(error) = self.check_change(change) {
-            return self.outputs.push_back(Output::Declined { ids, reason: Decline::Change(error) });
+            return self
+                .outputs
+                .push_back(Output::Declined { ids: request_ids, reason: Decline::Change(error) });
         }
         let output = match self.append_change(change) {
-            Some(first) => Output::Appended { first, ids },
-            None => Output::Declined { ids, reason: Decline::Busy },
+            Some(first) => Output::Appended { first, ids: request_ids },
+            None => Output::Declined { ids: request_ids, reason: Decline::Busy },
         };
         self.outputs.push_back(output);
     }
@@ -130,17 +132,19 @@ impl Raft {
         }
     }
 
-    /// Applies the changes of the membership up to `index`, which the state machine has reached.
-    pub(super) fn handle_applied(&mut self, index: LogIndex) {
-        while let Some((at, change)) = self.unapplied_changes.pop_front_if(|(at, _)| at.index <= index) {
+    /// Applies the changes of the membership up to `applied_index`, which the state machine has reached.
+    pub(super) fn handle_applied(&mut self, applied_index: LogIndex) {
+        while let Some((at, change)) =
+            self.unapplied_changes.pop_front_if(|(at, _)| at.index <= applied_index)
+        {
             self.apply_change(at, &change);
         }
-        self.raw.advance_apply_to(index.value());
+        self.raw.advance_apply_to(applied_index.value());
     }
 
-    fn apply_change(&mut self, at: Position, change: &Change) {
+    fn apply_change(&mut self, position: Position, change: &Change) {
         // An invalid change is invalid on all nodes, and changes nothing on any of them.
-        let Ok(membership) = self.membership().after(change, at.term) else { return };
+        let Ok(membership) = self.membership().after(change, position.term) else { return };
         self.raw
             .apply_conf_change(&change.to_raft())
             .expect("raft-rs accepts a change that `Membership` accepts");
@@ -160,14 +164,14 @@ impl Raft {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Transfers leadership: `to` must campaign as soon as it has the whole log (Raft thesis §3.10).
+    /// Transfers leadership: `transferee` must campaign as soon as it has the whole log (Raft thesis §3.10).
     ///
     /// Until the transfer times out, the leader appends nothing and asks no other voter, because two voters that
     /// were asked would depose each other.
-    pub(super) fn handle_hand_over(&mut self, to: NodeId) {
+    pub(super) fn handle_leadership_transfer(&mut self, transferee: NodeId) {
         let can_transfer = self.raw.raft.state == StateRole::Leader && !self.is_handing_over();
-        if can_transfer && to != self.id() && self.membership().is_voter(to) {
-            self.raw.transfer_leader(to.value());
+        if can_transfer && transferee != self.id() && self.membership().is_voter(transferee) {
+            self.raw.transfer_leader(transferee.value());
             self.clock.on_transfer_start();
         }
     }

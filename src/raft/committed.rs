@@ -15,14 +15,18 @@ pub(crate) struct CommittedEntries {
 }
 
 impl CommittedEntries {
-    /// Copies the entries after `index`, unless the log lacks some of them.
-    pub(super) fn after(log: &Log, index: LogIndex, commit: LogIndex) -> Option<CommittedEntries> {
-        let last = commit.min(LogIndex::new(log.last_entry_index()));
-        let has_all_entries = log.start().index <= index && index <= last;
+    /// Copies the entries after `previous_index`, unless the log lacks some of them.
+    pub(super) fn after(
+        log: &Log,
+        previous_index: LogIndex,
+        commit_index: LogIndex,
+    ) -> Option<CommittedEntries> {
+        let last = commit_index.min(LogIndex::new(log.last_entry_index()));
+        let has_all_entries = log.start().index <= previous_index && previous_index <= last;
         if !has_all_entries {
             return None;
         }
-        Some(CommittedEntries { log: log.clone(), next_index: index.next(), last })
+        Some(CommittedEntries { log: log.clone(), next_index: previous_index.next(), last })
     }
 
     /// Returns the index of the last entry.

@@ -46,7 +46,7 @@ use crate::base::time::Instant;
 pub const TICK: Duration = Duration::from_millis(10);
 
 /// Longest sync that an election waits for, in longest election timeouts.
-const SYNC_TIMEOUTS_MAX: u64 = 2;
+const SYNC_WAIT_TIMEOUTS_MAX: u64 = 2;
 
 /// State of an [`ElectionClock`], without the state in raft-rs.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -81,12 +81,12 @@ impl ClockImage {
             transfer_started_at,
             heartbeat_round,
         } = self;
-        let timeout_chosen_for = soft_state(raw);
+        let timeout_drawn_for = soft_state(raw);
         let mut clock = ElectionClock {
             rng,
             timeout_range,
             timeout_ticks,
-            timeout_chosen_for,
+            timeout_drawn_for,
             ticked_until,
             vote_sync,
             transfer_started_at,
@@ -106,7 +106,7 @@ pub(super) struct ElectionClock {
     /// Current election timeout, in ticks.
     timeout_ticks: usize,
     /// Term, role and leader for which the timeout was drawn.
-    timeout_chosen_for: SoftState,
+    timeout_drawn_for: SoftState,
     /// Time up to which ticks were delivered to raft-rs.
     ticked_until: Instant,
     /// The last write of the term or the vote, which delays campaigns.
@@ -125,18 +125,18 @@ impl ElectionClock {
         raw: &mut RawNode<Log>,
     ) -> ElectionClock {
         let rng = seed.stream("raft election timeout", 0);
-        let timeout_chosen_for = soft_state(raw);
+        let timeout_drawn_for = soft_state(raw);
         let mut clock = ElectionClock {
             rng,
             timeout_range,
             timeout_ticks: 0,
-            timeout_chosen_for,
+            timeout_drawn_for,
             ticked_until: now,
             vote_sync: VoteSync::default(),
             transfer_started_at: now,
             heartbeat_round: HeartbeatRound::default(),
         };
-        clock.choose_timeout(raw);
+        clock.draw_timeout(raw);
         clock
     }
 
@@ -163,7 +163,7 @@ impl ElectionClock {
     pub(super) fn on_vote_durable(&mut self, now: Instant) {
         let Some(started_at) = self.vote_sync.started_at.take() else { return };
         let sync_ticks = duration_to_ticks(now.saturating_since(started_at))
-            .min(self.timeout_range.end * SYNC_TIMEOUTS_MAX);
+            .min(self.timeout_range.end * SYNC_WAIT_TIMEOUTS_MAX);
         let two_syncs_ticks = sync_ticks * 2;
         // The position of the random timeout in its range stretches the wait from two syncs to at most four.
         let offset_in_range = to_u64(self.timeout_ticks).saturating_sub(self.timeout_range.start);
@@ -173,9 +173,9 @@ impl ElectionClock {
     }
 
     /// Checks whether an election may still be waiting for disks.
-    pub(super) fn awaits_disks(&self, now: Instant, raw: &RawNode<Log>) -> bool {
+    pub(super) fn is_election_waiting_for_sync(&self, now: Instant, raw: &RawNode<Log>) -> bool {
         let is_writing = self.vote_sync.started_at.is_some_and(|started_at| {
-            now < started_at + ticks_to_duration(self.timeout_range.end * SYNC_TIMEOUTS_MAX)
+            now < started_at + ticks_to_duration(self.timeout_range.end * SYNC_WAIT_TIMEOUTS_MAX)
         });
         raw.raft.leader_id == raft::INVALID_ID && (is_writing || now < self.vote_sync.election_grace_until)
     }
@@ -194,10 +194,11 @@ impl ElectionClock {
         let transfer_ticks_max = if progress.recent_active {
             self.timeout_range.start * 2
         } else {
-            self.timeout_range.end * SYNC_TIMEOUTS_MAX
+            self.timeout_range.end * SYNC_WAIT_TIMEOUTS_MAX
         };
-        let is_in_time = self.ticked_until < self.transfer_started_at + ticks_to_duration(transfer_ticks_max);
-        if is_caught_up && is_in_time { Some(successor) } else { None }
+        let is_within_transfer_timeout =
+            self.ticked_until < self.transfer_started_at + ticks_to_duration(transfer_ticks_max);
+        if is_caught_up && is_within_transfer_timeout { Some(successor) } else { None }
     }
 
     /// Replaces the timeout that raft-rs may have drawn. Must follow every call into raft-rs.
@@ -205,12 +206,12 @@ impl ElectionClock {
         if raw.raft.leader_id != raft::INVALID_ID {
             self.vote_sync = VoteSync::default();
         }
-        if soft_state(raw) == self.timeout_chosen_for {
+        if soft_state(raw) == self.timeout_drawn_for {
             raw.raft.set_randomized_election_timeout(self.timeout_ticks);
         } else {
-            self.timeout_chosen_for = soft_state(raw);
+            self.timeout_drawn_for = soft_state(raw);
             self.heartbeat_round = HeartbeatRound::default();
-            self.choose_timeout(raw);
+            self.draw_timeout(raw);
         }
     }
 
@@ -247,7 +248,7 @@ impl ElectionClock {
             }
             self.tick(raw);
             if starts_campaign {
-                self.choose_timeout(raw);
+                self.draw_timeout(raw);
             }
         }
         has_skipped_campaign
@@ -268,7 +269,7 @@ impl ElectionClock {
     pub(super) fn skip_campaign(&mut self, raw: &mut RawNode<Log>) {
         let term = raw.raft.term;
         raw.raft.become_follower(term, raft::INVALID_ID);
-        self.choose_timeout(raw);
+        self.draw_timeout(raw);
     }
 
     /// Drops the ticks of a leader's pause, except those up to its next heartbeat, unless all followers have timed out.
@@ -288,7 +289,7 @@ impl ElectionClock {
     /// Returns the time of the next tick that has an effect.
     pub(super) fn deadline(&self, raw: &RawNode<Log>) -> Option<Instant> {
         ticks_until_next_effect(raw, &self.heartbeat_round)
-            .map(|count| self.ticked_until + ticks_to_duration(count))
+            .map(|ticks| self.ticked_until + ticks_to_duration(ticks))
     }
 
     /// Returns the time of this leader's last periodic heartbeat, according to the counter of raft-rs. That counter stands still
@@ -341,7 +342,7 @@ impl ElectionClock {
         saturating_u64(due_ticks)
     }
 
-    fn choose_timeout(&mut self, raw: &mut RawNode<Log>) {
+    fn draw_timeout(&mut self, raw: &mut RawNode<Log>) {
         let timeout_ticks = self.rng.between(self.timeout_range.start, self.timeout_range.end);
         self.timeout_ticks = to_usize(timeout_ticks);
         raw.raft.set_randomized_election_timeout(self.timeout_ticks);
@@ -349,12 +350,12 @@ impl ElectionClock {
 }
 
 /// Converts a duration into whole ticks, rounded up.
-pub(super) fn duration_to_ticks(time: Duration) -> u64 {
-    saturating_u64(time.as_nanos().div_ceil(TICK.as_nanos()))
+pub(super) fn duration_to_ticks(duration: Duration) -> u64 {
+    saturating_u64(duration.as_nanos().div_ceil(TICK.as_nanos()))
 }
 
-fn ticks_to_duration(count: u64) -> Duration {
-    TICK.saturating_mul(saturating_u32(count))
+fn ticks_to_duration(ticks: u64) -> Duration {
+    TICK.saturating_mul(saturating_u32(ticks))
 }
 
 fn soft_state(raw: &RawNode<Log>) -> SoftState {
@@ -362,11 +363,11 @@ fn soft_state(raw: &RawNode<Log>) -> SoftState {
 }
 
 /// Returns the number of ticks up to the next one that has an effect. `None` if no tick ever will.
-fn ticks_until_next_effect(raw: &RawNode<Log>, round: &HeartbeatRound) -> Option<u64> {
+fn ticks_until_next_effect(raw: &RawNode<Log>, heartbeat_round: &HeartbeatRound) -> Option<u64> {
     let raft = &raw.raft;
     let remaining_ticks = if raft.state == StateRole::Leader {
-        let ticks_to_heartbeat =
-            raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed()) + round.postponed_ticks(raft);
+        let ticks_to_heartbeat = raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed())
+            + heartbeat_round.postponed_ticks(raft);
         let ticks_to_quorum_check = raft.election_timeout().saturating_sub(raft.election_elapsed);
         ticks_to_heartbeat.min(ticks_to_quorum_check)
     } else if raft.promotable() || raft.leader_id != raft::INVALID_ID {

@@ -430,7 +430,7 @@ impl Raft {
         self.set_time(now);
         self.raw.mut_store().begin_step();
         let has_yielded = core::mem::take(&mut self.has_yielded);
-        let must_wait = self.promise.holds(now) || self.clock.awaits_disks(now, &self.raw);
+        let must_wait = self.promise.holds(now) || self.clock.is_election_waiting_for_sync(now, &self.raw);
         let is_eligible = may_lead && self.raw.raft.promotable() && !self.is_far_behind();
         let may_campaign = is_eligible && !has_yielded && !must_wait;
         self.apply_work_in_step = 0;
@@ -445,7 +445,7 @@ impl Raft {
     /// Sends the commit index to the followers, if that is due. Returns whether it has sent a message.
     fn send_commit_announcement(&mut self) -> bool {
         let is_first_announcement = self.announcement.has_informed_no_follower();
-        let has_sent = self.announcement.send(&mut self.raw.raft);
+        let has_sent = self.announcement.send_if_due(&mut self.raw.raft);
         if has_sent && is_first_announcement {
             // The announcement consists of heartbeats, so it begins a new round of them.
             self.clock.heartbeat_round = HeartbeatRound::default();
@@ -488,7 +488,7 @@ impl Machine for Raft {
             }
             Input::Persisted(number) => self.handle_persisted(number),
             Input::Change { id, change } => self.handle_change(id, &change),
-            Input::HandOver(to) => self.handle_hand_over(to),
+            Input::HandOver(to) => self.handle_leadership_transfer(to),
             Input::StepDown => self.handle_step_down(),
             Input::Applied(index) => self.handle_applied(index),
             Input::Install { from, term, snapshot } => self.handle_install(from, term, snapshot),

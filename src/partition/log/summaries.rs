@@ -30,7 +30,7 @@ impl Summaries {
     /// Returns whether the size of each run is the sum of the sizes of its chunks.
     #[cfg(feature = "storage")]
     pub(crate) fn has_consistent_sizes(&self) -> bool {
-        self.0.values().flatten().all(|run| run.chunks.adds_up())
+        self.0.values().flatten().all(|run| run.chunks.is_size_consistent())
     }
 
     /// Adds a batch, unless a run contains it already.

@@ -149,7 +149,7 @@ impl Replicas {
                 sent_bytes
             }
             RecordSource::OnDisk(read) => {
-                self.begin_read(Reader::Consumer(request_id), read);
+                self.queue_read(Reader::Consumer(request_id), read);
                 0
             }
         }
@@ -294,7 +294,7 @@ impl Replicas {
 
     /// Builds an [`Answer::Offsets`] with the range in which the client continues its search for `time`.
     ///
-    /// See [`Chunks::search`](crate::partition::retention::Chunks::search).
+    /// See [`Chunks::search_by_timestamp`](crate::partition::retention::Chunks::search_by_timestamp).
     pub(super) fn offsets_for_time(
         &self,
         partition_id: PartitionId,
@@ -302,7 +302,7 @@ impl Replicas {
     ) -> Result<Answer, PartitionRequestError> {
         let hosted =
             self.hosted.get(&partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
-        let search_range = hosted.chunks.search(time);
+        let search_range = hosted.chunks.search_by_timestamp(time);
         let start = hosted.replica.log().start;
         self.offsets_with_range(partition_id, search_range.start.max(start)..search_range.end.max(start))
     }

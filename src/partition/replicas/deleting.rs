@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::Replicas;
 use super::hosted::{Hosted, WaitCondition};
 use super::io::{Consume, PartitionRequestError, offset_error};
-use super::tombstones::Deleted;
+use super::tombstones::DeletedBatches;
 use crate::base::effort;
 use crate::base::features::TOMBSTONES;
 use crate::base::id::{Offset, PartitionId, RequestId};
@@ -95,7 +95,7 @@ impl Replicas {
         &mut self,
         partition_id: PartitionId,
         leader_start: Offset,
-        mut tombstones: Deleted,
+        mut tombstones: DeletedBatches,
     ) {
         let hosted = Hosted::of(&mut self.hosted, partition_id);
         let log = hosted.replica.log();
@@ -133,7 +133,7 @@ impl Replicas {
 }
 
 /// Returns how many of the first tombstones are non-empty, in order, and end at or before `leader_start`.
-fn valid_tombstone_count(tombstones: &Deleted, leader_start: Offset) -> usize {
+fn valid_tombstone_count(tombstones: &DeletedBatches, leader_start: Offset) -> usize {
     let mut previous_end = Offset::new(0);
     for (position, (_producer, batch)) in tombstones.iter().enumerate() {
         if batch.end() > leader_start || batch.count == 0 || batch.first < previous_end {

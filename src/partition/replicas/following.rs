@@ -78,7 +78,7 @@ impl Replicas {
     /// Handles an `OutOfRange` response that carries the leader's [tombstones](super::tombstones), unless it is stale.
     pub(super) fn handle_out_of_range(&mut self, leader: NodeId, response: OutOfRangeResponse) {
         if self.next_fetch(response.partition) == Some((leader, response.fetch)) {
-            self.handle_delivery(leader, response.delivery());
+            self.handle_delivery(leader, response.to_delivery());
             self.adopt_tombstones(response.partition, response.start, response.deleted);
         }
     }

@@ -157,10 +157,10 @@ impl Hosted {
     pub(super) fn assert_invariants(&self) {
         self.replica.assert_invariants();
         let log = self.replica.log();
-        let is_non_durable_part_cached =
-            log.durable == log.end || self.tail.first().is_some_and(|tail_start| tail_start <= log.durable);
+        let is_non_durable_part_cached = log.durable == log.end
+            || self.tail.start_offset().is_some_and(|tail_start| tail_start <= log.durable);
         assert!(is_non_durable_part_cached, "what is not on the disk is in memory");
-        assert!(self.tail.end().is_none_or(|end| end == log.end), "the tail is the end of the log");
+        assert!(self.tail.end_offset().is_none_or(|end| end == log.end), "the tail is the end of the log");
         assert!(self.producers.end() <= log.end, "the producers' batches are in the log");
     }
 }

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::io::{Delivery, Message, Output};
-use super::tombstones::Deleted;
+use super::tombstones::DeletedBatches;
 use crate::base::id::{NodeEpoch, NodeId, Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::partition::replica::io::{Answer, Fetch, Fetched};
@@ -32,12 +32,12 @@ pub(crate) struct OutOfRangeResponse {
     /// Start of the leader's log, at which the follower begins an empty log.
     pub(crate) start: Offset,
     /// The tombstones: producer IDs and sequence numbers of the deleted batches before `start`.
-    pub(crate) deleted: Deleted,
+    pub(crate) deleted: DeletedBatches,
 }
 
 impl OutOfRangeResponse {
     /// Returns the response without its tombstones.
-    pub(crate) fn delivery(&self) -> Delivery {
+    pub(crate) fn to_delivery(&self) -> Delivery {
         let fetched = Fetched { fetch: self.fetch, answer: Answer::OutOfRange { start: self.start } };
         Delivery { partition: self.partition, fetched, records: Vec::new() }
     }
@@ -62,4 +62,4 @@ pub(crate) enum Action {
 }
 
 /// Fetch responses by follower. They are collected so that those for one follower can share a message.
-pub(super) type Deliveries = SortedMap<NodeId, Vec<Delivery>>;
+pub(super) type DeliveriesByFollower = SortedMap<NodeId, Vec<Delivery>>;

@@ -97,7 +97,7 @@ use self::exchange::Exchanged;
 use self::hosted::{Hosted, PendingRead, Turn};
 use self::io::{Message, Output, PartitionRequestError};
 use self::mailboxes::{ExchangeReply, Mailboxes, TaggedAnswer};
-use self::message::{Action, Deliveries, ReplicaMessage};
+use self::message::{Action, DeliveriesByFollower, ReplicaMessage};
 use self::tail::Tails;
 use self::tombstones::Tombstones;
 use self::upstreams::Upstreams;
@@ -128,7 +128,7 @@ struct SettlePhase {
     /// Total amount of work at which the phase ends.
     work_limit: usize,
     /// Whether touched replicas are processed, too, and first.
-    takes_touched: bool,
+    includes_touched: bool,
 }
 
 /// All partition replicas of one node. See the [module documentation](self).
@@ -298,10 +298,10 @@ impl Replicas {
         local_partitions.chain(metadata.partitions_of(self.own)).collect()
     }
 
-    /// Applies a metadata update. `changed` lists the partitions whose state or whose nodes have changed.
-    pub fn observe(&mut self, now: Instant, metadata: &Metadata, changed: &BTreeSet<PartitionId>) {
+    /// Applies a metadata update. `changed_partitions` lists the partitions whose state or whose nodes have changed.
+    pub fn observe(&mut self, now: Instant, metadata: &Metadata, changed_partitions: &BTreeSet<PartitionId>) {
         let Some(session) = self.session else { return };
-        for id in changed {
+        for id in changed_partitions {
             match View::of(metadata, *id, &[self.own]) {
                 Some(view) => self.apply_view(now, session, *id, view),
                 None => self.remove(*id),
@@ -314,7 +314,7 @@ impl Replicas {
             hosted.replica.observe(now, view);
             let is_leader = hosted.replica.leads().is_some();
             let followers = if is_leader { &hosted.replica.view().partition.replicas[..] } else { &[] };
-            self.windows.abandon_except_to(followers, id);
+            self.windows.abandon_for_former_followers(followers, id);
             return self.apply_effects(id);
         }
         if !view.partition.replicas.contains(&self.own) {
@@ -322,7 +322,7 @@ impl Replicas {
         }
         let empty_log = || Stored::new(id, Offset::default(), Offset::default());
         let mut stored = self.stored.remove(&id).unwrap_or_else(empty_log);
-        let tombstones = Tombstones::start(&mut stored, self.stored.remove(&id.tombstones()));
+        let tombstones = Tombstones::recover(&mut stored, self.stored.remove(&id.tombstones()));
         self.last_incarnation += 1;
         let replica =
             Replica::start((self.own, session), id, self.settings.replica, stored.replica(), view, now);
@@ -354,7 +354,7 @@ impl Replicas {
         }
         hosted.tail.clear(&mut self.tails);
         let remaining_followers = [];
-        self.windows.abandon_except_to(&remaining_followers, id);
+        self.windows.abandon_for_former_followers(&remaining_followers, id);
         self.touched.remove(&id);
         self.queue_change(id, What::Remove);
     }
@@ -374,13 +374,13 @@ impl Replicas {
     fn apply_effects(&mut self, id: PartitionId) {
         effort::spend(10);
         let mut is_removed = false;
-        let needs_write = loop {
+        let has_unwritten_changes = loop {
             let hosted = Hosted::of(&mut self.hosted, id);
             let Some(effect) = hosted.replica.poll() else { break hosted.has_unwritten_changes() };
             match effect {
                 Effect::Append(batch) => {
-                    let bytes = batch.records.len();
-                    let length = saturating_u32(bytes);
+                    let record_bytes = batch.records.len();
+                    let length = saturating_u32(record_bytes);
                     // For retention, an uncommitted batch counts as written just now. A batch that is committed
                     // already can be old, because this follower is catching up, so its timestamp counts.
                     if batch.end() > hosted.replica.high_watermark() {
@@ -391,9 +391,9 @@ impl Replicas {
                     self.newest_timestamp = self.newest_timestamp.max(hosted.chunks.last_timestamp());
                     hosted.producers.note(&batch, hosted.replica.high_watermark());
                     hosted.tail.push(&mut self.tails, id, batch.clone());
-                    self.open_bytes += bytes;
+                    self.open_bytes += record_bytes;
                     let is_catching_up = !hosted.replica.view().partition.in_sync.contains(&self.own);
-                    self.usage.accept(bytes, is_catching_up);
+                    self.usage.accept(record_bytes, is_catching_up);
                     self.queue_change(id, What::Append(batch));
                 }
                 Effect::Truncate(end) => {
@@ -419,7 +419,7 @@ impl Replicas {
             return self.remove(id);
         }
         self.touched.insert(id);
-        if needs_write {
+        if has_unwritten_changes {
             self.unwritten.insert(id);
         }
     }
@@ -435,7 +435,7 @@ impl Replicas {
             ReplicaMessage::Replication(Message::Fetch(fetches)) => self.handle_fetches(now, from, fetches),
             ReplicaMessage::Replication(Message::Fetched(deliveries)) => {
                 if deliveries.iter().any(|delivery| !delivery.records.is_empty()) {
-                    self.upstreams.postpone(now, from, &self.settings);
+                    self.upstreams.postpone_check(now, from, &self.settings);
                 }
                 for delivery in deliveries {
                     self.handle_delivery(from, delivery);
@@ -476,9 +476,9 @@ impl Replicas {
     /// Returns the time at which [`handle_timeout`](Replicas::handle_timeout) is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
-        let timer = self.timers.first().map(|(at, _)| *at);
+        let replica_deadline = self.timers.first().map(|(at, _)| *at);
         let consumer_deadline = self.consumer_deadlines.first().map(|(at, _)| *at);
-        [timer, consumer_deadline, self.upstreams.deadline(), self.mailboxes.deadline()]
+        [replica_deadline, consumer_deadline, self.upstreams.deadline(), self.mailboxes.deadline()]
             .into_iter()
             .flatten()
             .min()
@@ -501,16 +501,16 @@ impl Replicas {
         let mut work_done = 0;
         // Queued followers and consumers get half of the work, so that a stream of touched replicas cannot starve them.
         let phases = [
-            SettlePhase { work_limit: work_max / 2, takes_touched: true },
-            SettlePhase { work_limit: work_max, takes_touched: false },
-            SettlePhase { work_limit: work_max, takes_touched: true },
+            SettlePhase { work_limit: work_max / 2, includes_touched: true },
+            SettlePhase { work_limit: work_max, includes_touched: false },
+            SettlePhase { work_limit: work_max, includes_touched: true },
         ];
-        for SettlePhase { work_limit, takes_touched } in phases {
+        for SettlePhase { work_limit, includes_touched } in phases {
             while work_done < work_limit {
-                let sent_bytes = if takes_touched && let Some(id) = self.next_touched() {
-                    self.settle_one(now, id, &mut deliveries, &mut fetches)
-                } else if let Some((node, id)) = self.windows.next_admitted() {
-                    self.answer_follower(node, id, Turn::Granted, &mut deliveries)
+                let sent_bytes = if includes_touched && let Some(id) = self.pop_touched() {
+                    self.settle_replica(now, id, &mut deliveries, &mut fetches)
+                } else if let Some((follower, id)) = self.windows.pop_admitted() {
+                    self.answer_follower(follower, id, Turn::Granted, &mut deliveries)
                 } else if let Some((id, request_id)) = self.mailboxes.next_granted_read(now) {
                     self.answer_consumer(id, request_id, Turn::Granted)
                 } else {
@@ -534,11 +534,11 @@ impl Replicas {
     }
 
     /// Processes a touched replica, and returns the bytes of the records that it has sent.
-    fn settle_one(
+    fn settle_replica(
         &mut self,
         now: Instant,
         id: PartitionId,
-        deliveries: &mut Deliveries,
+        deliveries: &mut DeliveriesByFollower,
         fetches: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) -> usize {
         self.apply_retention(now, id);
@@ -554,7 +554,7 @@ impl Replicas {
 
     /// Takes the next touched replica, in the order of the ids. So each has its turn, however often others are touched
     /// again.
-    fn next_touched(&mut self) -> Option<PartitionId> {
+    fn pop_touched(&mut self) -> Option<PartitionId> {
         let start_bound = self.last_settled.map_or(Bound::Unbounded, Bound::Excluded);
         let next =
             self.touched.range((start_bound, Bound::Unbounded)).next().or_else(|| self.touched.first());
@@ -595,15 +595,15 @@ impl Replicas {
     ///
     /// If a clock that is not trusted yet is far behind the newest timestamp in the logs, either that timestamp or the clock
     /// is wrong. The logs cannot show which, so batches get no timestamp until the clock is trusted.
-    pub(super) fn append_timestamp(&self, now: Instant) -> Option<WallSeconds> {
+    pub(super) fn timestamp_for_append(&self, now: Instant) -> Option<WallSeconds> {
         let clock = self.wall_clock?;
-        if clock.is_behind(now, self.newest_timestamp) { None } else { Some(clock.now(now)) }
+        if clock.may_be_behind(now, self.newest_timestamp) { None } else { Some(clock.time_at(now)) }
     }
 
     /// Deletes the oldest records if this replica leads and the topic does not keep them. See
     /// [`retention`](crate::partition::retention).
     fn apply_retention(&mut self, now: Instant, id: PartitionId) {
-        let trusted_time = self.wall_clock.filter(WallClock::is_trusted).map(|clock| clock.now(now));
+        let trusted_time = self.wall_clock.filter(WallClock::is_trusted).map(|clock| clock.time_at(now));
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
         hosted.chunks.mark_received(now);
         let Hosted { replica, chunks, .. } = hosted;
@@ -615,9 +615,9 @@ impl Replicas {
         let committed = replica.high_watermark();
         let retention_inputs = Keep { retention, wall: trusted_time, now, retries_within, committed };
         let Some(first_retained) = chunks.begin(&retention_inputs) else { return };
-        let old_start = replica.log().start;
-        let new_start = replica.trim(first_retained);
-        if new_start > old_start {
+        let old_log_start = replica.log().start;
+        let new_log_start = replica.trim(first_retained);
+        if new_log_start > old_log_start {
             self.apply_effects(id);
         }
     }
@@ -701,9 +701,9 @@ impl Replicas {
 
     /// Iterates over the partitions of a topic that have a replica here.
     pub(crate) fn of_topic(&self, topic: TopicId) -> impl Iterator<Item = PartitionId> {
-        let first = PartitionId { topic, number: 0 };
-        let last = PartitionId { topic, number: u32::MAX };
-        self.hosted.range(first..=last).map(|(id, _)| *id)
+        let first_id = PartitionId { topic, number: 0 };
+        let last_id = PartitionId { topic, number: u32::MAX };
+        self.hosted.range(first_id..=last_id).map(|(id, _)| *id)
     }
 
     /// Answers a request: through its mailbox if it came in an exchange, and otherwise directly.

@@ -16,8 +16,8 @@ use crate::partition::replica::io::{Acks, ProduceError, Stamp};
 use crate::partition::replica::producers::{Producers, Sequel};
 
 /// Minimum and maximum time that a producer waits for an acknowledgment.
-const TIMEOUT_MIN: Duration = Duration::from_millis(1);
-const TIMEOUT_MAX: Duration = Duration::from_secs(300);
+const PRODUCE_TIMEOUT_MIN: Duration = Duration::from_millis(1);
+const PRODUCE_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
 impl Replicas {
     /// Handles a request of a producer or a consumer, which gets exactly one [`Output::Reply`].
@@ -29,10 +29,10 @@ impl Replicas {
         &mut self,
         now: Instant,
         request_id: RequestId,
-        (partition_id, epoch): (PartitionId, Option<LeaderEpoch>),
+        (partition_id, expected_epoch): (PartitionId, Option<LeaderEpoch>),
         request: PartitionRequest,
     ) {
-        self.handle_question(now, request_id, partition_id, epoch, Question::Plain(request));
+        self.handle_question(now, request_id, partition_id, expected_epoch, Question::Plain(request));
     }
 
     /// Handles an exchange, which gets one reply from [`poll_exchanged`](Self::poll_exchanged). Returns `false` if it is
@@ -90,10 +90,17 @@ impl Replicas {
         match question {
             Question::Plain(PartitionRequest::Produce(produce)) => {
                 let preceding_batch = None;
-                self.produce(now, partition_id, request_id, preceding_batch, Producers::judge, produce)?;
+                self.handle_produce(
+                    now,
+                    partition_id,
+                    request_id,
+                    preceding_batch,
+                    Producers::judge,
+                    produce,
+                )?;
             }
             Question::After(preceding_batch, produce) => {
-                self.produce(
+                self.handle_produce(
                     now,
                     partition_id,
                     request_id,
@@ -103,7 +110,7 @@ impl Replicas {
                 )?;
             }
             Question::Fencing(preceding_batch, produce) => {
-                self.produce(
+                self.handle_produce(
                     now,
                     partition_id,
                     request_id,
@@ -113,8 +120,8 @@ impl Replicas {
                 )?;
             }
             // A dry run of a produce request.
-            Question::Admits(acks, bytes) => {
-                self.check_admission(partition_id, acks, to_usize(bytes))?;
+            Question::Admits(acks, batch_bytes) => {
+                self.check_can_produce(partition_id, acks, to_usize(batch_bytes))?;
                 self.reply(request_id, Ok(Answer::Produced { first: None }));
             }
             Question::Search(timestamp) => {
@@ -170,7 +177,7 @@ impl Replicas {
     /// Appends a batch, unless `check_sequence` finds that it is a duplicate or out of sequence.
     ///
     /// If a `preceding_batch` is given, the log must contain it.
-    fn produce(
+    fn handle_produce(
         &mut self,
         now: Instant,
         partition_id: PartitionId,
@@ -181,13 +188,13 @@ impl Replicas {
     ) -> Result<(), PartitionRequestError> {
         self.validate_produce(&produce)?;
         let Produce { acks, timeout, count: record_count, stamp: producer_sequence, records } = produce;
-        let wall_clock_time = self.append_timestamp(now);
+        let wall_clock_time = self.timestamp_for_append(now);
         let hosted = self
             .hosted
             .get_mut(&partition_id)
             .ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         let timestamp = hosted.chunks.next_timestamp(wall_clock_time);
-        let deadline = now + timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        let deadline = now + timeout.clamp(PRODUCE_TIMEOUT_MIN, PRODUCE_TIMEOUT_MAX);
         let sequence_check = match producer_sequence {
             Some(producer_sequence) => check_sequence(&hosted.producers, producer_sequence, record_count),
             // Without a producer ID there is no sequence to check.
@@ -236,23 +243,23 @@ impl Replicas {
     }
 
     /// Checks that a producer's records can be accepted.
-    fn validate_produce(&self, produce: &Produce) -> Result<(), PartitionRequestError> {
-        let batch_bytes = produce.records.len();
-        let limit = self.settings.batch_bytes_max;
-        if batch_bytes > limit {
+    fn validate_produce(&self, request: &Produce) -> Result<(), PartitionRequestError> {
+        let batch_bytes = request.records.len();
+        let batch_bytes_max = self.settings.batch_bytes_max;
+        if batch_bytes > batch_bytes_max {
             return Err(PartitionRequestError::TooLarge {
                 length: to_u64(batch_bytes),
-                limit: to_u64(limit),
+                limit: to_u64(batch_bytes_max),
             });
         }
-        if produce.count == 0 {
+        if request.count == 0 {
             return Err(PartitionRequestError::Malformed(records::RecordsError::Count));
         }
-        if produce.stamp.is_some() && produce.acks != Acks::All {
+        if request.stamp.is_some() && request.acks != Acks::All {
             return Err(PartitionRequestError::StampWithoutAll);
         }
-        records::check_count(&produce.records, produce.count)?;
-        if !self.supports_opaque_batches() && records::opaque_header(&produce.records).is_some() {
+        records::check_count(&request.records, request.count)?;
+        if !self.supports_opaque_batches() && records::opaque_header(&request.records).is_some() {
             // Below that feature level, an opaque batch is reported as malformed records.
             return Err(records::RecordsError::Count.into());
         }
@@ -267,13 +274,13 @@ impl Replicas {
     }
 
     /// Checks whether a batch of this many bytes would be accepted now.
-    fn check_admission(
+    fn check_can_produce(
         &self,
         partition_id: PartitionId,
         acks: Acks,
-        bytes: usize,
+        batch_bytes: usize,
     ) -> Result<(), PartitionRequestError> {
-        self.check_capacity(bytes)?;
+        self.check_capacity(batch_bytes)?;
         let replica =
             self.replica(partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         Ok(replica.check_can_produce(acks)?)

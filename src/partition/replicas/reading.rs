@@ -12,7 +12,7 @@ use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
 
 /// Maximum number of disk reads in progress. Their results stay in memory until they are sent.
-const READS_MAX: usize = 32;
+const CONCURRENT_READS_MAX: usize = 32;
 
 /// Source of records.
 pub(super) enum RecordSource {
@@ -33,16 +33,18 @@ impl Hosted {
             Some(batches) => RecordSource::InMemory(batches),
             None => {
                 // Only the part that is not in memory is read.
-                let disk_until = self.tail.first().map_or(until, |tail_start| until.min(tail_start));
+                let disk_until = self.tail.start_offset().map_or(until, |tail_start| until.min(tail_start));
                 RecordSource::OnDisk(Read { partition, from, until: disk_until, bytes: bytes_max })
             }
         }
     }
 
     /// Returns the disk read in progress for a reader.
-    fn pending_read_mut(&mut self, reader: Reader) -> Option<&mut Option<ReadId>> {
+    fn read_slot_mut(&mut self, reader: Reader) -> Option<&mut Option<ReadId>> {
         match reader {
-            Reader::Follower(node) => self.parked.get_mut(&node).map(|parked| &mut parked.pending_read),
+            Reader::Follower(follower) => {
+                self.parked.get_mut(&follower).map(|parked| &mut parked.pending_read)
+            }
             Reader::Consumer(request_id) => {
                 self.consumers.get_mut(&request_id).map(|consumer| &mut consumer.pending_read)
             }
@@ -51,15 +53,15 @@ impl Hosted {
 }
 
 impl Replicas {
-    pub(super) fn begin_read(&mut self, reader: Reader, read: Read) {
+    pub(super) fn queue_read(&mut self, reader: Reader, read: Read) {
         let hosted = Hosted::of(&mut self.hosted, read.partition);
         self.last_read = self.last_read.next();
         let read_id = self.last_read;
         let reserved_bytes = read.bytes;
-        *hosted.pending_read_mut(reader).expect("the reader waits") = Some(read_id);
+        *hosted.read_slot_mut(reader).expect("the reader waits") = Some(read_id);
         let origin = match reader {
-            Reader::Follower(node) => {
-                self.windows.reserve(node, reserved_bytes);
+            Reader::Follower(follower) => {
+                self.windows.reserve(follower, reserved_bytes);
                 None
             }
             Reader::Consumer(request_id) => self.mailboxes.origin(request_id),
@@ -91,7 +93,7 @@ impl Replicas {
     /// Starts the next waiting read, unless the maximum is in progress.
     fn start_queued_read(&mut self) {
         let in_progress_count = self.reads.len() - self.queued_reads.len();
-        if in_progress_count < Knob::DiskReads.or(READS_MAX)
+        if in_progress_count < Knob::DiskReads.or(CONCURRENT_READS_MAX)
             && let Some((read_id, read)) = self.queued_reads.pop_front()
         {
             self.outputs.push_back(Action::Other(Output::Read { id: read_id, read }));
@@ -99,11 +101,11 @@ impl Replicas {
     }
 
     /// Ends a disk read, and returns it if its reader still waits for it.
-    fn end_read(&mut self, read_id: ReadId) -> Option<PendingRead> {
+    fn finish_read(&mut self, read_id: ReadId) -> Option<PendingRead> {
         let pending_read = self.reads.remove(&read_id)?;
         self.start_queued_read();
-        if let Reader::Follower(node) = pending_read.reader {
-            self.windows.release(node, pending_read.reserved_bytes);
+        if let Reader::Follower(follower) = pending_read.reader {
+            self.windows.release(follower, pending_read.reserved_bytes);
         }
         if let Some(origin) = pending_read.origin {
             self.mailboxes.release(origin, pending_read.reserved_bytes);
@@ -113,7 +115,7 @@ impl Replicas {
             return None;
         }
         // The reader may have sent another request since, for which another read has begun.
-        let slot = hosted.pending_read_mut(pending_read.reader)?;
+        let slot = hosted.read_slot_mut(pending_read.reader)?;
         if *slot != Some(read_id) {
             return None;
         }
@@ -122,8 +124,9 @@ impl Replicas {
     }
 
     /// Handles the result of a disk read.
-    pub fn handle_read(&mut self, id: ReadId, mut batches: Vec<Batch>) {
-        let Some(PendingRead { partition, disk_end, truncations, reader, .. }) = self.end_read(id) else {
+    pub fn handle_read(&mut self, read_id: ReadId, mut batches: Vec<Batch>) {
+        let Some(PendingRead { partition, disk_end, truncations, reader, .. }) = self.finish_read(read_id)
+        else {
             return;
         };
         self.touched.insert(partition);
@@ -140,7 +143,7 @@ impl Replicas {
                 u32::try_from(disk_end.value() - last_batch.first.value()).unwrap_or(last_batch.count);
         }
         match reader {
-            Reader::Follower(node) => self.on_follower_read(node, partition, batches),
+            Reader::Follower(follower) => self.on_follower_read(follower, partition, batches),
             Reader::Consumer(request_id) => self.on_consumer_read(partition, request_id, batches),
         }
     }
@@ -150,10 +153,10 @@ impl Replicas {
     /// Returns the position at which the read began.
     pub(crate) fn handle_unreadable(&mut self, read_id: ReadId) -> Option<(PartitionId, Offset)> {
         let PendingRead { partition, from, .. } = *self.reads.get(&read_id)?;
-        match self.end_read(read_id).map(|pending_read| pending_read.reader) {
-            Some(Reader::Follower(node)) => {
+        match self.finish_read(read_id).map(|pending_read| pending_read.reader) {
+            Some(Reader::Follower(follower)) => {
                 if let Some(hosted) = self.hosted.get_mut(&partition) {
-                    hosted.parked.remove(&node);
+                    hosted.parked.remove(&follower);
                 }
             }
             Some(Reader::Consumer(request_id)) => self.on_consumer_read_failure(partition, request_id),

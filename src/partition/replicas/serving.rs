@@ -8,10 +8,10 @@
 use super::Replicas;
 use super::hosted::{Hosted, Parked, Reader, Turn};
 use super::io::{Delivery, Message};
-use super::message::{Deliveries, OutOfRangeResponse, ReplicaMessage, WindowProbe};
+use super::message::{DeliveriesByFollower, OutOfRangeResponse, ReplicaMessage, WindowProbe};
 use super::reading::RecordSource;
 use super::tail::charged_bytes;
-use super::window::WindowProgress;
+use super::window::TransferProgress;
 use crate::base::effort;
 use crate::base::features::{PIPELINED_FETCHES, TOMBSTONES};
 use crate::base::id::{NodeId, Offset, PartitionId};
@@ -26,8 +26,8 @@ fn accepts_pipelining(feature_level: u16, replica: &Replica, follower: NodeId, f
     feature_level >= PIPELINED_FETCHES || replica.view().supports(follower, fetch.session, PIPELINED_FETCHES)
 }
 
-fn without_records(partition: PartitionId, fetched: Fetched) -> Delivery {
-    Delivery { partition, fetched, records: Vec::new() }
+fn empty_delivery(partition: PartitionId, response: Fetched) -> Delivery {
+    Delivery { partition, fetched: response, records: Vec::new() }
 }
 
 impl Replicas {
@@ -40,15 +40,15 @@ impl Replicas {
         fetches: Vec<(PartitionId, Fetch)>,
     ) {
         let mut needs_probe = false;
-        for (id, fetch) in fetches {
-            let progress = self.handle_fetch(now, follower, id, fetch);
-            if progress == WindowProgress::Stalled {
+        for (partition, fetch) in fetches {
+            let progress = self.handle_fetch(now, follower, partition, fetch);
+            if progress == TransferProgress::Stalled {
                 needs_probe = true;
             }
         }
         if needs_probe {
             let session = self.session.expect("only a registered process has replicas");
-            let probe = self.windows.next_probe(session);
+            let probe = self.windows.new_probe(session);
             self.send(follower, ReplicaMessage::Probe(probe));
         }
     }
@@ -60,11 +60,12 @@ impl Replicas {
         if self.session != Some(probe.session) {
             return;
         }
-        let empty_delivery = |(partition, fetch): (PartitionId, Fetch)| {
+        let repeat_known_offsets = |(partition, fetch): (PartitionId, Fetch)| {
             let (high_watermark, start) = fetch.knows;
-            without_records(partition, Fetched { fetch, answer: Answer::Matches { high_watermark, start } })
+            empty_delivery(partition, Fetched { fetch, answer: Answer::Matches { high_watermark, start } })
         };
-        let deliveries = self.windows.on_echo(follower, probe).into_iter().map(empty_delivery).collect();
+        let deliveries =
+            self.windows.on_echo(follower, probe).into_iter().map(repeat_known_offsets).collect();
         self.send_deliveries(follower, deliveries);
     }
 
@@ -73,89 +74,99 @@ impl Replicas {
         &mut self,
         now: Instant,
         follower: NodeId,
-        id: PartitionId,
+        partition: PartitionId,
         fetch: Fetch,
-    ) -> WindowProgress {
-        let Some(hosted) = self.hosted.get_mut(&id) else {
-            let fetched = Fetched { fetch, answer: Answer::Refused(FetchRefusal::NotLeader) };
-            self.send_deliveries(follower, vec![without_records(id, fetched)]);
-            return WindowProgress::NothingInFlight;
+    ) -> TransferProgress {
+        let Some(hosted) = self.hosted.get_mut(&partition) else {
+            let response = Fetched { fetch, answer: Answer::Refused(FetchRefusal::NotLeader) };
+            self.send_deliveries(follower, vec![empty_delivery(partition, response)]);
+            return TransferProgress::NothingInFlight;
         };
         if hosted.replica.is_superseded(follower, &fetch) {
-            return WindowProgress::NothingInFlight;
+            return TransferProgress::NothingInFlight;
         }
-        let fetched = hosted.replica.serve(now, follower, fetch);
-        let can_use_records_in_flight = match fetched.answer {
+        let response = hosted.replica.serve(now, follower, fetch);
+        let can_use_records_in_flight = match response.answer {
             Answer::Matches { .. } => true,
             // The leader may have deleted records that are still in flight. The follower can append them all the same, but
             // not after an `OutOfRange` response has made it restart its log.
             Answer::OutOfRange { start } => fetch.at < start,
             Answer::Diverges { .. } | Answer::Refused(_) => false,
         };
-        let mut progress = WindowProgress::NothingInFlight;
+        let mut progress = TransferProgress::NothingInFlight;
         if can_use_records_in_flight {
             let lacks_pipelining = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
-            progress = self.windows.on_fetch(now, follower, id, fetch, lacks_pipelining);
+            progress = self.windows.on_fetch(now, follower, partition, fetch, lacks_pipelining);
         }
-        match fetched.answer {
+        match response.answer {
             // Records for this fetch are still in flight.
-            _ if progress != WindowProgress::NothingInFlight => {}
+            _ if progress != TransferProgress::NothingInFlight => {}
             Answer::Matches { .. } => {
-                let is_deferred = self.windows.defer_if_copies_queued(follower, id, fetch);
+                let is_deferred = self.windows.defer_if_too_many_copies(follower, partition, fetch);
                 if is_deferred {
-                    progress = WindowProgress::Stalled;
+                    progress = TransferProgress::Stalled;
                 } else {
                     hosted.park(follower, fetch);
                 }
             }
             // The fetch may be a delayed one from an earlier epoch or session, so the follower's state stays as it is.
-            Answer::Refused(_) => self.send_deliveries(follower, vec![without_records(id, fetched)]),
+            Answer::Refused(_) => self.send_deliveries(follower, vec![empty_delivery(partition, response)]),
             Answer::Diverges { .. } | Answer::OutOfRange { .. } => {
                 hosted.parked.remove(&follower);
-                self.windows.abandon_in_flight(follower, id);
+                self.windows.abandon_in_flight(follower, partition);
                 // Deletions may move the start of the log again within each round trip. So the leader predicts the fetch
                 // that the follower sends after it has restarted its log, and serves that fetch at once.
                 let fetch_after_restart = Fetch { at: hosted.replica.log().start, ..fetch };
                 let is_empty_and_behind = can_use_records_in_flight && fetch.last_epoch.is_none();
                 if is_empty_and_behind
                     && accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch)
-                    && !self.windows.has_queued_copies(follower, id, &fetch_after_restart)
+                    && !self.windows.has_too_many_copies(follower, partition, &fetch_after_restart)
                 {
                     hosted.parked.insert(follower, Parked::new(fetch_after_restart));
                 }
-                match self.out_of_range_response(id, &fetched) {
-                    Some(response) => self.send(follower, ReplicaMessage::OutOfRangeResponse(response)),
-                    None => self.send_deliveries(follower, vec![without_records(id, fetched)]),
+                match self.response_with_tombstones(partition, &response) {
+                    Some(with_tombstones) => {
+                        self.send(follower, ReplicaMessage::OutOfRangeResponse(with_tombstones))
+                    }
+                    None => self.send_deliveries(follower, vec![empty_delivery(partition, response)]),
                 }
             }
         }
-        self.apply_effects(id);
+        self.apply_effects(partition);
         progress
     }
 
     /// Adds this log's tombstones to an `OutOfRange` response. Returns `None` for other responses, and if the follower needs
     /// no tombstones.
-    fn out_of_range_response(&self, partition: PartitionId, fetched: &Fetched) -> Option<OutOfRangeResponse> {
-        let Answer::OutOfRange { start } = fetched.answer else { return None };
+    fn response_with_tombstones(
+        &self,
+        partition: PartitionId,
+        response: &Fetched,
+    ) -> Option<OutOfRangeResponse> {
+        let Answer::OutOfRange { start } = response.answer else { return None };
         // A follower that only asks for the start keeps its own tombstones if that has not changed.
         let keeps_own_tombstones =
-            fetched.fetch.at == Fetch::LOG_START_QUERY_OFFSET && fetched.fetch.log_start() == start;
+            response.fetch.at == Fetch::LOG_START_QUERY_OFFSET && response.fetch.log_start() == start;
         if self.feature_level < TOMBSTONES || keeps_own_tombstones {
             return None;
         }
         let deleted = self.hosted.get(&partition)?.producers.batches_within(Offset::default()..start);
         effort::spend(to_u64(deleted.len()));
-        Some(OutOfRangeResponse { partition, fetch: fetched.fetch, start, deleted })
+        Some(OutOfRangeResponse { partition, fetch: response.fetch, start, deleted })
     }
 
     /// Sends the available records to waiting followers. Returns the number of bytes of records.
-    pub(super) fn answer_followers(&mut self, id: PartitionId, deliveries: &mut Deliveries) -> usize {
+    pub(super) fn answer_followers(
+        &mut self,
+        partition: PartitionId,
+        deliveries: &mut DeliveriesByFollower,
+    ) -> usize {
         let mut sent_bytes = 0;
         let mut previous_follower = None;
         while let Some(follower) =
-            self.hosted.get(&id).and_then(|hosted| hosted.next_parked_follower(previous_follower))
+            self.hosted.get(&partition).and_then(|hosted| hosted.next_parked_follower(previous_follower))
         {
-            sent_bytes += self.answer_follower(follower, id, Turn::NotGranted, deliveries);
+            sent_bytes += self.answer_follower(follower, partition, Turn::NotGranted, deliveries);
             previous_follower = Some(follower);
         }
         sent_bytes
@@ -165,23 +176,25 @@ impl Replicas {
     pub(super) fn answer_follower(
         &mut self,
         follower: NodeId,
-        id: PartitionId,
+        partition: PartitionId,
         turn: Turn,
-        deliveries: &mut Deliveries,
+        deliveries: &mut DeliveriesByFollower,
     ) -> usize {
-        let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
+        let Some(hosted) = self.hosted.get_mut(&partition) else { return 0 };
         let Some(parked) = hosted.parked.get_mut(&follower) else { return 0 };
         if turn == Turn::Granted {
             parked.is_queued = false;
         }
         let fetch = parked.fetch;
         let log_end = hosted.replica.log().end;
-        let fetched = hosted.replica.serve_again(follower, fetch);
-        let Answer::Matches { high_watermark, start } = fetched.answer else {
+        let response = hosted.replica.serve_again(follower, fetch);
+        let Answer::Matches { high_watermark, start } = response.answer else {
             hosted.parked.remove(&follower);
-            match self.out_of_range_response(id, &fetched) {
-                Some(response) => self.send(follower, ReplicaMessage::OutOfRangeResponse(response)),
-                None => deliveries.entry(follower).or_default().push(without_records(id, fetched)),
+            match self.response_with_tombstones(partition, &response) {
+                Some(with_tombstones) => {
+                    self.send(follower, ReplicaMessage::OutOfRangeResponse(with_tombstones))
+                }
+                None => deliveries.entry(follower).or_default().push(empty_delivery(partition, response)),
             }
             return 0;
         };
@@ -191,51 +204,51 @@ impl Replicas {
             let (known_high_watermark, known_start) = fetch.knows;
             let needs_update = core::mem::take(&mut parked.needs_update);
             if needs_update && (high_watermark > known_high_watermark || start > known_start) {
-                deliveries.entry(follower).or_default().push(without_records(id, fetched));
+                deliveries.entry(follower).or_default().push(empty_delivery(partition, response));
             }
             return 0;
         }
         if parked.pending_read.is_some() || parked.is_queued {
             return 0;
         }
-        let chunk_bytes = self.settings.answer_bytes.min(self.windows.chunk_bytes(follower));
+        let chunk_bytes_max = self.settings.answer_bytes.min(self.windows.chunk_bytes(follower));
         let read_offset = parked.gathered_batches.last().map_or(fetch.at, Batch::end);
-        let remaining_bytes = chunk_bytes.saturating_sub(charged_bytes(&parked.gathered_batches));
+        let remaining_bytes = chunk_bytes_max.saturating_sub(charged_bytes(&parked.gathered_batches));
         let is_first_read = read_offset == fetch.at;
         if turn == Turn::NotGranted && is_first_read {
             let must_wait = self.windows.queue_if_blocked(
                 follower,
-                id,
-                hosted.estimate_bytes(read_offset..log_end, chunk_bytes),
+                partition,
+                hosted.estimate_bytes(read_offset..log_end, chunk_bytes_max),
             );
             if must_wait {
                 hosted.parked.entry(follower).and_modify(|parked| parked.is_queued = true);
                 return 0;
             }
         }
-        match hosted.locate_records(id, read_offset..log_end, remaining_bytes) {
-            RecordSource::InMemory(records) => {
-                let bytes = charged_bytes(&records);
+        match hosted.locate_records(partition, read_offset..log_end, remaining_bytes) {
+            RecordSource::InMemory(batches) => {
+                let sent_bytes = charged_bytes(&batches);
                 let follower_deliveries = deliveries.entry(follower).or_default();
-                if let Some(delivery) = self.take_delivery(follower, id, fetched, records) {
+                if let Some(delivery) = self.build_delivery(follower, partition, response, batches) {
                     follower_deliveries.push(delivery);
                 }
-                bytes
+                sent_bytes
             }
             RecordSource::OnDisk(read) => {
-                self.begin_read(Reader::Follower(follower), read);
+                self.queue_read(Reader::Follower(follower), read);
                 0
             }
         }
     }
 
     /// Sends a follower the records that were read for it.
-    pub(super) fn on_follower_read(&mut self, follower: NodeId, id: PartitionId, records: Vec<Batch>) {
-        let hosted = Hosted::of(&mut self.hosted, id);
+    pub(super) fn on_follower_read(&mut self, follower: NodeId, partition: PartitionId, batches: Vec<Batch>) {
+        let hosted = Hosted::of(&mut self.hosted, partition);
         let parked = hosted.parked.get(&follower).expect("the follower waits");
         let response = hosted.replica.serve_again(follower, parked.fetch);
         if matches!(response.answer, Answer::Matches { .. }) {
-            let delivery = self.take_delivery(follower, id, response, records);
+            let delivery = self.build_delivery(follower, partition, response, batches);
             self.send_deliveries(follower, Vec::from_iter(delivery));
         }
     }
@@ -245,65 +258,68 @@ impl Replicas {
     ///
     /// Returns `None` if more reads are gathered first, or if the fetch offset is inside a batch. In the second case, the
     /// follower gets no further read until it repeats its fetch.
-    fn take_delivery(
+    fn build_delivery(
         &mut self,
         follower: NodeId,
-        id: PartitionId,
+        partition: PartitionId,
         response: Fetched,
         new_batches: Vec<Batch>,
     ) -> Option<Delivery> {
-        let hosted = self.hosted.get_mut(&id)?;
+        let hosted = self.hosted.get_mut(&partition)?;
         let fetch = response.fetch;
-        let mut records = hosted.parked.remove(&follower)?.gathered_batches;
-        let chunk_bytes = self.windows.chunk_bytes(follower).min(self.settings.answer_bytes);
+        let mut batches = hosted.parked.remove(&follower)?.gathered_batches;
+        let chunk_bytes_max = self.windows.chunk_bytes(follower).min(self.settings.answer_bytes);
         let fits_in_chunk =
-            records.is_empty() || charged_bytes(&records) + charged_bytes(&new_batches) <= chunk_bytes;
+            batches.is_empty() || charged_bytes(&batches) + charged_bytes(&new_batches) <= chunk_bytes_max;
         if fits_in_chunk {
-            records.extend(new_batches);
+            batches.extend(new_batches);
         }
-        let first_batch = records.first()?;
+        let first_batch = batches.first()?;
         if first_batch.first != fetch.at {
             return None;
         }
-        let last_batch = records.last()?;
+        let last_batch = batches.last()?;
         let has_more = last_batch.end() < hosted.replica.log().end;
         let lacks_pipelining = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
         // Less than half of what a full response would carry, both in bytes and in batches.
-        let is_short = charged_bytes(&records) < chunk_bytes / 2 && records.len() < BATCHES_PER_READ / 2;
+        let is_short = charged_bytes(&batches) < chunk_bytes_max / 2 && batches.len() < BATCHES_PER_READ / 2;
         let can_gather_more = has_more && is_short && fits_in_chunk;
         if lacks_pipelining && can_gather_more {
-            hosted.parked.insert(follower, Parked { gathered_batches: records, ..Parked::new(fetch) });
-            self.touched.insert(id);
+            hosted.parked.insert(follower, Parked { gathered_batches: batches, ..Parked::new(fetch) });
+            self.touched.insert(partition);
             return None;
         }
-        self.windows.record_sent(follower, id, fetch, last_batch.end(), charged_bytes(&records));
+        self.windows.on_chunk_sent(follower, partition, fetch, last_batch.end(), charged_bytes(&batches));
         if has_more && !lacks_pipelining {
             let predicted_fetch = Fetch { at: last_batch.end(), last_epoch: Some(last_batch.epoch), ..fetch };
             hosted.parked.insert(follower, Parked::new(predicted_fetch));
-            self.touched.insert(id);
+            self.touched.insert(partition);
         }
-        Some(Delivery { partition: id, fetched: response, records })
+        Some(Delivery { partition, fetched: response, records: batches })
     }
 
     /// Sends answers to a node. Short ones share a message.
-    pub(super) fn send_deliveries(&mut self, to: NodeId, deliveries: Vec<Delivery>) {
+    pub(super) fn send_deliveries(&mut self, follower: NodeId, deliveries: Vec<Delivery>) {
         // The follower can acknowledge nothing of a message before all of it has arrived.
-        let bytes_max =
-            self.settings.message_bytes.min(self.settings.answer_bytes).min(self.windows.chunk_bytes(to));
+        let message_bytes_max = self
+            .settings
+            .message_bytes
+            .min(self.settings.answer_bytes)
+            .min(self.windows.chunk_bytes(follower));
         let mut message_deliveries = Vec::new();
         let mut message_bytes = 0;
         for delivery in deliveries {
             let delivery_bytes = charged_bytes(&delivery.records);
-            if message_bytes + delivery_bytes > bytes_max && !message_deliveries.is_empty() {
+            if message_bytes + delivery_bytes > message_bytes_max && !message_deliveries.is_empty() {
                 let message = Message::Fetched(core::mem::take(&mut message_deliveries));
-                self.send(to, ReplicaMessage::Replication(message));
+                self.send(follower, ReplicaMessage::Replication(message));
                 message_bytes = 0;
             }
             message_bytes += delivery_bytes;
             message_deliveries.push(delivery);
         }
         if !message_deliveries.is_empty() {
-            self.send(to, ReplicaMessage::Replication(Message::Fetched(message_deliveries)));
+            self.send(follower, ReplicaMessage::Replication(Message::Fetched(message_deliveries)));
         }
     }
 }

@@ -17,16 +17,16 @@ use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::Batch;
 
 /// Approximate memory for a batch without its records, in bytes.
-pub(super) const BATCH_MEMORY_BYTES: usize = 256;
-/// Number of batches in an answer that are not charged [`BATCH_MEMORY_BYTES`] each.
-const FEW_BATCHES: usize = 16;
+pub(super) const BATCH_OVERHEAD_BYTES: usize = 256;
+/// Number of batches in an answer that are not charged [`BATCH_OVERHEAD_BYTES`] each.
+const UNCHARGED_BATCHES: usize = 16;
 
 /// Returns the size with which an answer counts against the limits of messages, windows and work.
 ///
 /// This is the size of its records, or the overhead of its batches if that is larger.
 pub(super) fn charged_bytes(batches: &[Batch]) -> usize {
-    let bytes: usize = batches.iter().map(|batch| batch.records.len()).sum();
-    bytes.max(batches.len().saturating_sub(FEW_BATCHES) * BATCH_MEMORY_BYTES)
+    let record_bytes: usize = batches.iter().map(|batch| batch.records.len()).sum();
+    record_bytes.max(batches.len().saturating_sub(UNCHARGED_BATCHES) * BATCH_OVERHEAD_BYTES)
 }
 
 /// The batches in memory of all logs.
@@ -45,19 +45,19 @@ pub(super) struct Tails {
 }
 
 impl Tails {
-    fn add(&mut self, partition: PartitionId, bytes: usize) -> u64 {
+    fn add(&mut self, partition: PartitionId, record_bytes: usize) -> u64 {
         effort::spend(1);
         let sequence = self.next_sequence;
         self.partition_by_sequence.insert(sequence, partition);
         self.next_sequence += 1;
-        self.bytes += bytes;
+        self.bytes += record_bytes;
         sequence
     }
 
-    fn remove(&mut self, sequence: u64, bytes: usize) {
+    fn remove(&mut self, sequence: u64, record_bytes: usize) {
         effort::spend(1);
         self.partition_by_sequence.remove(&sequence);
-        self.bytes -= bytes;
+        self.bytes -= record_bytes;
         #[cfg(test)]
         {
             self.steps += 1;
@@ -65,7 +65,7 @@ impl Tails {
     }
 
     /// Returns the partition whose batch is the oldest.
-    pub(super) fn first(&self) -> Option<PartitionId> {
+    pub(super) fn oldest_partition(&self) -> Option<PartitionId> {
         self.partition_by_sequence.first_key_value().map(|(_, partition)| *partition)
     }
 
@@ -75,7 +75,7 @@ impl Tails {
 
     /// Returns the approximate memory that all batches take, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.bytes + self.batch_count() * BATCH_MEMORY_BYTES
+        self.bytes + self.batch_count() * BATCH_OVERHEAD_BYTES
     }
 
     pub(super) fn batch_count(&self) -> usize {
@@ -95,12 +95,12 @@ impl Tail {
         self.batches.push_back((sequence, batch));
     }
 
-    /// Removes everything from `end` on, after the log was truncated.
-    pub(super) fn truncate(&mut self, tails: &mut Tails, end: Offset) {
-        while let Some((sequence, mut batch)) = self.batches.pop_back_if(|(_, batch)| batch.end() > end) {
+    /// Removes everything from `log_end` on, after the log was truncated.
+    pub(super) fn truncate(&mut self, tails: &mut Tails, log_end: Offset) {
+        while let Some((sequence, mut batch)) = self.batches.pop_back_if(|(_, batch)| batch.end() > log_end) {
             // A batch that spans the new end stays, with fewer records.
-            if batch.first < end {
-                batch.count = u32::try_from(end.value() - batch.first.value()).unwrap_or(batch.count);
+            if batch.first < log_end {
+                batch.count = u32::try_from(log_end.value() - batch.first.value()).unwrap_or(batch.count);
                 self.batches.push_back((sequence, batch));
                 return;
             }
@@ -114,9 +114,9 @@ impl Tail {
         }
     }
 
-    /// Removes the first batch if it ends at or before `durable`, so that the disk has it. Returns whether it did.
-    pub(super) fn try_evict_first(&mut self, tails: &mut Tails, durable: Offset) -> bool {
-        let first = self.batches.pop_front_if(|(_, batch)| batch.end() <= durable);
+    /// Removes the first batch if it ends at or before `durable_end`, so that the disk has it. Returns whether it did.
+    pub(super) fn try_evict_first(&mut self, tails: &mut Tails, durable_end: Offset) -> bool {
+        let first = self.batches.pop_front_if(|(_, batch)| batch.end() <= durable_end);
         let Some((sequence, batch)) = first else { return false };
         tails.remove(sequence, batch.records.len());
         true
@@ -128,26 +128,26 @@ impl Tail {
     }
 
     /// Returns the offset of the first record in memory.
-    pub(super) fn first(&self) -> Option<Offset> {
+    pub(super) fn start_offset(&self) -> Option<Offset> {
         self.batches.front().map(|(_, batch)| batch.first)
     }
 
     /// Returns the offset after the last record.
-    pub(super) fn end(&self) -> Option<Offset> {
+    pub(super) fn end_offset(&self) -> Option<Offset> {
         self.batches.back().map(|(_, batch)| batch.end())
     }
 
     /// Returns the batches from the one that contains `from` up to `until`: at least one, and others as long as all fit
     /// into `bytes_max`. Returns `None` if the record at `from` is not in memory.
     pub(super) fn read(&self, from: Offset, until: Offset, bytes_max: usize) -> Option<Vec<Batch>> {
-        let position = self.batches.partition_point(|(_, batch)| batch.end() <= from);
-        let (_, first_batch) = self.batches.get(position)?;
+        let first_index = self.batches.partition_point(|(_, batch)| batch.end() <= from);
+        let (_, first_batch) = self.batches.get(first_index)?;
         if from < first_batch.first {
             return None;
         }
         let mut remaining_bytes = bytes_max.saturating_sub(first_batch.records.len());
         let mut batches = Vec::new();
-        for (_, batch) in self.batches.range(position..).take(Knob::BatchesPerRead.or(BATCHES_PER_READ)) {
+        for (_, batch) in self.batches.range(first_index..).take(Knob::BatchesPerRead.or(BATCHES_PER_READ)) {
             let is_first = batch.first == first_batch.first;
             if !is_first {
                 if batch.records.len() > remaining_bytes || batch.end() > until {
@@ -209,11 +209,11 @@ mod tests {
         let mut tail = tail(&mut tails);
         tail.truncate(&mut tails, Offset::new(7));
         assert_eq!((read(&tail, 3, 12, 100), tails.bytes()), (Some(vec![3, 5]), 20));
-        assert_eq!(tail.end(), Some(Offset::new(7)));
+        assert_eq!(tail.end_offset(), Some(Offset::new(7)));
         assert!(tail.try_evict_first(&mut tails, Offset::new(6)));
         assert!(!tail.try_evict_first(&mut tails, Offset::new(6)));
-        assert_eq!((tail.first(), tails.bytes()), (Some(Offset::new(5)), 10));
+        assert_eq!((tail.start_offset(), tails.bytes()), (Some(Offset::new(5)), 10));
         tail.clear(&mut tails);
-        assert_eq!((tail.first(), tails.bytes(), tails.batch_count()), (None, 0, 0));
+        assert_eq!((tail.start_offset(), tails.bytes(), tails.batch_count()), (None, 0, 0));
     }
 }

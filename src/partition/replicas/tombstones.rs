@@ -28,7 +28,7 @@ use crate::partition::replica::producers::{Producers, Written};
 const EXPIRY_STEPS: u32 = 16;
 
 /// Deleted batches with their producers, in the order of the log.
-pub(crate) type Deleted = Vec<(ProducerId, Written)>;
+pub(crate) type DeletedBatches = Vec<(ProducerId, Written)>;
 
 /// The tombstones of one replica.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -54,8 +54,8 @@ struct Deletion {
 
 impl Tombstones {
     /// Recovers the state from the stored logs, and adds the producers of the tombstones to those of the partition's `log`.
-    pub(super) fn start(log: &mut Stored, tombstones: Option<Stored>) -> Tombstones {
-        let Some(Stored { end, mut producers, .. }) = tombstones else {
+    pub(super) fn recover(log: &mut Stored, tombstone_log: Option<Stored>) -> Tombstones {
+        let Some(Stored { end, mut producers, .. }) = tombstone_log else {
             return Tombstones { start: log.start, ..Tombstones::default() };
         };
         // The partition's log may have lost its last changes to damage.
@@ -83,30 +83,38 @@ impl Tombstones {
     /// Handles a new start of the partition's log. Returns the changes of the tombstone log, or none unless `writes_tombstones`.
     pub(super) fn trim(
         &mut self,
-        start: Offset,
+        log_start: Offset,
         producers: &Producers,
         writes_tombstones: bool,
     ) -> Vec<What> {
         let previous_start = self.start;
-        self.start = previous_start.max(start);
+        self.start = previous_start.max(log_start);
         self.has_untimed_deletion = true;
         if writes_tombstones {
-            self.append(&producers.batches_within(previous_start..start))
+            self.append(&producers.batches_within(previous_start..log_start))
         } else {
             Vec::new()
         }
     }
 
     /// Replaces all tombstones, when the partition's log restarts. Returns the changes of the tombstone log.
-    pub(super) fn replace(&mut self, start: Offset, deleted: &[(ProducerId, Written)]) -> Vec<What> {
+    pub(super) fn replace(
+        &mut self,
+        log_start: Offset,
+        deleted_batches: &[(ProducerId, Written)],
+    ) -> Vec<What> {
         let removal = self.has_log().then_some(What::Remove);
-        *self = Tombstones { start, has_untimed_deletion: !deleted.is_empty(), ..Tombstones::default() };
-        removal.into_iter().chain(self.append(deleted)).collect()
+        *self = Tombstones {
+            start: log_start,
+            has_untimed_deletion: !deleted_batches.is_empty(),
+            ..Tombstones::default()
+        };
+        removal.into_iter().chain(self.append(deleted_batches)).collect()
     }
 
-    fn append(&mut self, deleted: &[(ProducerId, Written)]) -> Vec<What> {
+    fn append(&mut self, deleted_batches: &[(ProducerId, Written)]) -> Vec<What> {
         let mut changes = Vec::new();
-        for (producer, batch) in deleted {
+        for (producer, batch) in deleted_batches {
             match self.gap_before(batch.first) {
                 Some(Gap { count: 0, .. }) => {}
                 Some(Gap { first, count }) => {
@@ -130,28 +138,28 @@ impl Tombstones {
         Some(Gap { first: end, count: u32::try_from(count).ok()? })
     }
 
-    /// Forgets the producers whose last batches were deleted `retries_within` ago. Returns the change of the tombstone log.
+    /// Forgets the producers whose last batches were deleted `retry_window` ago. Returns the change of the tombstone log.
     pub(super) fn expire(
         &mut self,
         now: Instant,
-        retries_within: Duration,
+        retry_window: Duration,
         producers: &mut Producers,
     ) -> Option<What> {
         if self.has_untimed_deletion {
             self.has_untimed_deletion = false;
             // Deletions in quick succession expire together.
             match self.deletions.back_mut() {
-                Some(last) if now < last.window_start => last.start = self.start,
+                Some(last_deletion) if now < last_deletion.window_start => last_deletion.start = self.start,
                 Some(_) | None => {
                     self.deletions.push_back(Deletion {
                         start: self.start,
-                        window_start: now + retries_within / EXPIRY_STEPS,
+                        window_start: now + retry_window / EXPIRY_STEPS,
                     });
                 }
             }
         }
         let expired_count =
-            self.deletions.partition_point(|deletion| deletion.window_start + retries_within <= now);
+            self.deletions.partition_point(|deletion| deletion.window_start + retry_window <= now);
         let Deletion { start, .. } = self.deletions.drain(..expired_count).next_back()?;
         producers.trim(start);
         let tombstone_log_end = self.end?;

@@ -36,15 +36,15 @@ impl Upstreams {
         due_leaders
     }
 
-    /// Schedules a check of a leader after `wait`, unless one is scheduled already.
-    pub(super) fn schedule_check(&mut self, now: Instant, leader: NodeId, wait: Duration) {
-        self.0.entry(leader).or_insert(Upstream { checked_at: now, next_check_at: now + wait });
+    /// Schedules a check of a leader after `delay`, unless one is scheduled already.
+    pub(super) fn schedule_check(&mut self, now: Instant, leader: NodeId, delay: Duration) {
+        self.0.entry(leader).or_insert(Upstream { checked_at: now, next_check_at: now + delay });
     }
 
     /// Postpones the check when records arrive from this leader. The answers that are still missing are queued behind
     /// them, so the fetches need not be repeated. But not for long: a follower that sends nothing for more than a
     /// quarter of the tolerated lag could drop from the ISR.
-    pub(super) fn postpone(&mut self, now: Instant, leader: NodeId, settings: &Settings) {
+    pub(super) fn postpone_check(&mut self, now: Instant, leader: NodeId, settings: &Settings) {
         if let Some(upstream) = self.0.get_mut(&leader) {
             let latest_check_at = upstream.checked_at + settings.replica.lag_max / 4;
             upstream.next_check_at = (now + settings.wait_max).min(latest_check_at);

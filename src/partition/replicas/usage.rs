@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::primitives::to_u64;
 
 /// Space that a batch takes on disk besides its records, at most, in bytes.
-pub(super) const BATCH_OVERHEAD: u64 = 128;
+pub(super) const BATCH_DISK_OVERHEAD_BYTES: u64 = 128;
 
 /// Totals since the start of the process, in bytes.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
@@ -21,7 +21,7 @@ pub(super) struct Usage {
 
 impl Usage {
     pub(super) fn accept(&mut self, record_bytes: usize, is_catching_up: bool) {
-        let bytes = to_u64(record_bytes) + BATCH_OVERHEAD;
+        let bytes = to_u64(record_bytes) + BATCH_DISK_OVERHEAD_BYTES;
         self.accepted_bytes += bytes;
         if is_catching_up {
             self.copied_bytes += bytes;

@@ -9,7 +9,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::base::time::{Instant, WallSeconds};
-use crate::partition::retention::CLOCK_SKEW_MAX;
+use crate::partition::retention::CLOCK_SKEW_SECONDS_MAX;
 
 /// Wall-clock time, extended by the monotonic clock.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -48,7 +48,8 @@ impl WallClock {
 
     /// Takes a reading of the system's clock. A clock is trusted after it has been steady for `trust_delay`.
     pub(super) fn record_reading(&mut self, now: Instant, time: WallSeconds, trust_delay: Duration) {
-        let agrees_with = |reading: Reading| reading.extrapolate_to(now).0.abs_diff(time.0) <= CLOCK_SKEW_MAX;
+        let agrees_with =
+            |reading: Reading| reading.extrapolate_to(now).0.abs_diff(time.0) <= CLOCK_SKEW_SECONDS_MAX;
         if agrees_with(self.last_reading) {
             self.last_reading = Reading { time, at: now };
             self.jump = None;
@@ -72,7 +73,7 @@ impl WallClock {
     }
 
     /// Returns the wall-clock time at `now`.
-    pub(super) fn now(&self, now: Instant) -> WallSeconds {
+    pub(super) fn time_at(&self, now: Instant) -> WallSeconds {
         self.last_reading.extrapolate_to(now)
     }
 
@@ -82,10 +83,10 @@ impl WallClock {
     }
 
     /// Returns whether the clock may be wrong: never set, or not trusted yet and far behind a written record.
-    pub(super) fn is_behind(&self, now: Instant, written_timestamp: WallSeconds) -> bool {
-        let seconds = self.now(now).0;
+    pub(super) fn may_be_behind(&self, now: Instant, newest_log_timestamp: WallSeconds) -> bool {
+        let seconds = self.time_at(now).0;
         let was_never_set = seconds == 0;
-        let is_far_behind = seconds.saturating_add(CLOCK_SKEW_MAX) < written_timestamp.0;
+        let is_far_behind = seconds.saturating_add(CLOCK_SKEW_SECONDS_MAX) < newest_log_timestamp.0;
         was_never_set || (!self.is_trusted && is_far_behind)
     }
 }
@@ -94,53 +95,58 @@ impl WallClock {
 mod tests {
     use super::*;
 
-    const PROVES_AFTER: Duration = Duration::from_secs(90);
+    const TRUST_DELAY: Duration = Duration::from_secs(90);
 
     fn at(seconds: u64) -> Instant {
         Instant::ORIGIN + Duration::from_secs(seconds)
     }
 
     /// A clock that has been steady for two minutes.
-    fn proven() -> WallClock {
+    fn trusted_clock() -> WallClock {
         let mut clock = WallClock::start(at(0), WallSeconds(1000));
-        clock.record_reading(at(60), WallSeconds(1060), PROVES_AFTER);
+        clock.record_reading(at(60), WallSeconds(1060), TRUST_DELAY);
         assert!(!clock.is_trusted());
-        clock.record_reading(at(120), WallSeconds(1121), PROVES_AFTER);
+        clock.record_reading(at(120), WallSeconds(1121), TRUST_DELAY);
         assert!(clock.is_trusted());
         clock
     }
 
     #[test]
     fn clock_jump_is_adopted_after_steady_period() {
-        let mut clock = proven();
+        let mut clock = trusted_clock();
         for second in [130, 140, 210] {
             clock.record_reading(
                 at(second),
                 WallSeconds(900_000 + u32::try_from(second).unwrap()),
-                PROVES_AFTER,
+                TRUST_DELAY,
             );
-            assert_eq!(clock.now(at(second)).0, 1001 + u32::try_from(second).unwrap());
+            assert_eq!(clock.time_at(at(second)).0, 1001 + u32::try_from(second).unwrap());
         }
-        clock.record_reading(at(220), WallSeconds(900_220), PROVES_AFTER);
-        assert_eq!((clock.now(at(230)), clock.is_trusted()), (WallSeconds(900_230), true));
+        clock.record_reading(at(220), WallSeconds(900_220), TRUST_DELAY);
+        assert_eq!((clock.time_at(at(230)), clock.is_trusted()), (WallSeconds(900_230), true));
     }
 
     #[test]
     fn brief_clock_error_is_ignored() {
-        let mut clock = proven();
-        clock.record_reading(at(130), WallSeconds(0), PROVES_AFTER);
-        clock.record_reading(at(140), WallSeconds(1140), PROVES_AFTER);
-        clock.record_reading(at(300), WallSeconds(0), PROVES_AFTER);
-        assert_eq!(clock.now(at(300)), WallSeconds(1300), "it has stepped anew");
+        let mut clock = trusted_clock();
+        clock.record_reading(at(130), WallSeconds(0), TRUST_DELAY);
+        clock.record_reading(at(140), WallSeconds(1140), TRUST_DELAY);
+        clock.record_reading(at(300), WallSeconds(0), TRUST_DELAY);
+        assert_eq!(clock.time_at(at(300)), WallSeconds(1300), "it has stepped anew");
     }
 
     #[test]
     fn new_clock_is_corrected_immediately_and_detects_being_behind_log() {
         let mut clock = WallClock::start(at(0), WallSeconds(10));
-        assert!(clock.is_behind(at(0), WallSeconds(1000)) && !clock.is_behind(at(0), WallSeconds(50)));
-        clock.record_reading(at(10), WallSeconds(1010), PROVES_AFTER);
-        assert_eq!(clock.now(at(10)), WallSeconds(1010));
-        assert!(!clock.is_behind(at(10), WallSeconds(1000)));
-        assert!(WallClock::start(at(0), WallSeconds(0)).is_behind(at(0), WallSeconds(0)), "it was never set");
+        assert!(
+            clock.may_be_behind(at(0), WallSeconds(1000)) && !clock.may_be_behind(at(0), WallSeconds(50))
+        );
+        clock.record_reading(at(10), WallSeconds(1010), TRUST_DELAY);
+        assert_eq!(clock.time_at(at(10)), WallSeconds(1010));
+        assert!(!clock.may_be_behind(at(10), WallSeconds(1000)));
+        assert!(
+            WallClock::start(at(0), WallSeconds(0)).may_be_behind(at(0), WallSeconds(0)),
+            "it was never set"
+        );
     }
 }

@@ -111,7 +111,7 @@ struct Chunk {
 
 /// What a fetch says about the records in flight.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum WindowProgress {
+pub(super) enum TransferProgress {
     /// No records are in flight any longer, so the fetch needs a response.
     NothingInFlight,
     /// Some have arrived, and others follow.
@@ -130,8 +130,8 @@ impl Windows {
         }
     }
 
-    fn free_space(&self, follower: &FollowerWindow) -> usize {
-        follower.window.limit().min(self.bytes_max).saturating_sub(follower.bytes)
+    fn free_bytes(&self, state: &FollowerWindow) -> usize {
+        state.window.limit().min(self.bytes_max).saturating_sub(state.bytes)
     }
 
     /// Returns the number of bytes that one message to a follower should carry.
@@ -141,35 +141,38 @@ impl Windows {
     }
 
     /// Queues a partition with about `bytes` to send if the window is full, or others wait. Returns whether it was queued.
-    pub(super) fn queue_if_blocked(&mut self, node: NodeId, partition: PartitionId, bytes: usize) -> bool {
-        let is_busy = |follower: &FollowerWindow| {
-            self.free_space(follower) == 0 || !follower.waiting_partitions.is_empty()
-        };
-        let must_wait = self.followers.get(&node).is_some_and(is_busy);
-        let follower = self.followers.entry(node).or_default();
+    pub(super) fn queue_if_blocked(
+        &mut self,
+        follower: NodeId,
+        partition: PartitionId,
+        bytes: usize,
+    ) -> bool {
+        let is_blocked =
+            |state: &FollowerWindow| self.free_bytes(state) == 0 || !state.waiting_partitions.is_empty();
+        let must_wait = self.followers.get(&follower).is_some_and(is_blocked);
+        let state = self.followers.entry(follower).or_default();
         if must_wait {
-            follower.waiting_partitions.push(partition, bytes, partition);
+            state.waiting_partitions.push(partition, bytes, partition);
         }
         must_wait
     }
 
     /// Returns the next queued partition for which there is room.
-    pub(super) fn next_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
-        while let Some(node) = self.unblocked_followers.first().copied() {
-            let has_capacity =
-                self.followers.get(&node).is_some_and(|follower| self.free_space(follower) > 0);
+    pub(super) fn pop_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
+        while let Some(follower) = self.unblocked_followers.first().copied() {
+            let has_capacity = self.followers.get(&follower).is_some_and(|state| self.free_bytes(state) > 0);
             if has_capacity
-                && let Some(follower) = self.followers.get_mut(&node)
-                && let Some(partition) = follower.waiting_partitions.pop()
+                && let Some(state) = self.followers.get_mut(&follower)
+                && let Some(partition) = state.waiting_partitions.pop()
             {
-                return Some((node, partition));
+                return Some((follower, partition));
             }
-            self.unblocked_followers.remove(&node);
+            self.unblocked_followers.remove(&follower);
         }
         None
     }
 
-    /// Returns whether [`next_admitted`](Self::next_admitted) has work.
+    /// Returns whether [`pop_admitted`](Self::pop_admitted) has work.
     pub(super) fn has_unblocked_followers(&self) -> bool {
         !self.unblocked_followers.is_empty()
     }
@@ -180,36 +183,36 @@ impl Windows {
     }
 
     /// Frees this many bytes of the follower's window.
-    pub(super) fn release(&mut self, node: NodeId, bytes: usize) {
-        let follower = self.followers.get_mut(&node).expect("the bytes were counted for this follower");
-        follower.bytes -= bytes;
-        if !follower.waiting_partitions.is_empty() {
-            self.unblocked_followers.insert(node);
+    pub(super) fn release(&mut self, follower: NodeId, bytes: usize) {
+        let state = self.followers.get_mut(&follower).expect("the bytes were counted for this follower");
+        state.bytes -= bytes;
+        if !state.waiting_partitions.is_empty() {
+            self.unblocked_followers.insert(follower);
         }
     }
 
-    /// Counts a response to `fetch` with the records up to `end`.
-    pub(super) fn record_sent(
+    /// Counts a response to `fetch` with the records up to `end_offset`.
+    pub(super) fn on_chunk_sent(
         &mut self,
-        node: NodeId,
+        follower: NodeId,
         partition: PartitionId,
         fetch: Fetch,
-        end: Offset,
+        end_offset: Offset,
         bytes: usize,
     ) {
-        let follower = self.followers.entry(node).or_default();
+        let state = self.followers.entry(follower).or_default();
         let in_flight =
-            follower.in_flight.entry(partition).or_insert(InFlight { fetch, chunks: VecDeque::new() });
-        follower.last_sent_chunk += 1;
+            state.in_flight.entry(partition).or_insert(InFlight { fetch, chunks: VecDeque::new() });
+        state.last_sent_chunk += 1;
         in_flight.chunks.push_back(Chunk {
-            number: follower.last_sent_chunk,
-            end,
+            number: state.last_sent_chunk,
+            end: end_offset,
             bytes,
             next_probe_number: self.last_probe_number + 1,
         });
-        follower.bytes += bytes;
+        state.bytes += bytes;
         // A single batch can exceed the chunk size. The excess counts against the partition's share of the fair queue.
-        follower.waiting_partitions.charge(partition, bytes.saturating_sub(follower.window.chunk_bytes()));
+        state.waiting_partitions.charge(partition, bytes.saturating_sub(state.window.chunk_bytes()));
     }
 
     /// Acknowledges the records before the offset of a fetch, and abandons the others if they cannot arrive or be used.
@@ -218,127 +221,136 @@ impl Windows {
     pub(super) fn on_fetch(
         &mut self,
         now: Instant,
-        node: NodeId,
+        follower: NodeId,
         partition: PartitionId,
         fetch: Fetch,
         lacks_pipelining: bool,
-    ) -> WindowProgress {
-        let Some(follower) = self.followers.get_mut(&node) else { return WindowProgress::NothingInFlight };
-        let Some(in_flight) = follower.in_flight.get_mut(&partition) else {
-            return WindowProgress::NothingInFlight;
+    ) -> TransferProgress {
+        let Some(state) = self.followers.get_mut(&follower) else { return TransferProgress::NothingInFlight };
+        let Some(in_flight) = state.in_flight.get_mut(&partition) else {
+            return TransferProgress::NothingInFlight;
         };
         let previous_fetch = in_flight.fetch;
         let mut acknowledged_bytes = 0;
         while let Some(chunk) = in_flight.chunks.pop_front_if(|chunk| chunk.end <= fetch.at) {
             acknowledged_bytes += chunk.bytes;
-            follower.last_acknowledged_chunk = follower.last_acknowledged_chunk.max(chunk.number);
+            state.last_acknowledged_chunk = state.last_acknowledged_chunk.max(chunk.number);
         }
-        if follower.last_acknowledged_chunk > follower.last_abandoned_chunk {
-            follower.abandoned.clear();
+        if state.last_acknowledged_chunk > state.last_abandoned_chunk {
+            state.abandoned.clear();
         }
         let is_same_session_and_epoch =
             previous_fetch.session == fetch.session && previous_fetch.leader_epoch == fetch.leader_epoch;
         let is_usable_by_follower =
             is_same_session_and_epoch && (previous_fetch == fetch || !lacks_pipelining);
         // An unacknowledged chunk is lost if the follower has echoed a probe that was sent after it.
-        let may_be_on_link = in_flight
-            .chunks
-            .front()
-            .is_some_and(|chunk| follower.last_echoed_probe < chunk.next_probe_number);
+        let may_be_on_link =
+            in_flight.chunks.front().is_some_and(|chunk| state.last_echoed_probe < chunk.next_probe_number);
         let may_arrive = is_usable_by_follower && may_be_on_link;
         if may_arrive {
             in_flight.fetch = fetch;
         }
-        follower.window.acknowledge(now, acknowledged_bytes);
-        self.release(node, acknowledged_bytes);
+        state.window.acknowledge(now, acknowledged_bytes);
+        self.release(follower, acknowledged_bytes);
         if !may_arrive {
-            self.abandon_in_flight(node, partition);
-            return WindowProgress::NothingInFlight;
+            self.abandon_in_flight(follower, partition);
+            return TransferProgress::NothingInFlight;
         }
-        if acknowledged_bytes > 0 { WindowProgress::Advanced } else { WindowProgress::Stalled }
+        if acknowledged_bytes > 0 { TransferProgress::Advanced } else { TransferProgress::Stalled }
     }
 
     /// Returns whether too many copies of the records for a fetch may still occupy the link.
-    pub(super) fn has_queued_copies(&self, node: NodeId, partition: PartitionId, fetch: &Fetch) -> bool {
-        let Some(follower) = self.followers.get(&node) else { return false };
-        let is_queued_copy = |transfer: &&AbandonedTransfer| {
+    pub(super) fn has_too_many_copies(
+        &self,
+        follower: NodeId,
+        partition: PartitionId,
+        fetch: &Fetch,
+    ) -> bool {
+        let Some(state) = self.followers.get(&follower) else { return false };
+        let is_copy_on_link = |transfer: &&AbandonedTransfer| {
             let is_earlier_epoch =
                 transfer.fetch.session == fetch.session && transfer.fetch.leader_epoch < fetch.leader_epoch;
             let has_same_records = transfer.last_chunk.end > fetch.at;
-            let may_be_on_link = transfer.last_chunk.number > follower.last_acknowledged_chunk
-                && transfer.last_chunk.next_probe_number > follower.last_echoed_probe;
+            let may_be_on_link = transfer.last_chunk.number > state.last_acknowledged_chunk
+                && transfer.last_chunk.next_probe_number > state.last_echoed_probe;
             is_earlier_epoch && has_same_records && may_be_on_link
         };
-        let Some(abandoned) = follower.abandoned.get(&partition) else { return false };
-        abandoned.iter().filter(is_queued_copy).count() >= COPIES_MAX
+        let Some(abandoned) = state.abandoned.get(&partition) else { return false };
+        abandoned.iter().filter(is_copy_on_link).count() >= COPIES_MAX
     }
 
-    /// Defers a fetch that [has queued copies](Self::has_queued_copies). Returns whether it was deferred.
-    pub(super) fn defer_if_copies_queued(
+    /// Defers a fetch that [has queued copies](Self::has_too_many_copies). Returns whether it was deferred.
+    pub(super) fn defer_if_too_many_copies(
         &mut self,
-        node: NodeId,
+        follower: NodeId,
         partition: PartitionId,
         fetch: Fetch,
     ) -> bool {
-        let must_wait = self.has_queued_copies(node, partition, &fetch);
-        let Some(follower) = self.followers.get_mut(&node) else { return false };
+        let must_wait = self.has_too_many_copies(follower, partition, &fetch);
+        let Some(state) = self.followers.get_mut(&follower) else { return false };
         if must_wait {
-            follower.deferred_fetches.insert(partition, fetch);
+            state.deferred_fetches.insert(partition, fetch);
         } else {
-            follower.deferred_fetches.remove(&partition);
+            state.deferred_fetches.remove(&partition);
         }
         must_wait
     }
 
     /// Returns the next probe of the leader with this session.
-    pub(super) fn next_probe(&mut self, session: NodeEpoch) -> WindowProbe {
+    pub(super) fn new_probe(&mut self, session: NodeEpoch) -> WindowProbe {
         self.last_probe_number += 1;
         WindowProbe { session, number: self.last_probe_number }
     }
 
     /// Handles the echo of a probe. Returns the fetches whose records were sent before the probe and are not
     /// acknowledged, and the deferred fetches, each of them once.
-    pub(super) fn on_echo(&mut self, node: NodeId, probe: WindowProbe) -> Vec<(PartitionId, Fetch)> {
-        let Some(follower) = self.followers.get_mut(&node) else { return Vec::new() };
-        let deferred = core::mem::take(&mut follower.deferred_fetches);
-        let previous_echo = follower.last_echoed_probe;
-        follower.last_echoed_probe = previous_echo.max(probe.number);
+    pub(super) fn on_echo(&mut self, follower: NodeId, probe: WindowProbe) -> Vec<(PartitionId, Fetch)> {
+        let Some(state) = self.followers.get_mut(&follower) else { return Vec::new() };
+        let deferred_fetches = core::mem::take(&mut state.deferred_fetches);
+        let previously_echoed_probe = state.last_echoed_probe;
+        state.last_echoed_probe = previously_echoed_probe.max(probe.number);
         let is_overtaken_by_probe = |chunk: &Chunk| {
-            previous_echo < chunk.next_probe_number && chunk.next_probe_number <= follower.last_echoed_probe
+            previously_echoed_probe < chunk.next_probe_number
+                && chunk.next_probe_number <= state.last_echoed_probe
         };
-        let overtaken_transfers = follower
+        let overtaken_transfers = state
             .in_flight
             .iter()
             .filter(|(_, in_flight)| in_flight.chunks.front().is_some_and(is_overtaken_by_probe));
         overtaken_transfers
             .map(|(partition, in_flight)| (*partition, in_flight.fetch))
-            .chain(deferred)
+            .chain(deferred_fetches)
             .collect()
     }
 
     /// Abandons the records of a partition that are in flight to a follower, which frees their part of the window.
-    pub(super) fn abandon_in_flight(&mut self, node: NodeId, partition: PartitionId) {
-        let Some(follower) = self.followers.get_mut(&node) else { return };
-        let Some(in_flight) = follower.in_flight.remove(&partition) else { return };
+    pub(super) fn abandon_in_flight(&mut self, follower: NodeId, partition: PartitionId) {
+        let Some(state) = self.followers.get_mut(&follower) else { return };
+        let Some(in_flight) = state.in_flight.remove(&partition) else { return };
         if let Some(last_chunk) = in_flight.chunks.back().copied() {
-            follower.last_abandoned_chunk = follower.last_abandoned_chunk.max(last_chunk.number);
-            let abandoned = follower.abandoned.entry(partition).or_default();
+            state.last_abandoned_chunk = state.last_abandoned_chunk.max(last_chunk.number);
+            let abandoned = state.abandoned.entry(partition).or_default();
             if abandoned.len() == COPIES_MAX {
                 abandoned.pop_front();
             }
             abandoned.push_back(AbandonedTransfer { fetch: in_flight.fetch, last_chunk });
         }
-        self.release(node, in_flight.chunks.iter().map(|chunk| chunk.bytes).sum());
+        self.release(follower, in_flight.chunks.iter().map(|chunk| chunk.bytes).sum());
     }
 
-    /// Abandons the records of a partition that are in flight to any node that is not in `followers`.
-    pub(super) fn abandon_except_to(&mut self, followers: &[NodeId], partition: PartitionId) {
-        let is_removed = |(node, follower): &(&NodeId, &FollowerWindow)| {
-            !followers.contains(node) && follower.in_flight.contains_key(&partition)
+    /// Abandons the records of a partition that are in flight to any node that is not in `current_followers`.
+    pub(super) fn abandon_for_former_followers(
+        &mut self,
+        current_followers: &[NodeId],
+        partition: PartitionId,
+    ) {
+        let is_removed = |(follower, state): &(&NodeId, &FollowerWindow)| {
+            !current_followers.contains(follower) && state.in_flight.contains_key(&partition)
         };
-        let removed: Vec<NodeId> = self.followers.iter().filter(is_removed).map(|(node, _)| *node).collect();
-        for node in removed {
-            self.abandon_in_flight(node, partition);
+        let removed: Vec<NodeId> =
+            self.followers.iter().filter(is_removed).map(|(follower, _)| *follower).collect();
+        for follower in removed {
+            self.abandon_in_flight(follower, partition);
         }
     }
 }
@@ -365,30 +377,30 @@ mod tests {
     /// Returns windows that have sent a record in epochs 1 and 2 and deferred the fetch of epoch 3, and the follower.
     fn after_two_copies() -> (Windows, NodeId) {
         let mut windows = Windows::new(usize::MAX);
-        let node = NodeId::new(2).unwrap();
+        let follower = NodeId::new(2).unwrap();
         for epoch in [1, 2] {
-            assert!(!windows.defer_if_copies_queued(node, partition(0), fetch_in(epoch)));
-            windows.record_sent(node, partition(0), fetch_in(epoch), Offset::new(1), 1000);
-            windows.on_fetch(Instant::ORIGIN, node, partition(0), fetch_in(epoch + 1), false);
+            assert!(!windows.defer_if_too_many_copies(follower, partition(0), fetch_in(epoch)));
+            windows.on_chunk_sent(follower, partition(0), fetch_in(epoch), Offset::new(1), 1000);
+            windows.on_fetch(Instant::ORIGIN, follower, partition(0), fetch_in(epoch + 1), false);
         }
-        assert!(windows.defer_if_copies_queued(node, partition(0), fetch_in(3)));
-        (windows, node)
+        assert!(windows.defer_if_too_many_copies(follower, partition(0), fetch_in(3)));
+        (windows, follower)
     }
 
     #[test]
     fn third_copy_waits_for_an_echo() {
-        let (mut windows, node) = after_two_copies();
-        let probe = windows.next_probe(NodeEpoch::new(1));
-        assert_eq!(windows.on_echo(node, probe), [(partition(0), fetch_in(3))]);
-        assert!(!windows.defer_if_copies_queued(node, partition(0), fetch_in(3)));
+        let (mut windows, follower) = after_two_copies();
+        let probe = windows.new_probe(NodeEpoch::new(1));
+        assert_eq!(windows.on_echo(follower, probe), [(partition(0), fetch_in(3))]);
+        assert!(!windows.defer_if_too_many_copies(follower, partition(0), fetch_in(3)));
     }
 
     #[test]
     fn acknowledgment_of_a_later_response_admits_the_third_copy() {
-        let (mut windows, node) = after_two_copies();
+        let (mut windows, follower) = after_two_copies();
         let at = Offset::new(1);
-        windows.record_sent(node, partition(1), fetch_in(1), at, 1000);
-        windows.on_fetch(Instant::ORIGIN, node, partition(1), Fetch { at, ..fetch_in(1) }, false);
-        assert!(!windows.defer_if_copies_queued(node, partition(0), fetch_in(3)));
+        windows.on_chunk_sent(follower, partition(1), fetch_in(1), at, 1000);
+        windows.on_fetch(Instant::ORIGIN, follower, partition(1), Fetch { at, ..fetch_in(1) }, false);
+        assert!(!windows.defer_if_too_many_copies(follower, partition(0), fetch_in(3)));
     }
 }

@@ -3,7 +3,7 @@
 use super::Replicas;
 use super::hosted::{ClosedWrite, Hosted};
 use super::marks::{Marks, ReplicaMark};
-use super::usage::BATCH_OVERHEAD;
+use super::usage::BATCH_DISK_OVERHEAD_BYTES;
 use crate::base::effort;
 use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Change, What};
@@ -27,9 +27,9 @@ impl Replicas {
         self.usage.copied_bytes
     }
 
-    /// Accepts records only until [`written_total`](Replicas::written_total) will reach `limit`.
-    pub(crate) fn limit_written_total(&mut self, limit: Option<u64>) {
-        self.usage.limit = limit;
+    /// Accepts records only until [`written_total`](Replicas::written_total) will reach `written_bytes_max`.
+    pub(crate) fn limit_written_total(&mut self, written_bytes_max: Option<u64>) {
+        self.usage.limit = written_bytes_max;
         self.touched.append(&mut self.postponed);
     }
 
@@ -38,7 +38,7 @@ impl Replicas {
         let Hosted { replica, chunks, .. } = self.hosted.get(&id)?;
         // The number of batches is unknown. Each has a record, and most have more bytes than their overhead.
         let record_count = replica.log().end.value() - replica.log().start.value();
-        let overhead = record_count.saturating_mul(BATCH_OVERHEAD / 2).min(chunks.bytes());
+        let overhead = record_count.saturating_mul(BATCH_DISK_OVERHEAD_BYTES / 2).min(chunks.bytes());
         Some((chunks.bytes() + overhead, replica.log().end))
     }
 
@@ -94,7 +94,7 @@ impl Replicas {
     /// Removes the oldest batches from memory while there are too many bytes, as far as they are on the disk.
     fn evict_tails(&mut self) {
         while self.tails.memory_bytes() > self.settings.tail_bytes {
-            let oldest_hosted = self.tails.first().and_then(|id| self.hosted.get_mut(&id));
+            let oldest_hosted = self.tails.oldest_partition().and_then(|id| self.hosted.get_mut(&id));
             let Hosted { tail, replica, .. } = oldest_hosted.expect("a tail is cleared with its replica");
             let is_evicted = tail.try_evict_first(&mut self.tails, replica.log().durable);
             if !is_evicted {

@@ -168,14 +168,14 @@ pub enum RingError {
 }
 
 impl HashRing {
-    /// Creates an empty ring on which a node gets `points` points (virtual nodes) per unit of weight.
+    /// Creates an empty ring on which a node gets `points_per_weight` points (virtual nodes) per unit of weight.
     ///
     /// A value of 0 is treated as 1. More points spread the keys more evenly: the relative standard deviation of a
     /// node's share is about one over the square root of its number of points.
     #[must_use]
-    pub fn new(points: u32) -> HashRing {
+    pub fn new(points_per_weight: u32) -> HashRing {
         let mut ring = HashRing {
-            points_per_weight: points.max(1),
+            points_per_weight: points_per_weight.max(1),
             index_by_id: SortedMap::new(),
             nodes: Vec::new(),
             id_by_index: Vec::new(),
@@ -186,7 +186,7 @@ impl HashRing {
             cell_starts: Vec::new(),
             cell_bits: 0,
         };
-        ring.build_index();
+        ring.rebuild_lookup_tables();
         ring
     }
 
@@ -207,16 +207,16 @@ impl HashRing {
     /// points. No node is added in that case.
     pub fn add_nodes(&mut self, nodes: impl IntoIterator<Item = RingNode>) -> Result<(), RingError> {
         let nodes: Vec<RingNode> = nodes.into_iter().collect();
-        let mut added_points = 0;
+        let mut added_point_count = 0;
         let mut new_ids = BTreeSet::new();
         for node in &nodes {
             let is_repeated = !new_ids.insert(&node.id);
             if is_repeated || self.index_by_id.contains_key(&node.id) {
                 return Err(RingError::Known(node.id.clone()));
             }
-            added_points += self.point_count_of(node)?;
+            added_point_count += self.point_count_of(node)?;
         }
-        if to_u64(self.points.len()) + added_points > u64::from(u32::MAX) {
+        if to_u64(self.points.len()) + added_point_count > u64::from(u32::MAX) {
             return Err(RingError::Full);
         }
         let mut new_points: Vec<(u64, u32)> = Vec::new();
@@ -227,7 +227,7 @@ impl HashRing {
             new_points.extend((0..point_count).map(|point| (hash::point(id_hash, point), node_index)));
             self.nodes[to_usize(node_index)] = Some(node);
         }
-        self.merge(new_points);
+        self.insert_points(new_points);
         Ok(())
     }
 
@@ -240,7 +240,7 @@ impl HashRing {
         let node_index = self.index_by_id.remove(id).ok_or_else(|| RingError::Unknown(id.to_owned()))?;
         self.nodes[to_usize(node_index)] = None;
         self.points.retain(|(_, owner)| *owner != node_index);
-        self.build_index();
+        self.rebuild_lookup_tables();
         Ok(())
     }
 
@@ -273,31 +273,34 @@ impl HashRing {
     /// Returns the owner of a [key](hash::key), or `None` if there are no nodes.
     #[must_use]
     pub fn owner(&self, key: u64) -> Option<&str> {
-        let (_, node_index) = self.compact_points.get(self.next_point(hash::place(key)))?;
+        let (_, node_index) = self.compact_points.get(self.next_point_index(hash::place(key)))?;
         self.id_of(*node_index)
     }
 
-    /// Returns `count` distinct nodes for the replicas of a [key](hash::key).
+    /// Returns `replica_count` distinct nodes for the replicas of a [key](hash::key).
     ///
     /// The owner comes first, followed by the next nodes on the ring that `policy` allows. If the ring has fewer than
-    /// `count` nodes, all of them are returned.
+    /// `replica_count` nodes, all of them are returned.
     #[must_use]
-    pub fn replicas(&self, key: u64, count: usize, policy: RackPolicy) -> Vec<&str> {
-        let count = count.min(self.len());
-        let is_spread = policy == RackPolicy::Spread;
+    pub fn replicas(&self, key: u64, replica_count: usize, policy: RackPolicy) -> Vec<&str> {
+        let replica_count = replica_count.min(self.len());
+        let spreads_over_racks = policy == RackPolicy::Spread;
         // The walk ends when each rack has a replica, and enough other nodes were passed for the remaining ones.
-        let chosen_max = if is_spread { count.min(self.rack_count) } else { count };
-        let mut chosen: Vec<u32> = Vec::with_capacity(count);
-        let skipped_max = count - chosen_max;
+        let chosen_max = if spreads_over_racks { replica_count.min(self.rack_count) } else { replica_count };
+        let mut chosen: Vec<u32> = Vec::with_capacity(replica_count);
+        let skipped_max = replica_count - chosen_max;
         // Nodes whose rack has a replica already. They get the replicas that are left when every rack has one.
         let mut skipped: Vec<u32> = Vec::with_capacity(skipped_max);
-        let (before, after) = self.compact_points.split_at(self.next_point(hash::place(key)));
+        let (before, after) = self.compact_points.split_at(self.next_point_index(hash::place(key)));
         for (_, node_index) in after.iter().chain(before) {
-            if chosen.len() + skipped.len() == count {
+            if chosen.len() + skipped.len() == replica_count {
                 break;
             }
-            let conflicts_with_chosen =
-                if is_spread { self.shares_rack(*node_index, &chosen) } else { chosen.contains(node_index) };
+            let conflicts_with_chosen = if spreads_over_racks {
+                self.shares_rack(*node_index, &chosen)
+            } else {
+                chosen.contains(node_index)
+            };
             if !conflicts_with_chosen {
                 chosen.push(*node_index);
             } else if skipped.len() < skipped_max
@@ -355,19 +358,19 @@ impl HashRing {
     /// # Errors
     ///
     /// [`RingError::Empty`] if there are keys but no nodes.
-    pub fn assign_bounded(&self, keys: &[u64], permille: u64) -> Result<Vec<&str>, RingError> {
+    pub fn assign_bounded(&self, keys: &[u64], slack_permille: u64) -> Result<Vec<&str>, RingError> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
         if self.is_empty() {
             return Err(RingError::Empty);
         }
-        let mut capacities = self.capacities(to_u64(keys.len()), permille);
+        let mut capacities = self.capacities(to_u64(keys.len()), slack_permille);
         let mut key_order: Vec<usize> = (0..keys.len()).collect();
         key_order.sort_by_key(|key_index| (hash::place(keys[*key_index]), keys[*key_index], *key_index));
         let mut owners: Vec<u32> = vec![0; keys.len()];
         for key_index in key_order {
-            let start = self.next_point(hash::place(keys[key_index]));
+            let start = self.next_point_index(hash::place(keys[key_index]));
             let (before, after) = self.points.split_at(start);
             let mut clockwise = after.iter().chain(before).map(|(_, owner)| *owner);
             let owner =
@@ -379,17 +382,18 @@ impl HashRing {
     }
 
     /// Returns the maximum number of keys for each node, by its index, if there are `key_count` in total.
-    fn capacities(&self, key_count: u64, permille: u64) -> Vec<u64> {
+    fn capacities(&self, key_count: u64, slack_permille: u64) -> Vec<u64> {
         let total_weight: u128 = self.nodes().map(|node| u128::from(node.weight)).sum();
         let capacity_for = |weight: u32| {
-            let scaled_share = u128::from(key_count) * u128::from(weight) * (1000 + u128::from(permille));
+            let scaled_share =
+                u128::from(key_count) * u128::from(weight) * (1000 + u128::from(slack_permille));
             saturating_u64(scaled_share.div_ceil(total_weight.max(1) * 1000))
         };
         self.nodes.iter().map(|node| node.as_ref().map_or(0, |node| capacity_for(node.weight))).collect()
     }
 
     fn owner_at(&self, position: u64) -> Option<&str> {
-        let (_, node_index) = self.points.get(self.next_point(position))?;
+        let (_, node_index) = self.points.get(self.next_point_index(position))?;
         self.id_of(*node_index)
     }
 
@@ -404,7 +408,7 @@ impl HashRing {
     }
 
     /// Returns the index of the first point at or after a position, around the ring.
-    fn next_point(&self, position: u64) -> usize {
+    fn next_point_index(&self, position: u64) -> usize {
         let cell = if self.cell_bits == 0 { 0 } else { to_usize(position >> (u64::BITS - self.cell_bits)) };
         let mut point_index = to_usize(self.cell_starts[cell]);
         let position_upper_half = upper_half(position);
@@ -446,7 +450,7 @@ impl HashRing {
 
     /// Inserts new points in their order. A single new node has few points, so the points between them are copied in
     /// blocks.
-    fn merge(&mut self, mut new_points: Vec<(u64, u32)>) {
+    fn insert_points(&mut self, mut new_points: Vec<(u64, u32)>) {
         let nodes = &self.nodes;
         let id_of = |node_index: u32| nodes[to_usize(node_index)].as_ref().map(|node| node.id.as_str());
         let compare_points = |(position, node): &(u64, u32), (other_position, other_node): &(u64, u32)| {
@@ -464,11 +468,11 @@ impl HashRing {
         }
         merged.extend_from_slice(old_points);
         self.points = merged;
-        self.build_index();
+        self.rebuild_lookup_tables();
     }
 
     /// Identifies each rack by the index of its first node, and counts the racks.
-    fn index_racks(&mut self) {
+    fn rebuild_racks(&mut self) {
         let mut rack_by_name: SortedMap<&str, usize> = SortedMap::new();
         self.rack_by_index.clear();
         self.rack_count = 0;
@@ -483,8 +487,8 @@ impl HashRing {
     }
 
     /// Rebuilds all lookup tables from `nodes` and `points`.
-    fn build_index(&mut self) {
-        self.index_racks();
+    fn rebuild_lookup_tables(&mut self) {
+        self.rebuild_racks();
         let id = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
         self.id_by_index = self.nodes.iter().map(id).collect();
         // At most a quarter as many cells as points: `floor(log2(points)) - 2` bits.

@@ -163,7 +163,7 @@ fn replicas_match_a_walk_around_the_whole_ring() {
         ring.add_nodes(racks.chars().enumerate().map(node)).unwrap();
         ring.remove_node("0").unwrap();
         for key in keys(50) {
-            let (before, after) = ring.points.split_at(ring.next_point(hash::place(key)));
+            let (before, after) = ring.points.split_at(ring.next_point_index(hash::place(key)));
             let mut seen = BTreeSet::new();
             let numbers =
                 after.iter().chain(before).map(|(_, number)| *number).filter(|number| seen.insert(*number));
@@ -233,8 +233,8 @@ fn position_belongs_to_first_point_at_or_after_it() {
     let ring = ring(&["a", "b", "c", "d"]);
     for (at, (point, _)) in ring.points.iter().enumerate() {
         let after = if at + 1 == ring.points.len() { 0 } else { at + 1 };
-        assert_eq!(ring.next_point(*point), at);
-        assert_eq!(ring.next_point(point.wrapping_sub(1)), at);
-        assert_eq!(ring.next_point(point.wrapping_add(1)), after);
+        assert_eq!(ring.next_point_index(*point), at);
+        assert_eq!(ring.next_point_index(point.wrapping_sub(1)), at);
+        assert_eq!(ring.next_point_index(point.wrapping_add(1)), after);
     }
 }

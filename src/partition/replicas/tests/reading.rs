@@ -176,7 +176,7 @@ fn leader_gathers_a_limited_number_of_batches_for_a_follower_without_exchanges()
         let partition = world.partition(0);
         let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
         let fetch = leader.hosted[&partition].parked[&id(2)].fetch;
-        leader.windows.record_sent(id(2), partition, fetch, fetch.at, flow::BYTES_MAX);
+        leader.windows.on_chunk_sent(id(2), partition, fetch, fetch.at, flow::BYTES_MAX);
         leader.windows.on_fetch(world.now, id(2), partition, fetch, true);
         let [(read, what)] = reads(&mut world)[..] else { panic!("one read") };
         let host = world.hosts.get_mut(&id(1)).unwrap();
