@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::directive::ENROLLED_COMMENT;
 use super::http::HttpEndpoint;
 use super::layout::{AUTHORITY_DIR, FIRST_TOKEN_FILE, MARKER_FILE, lacks_store};
-use super::parser::Parsed;
+use super::parser::ParsedFile;
 use super::prepare::prepare;
 use super::settings::{Runnable, Settings, TlsPaths};
 use super::template;
@@ -219,8 +219,8 @@ impl NodeFile {
             |error: &dyn Display| NodeFileError::File { path: redact_path(path), problem: error.to_string() };
         let bytes = fs::read(path).map_err(|error| file_error(&error))?;
         let text = decode(&bytes).map_err(|error| file_error(&error))?;
-        let Parsed { mut settings, options, warnings } =
-            Parsed::read(&text, path.parent().unwrap_or(Path::new(".")))
+        let ParsedFile { mut settings, options, warnings } =
+            ParsedFile::read(&text, path.parent().unwrap_or(Path::new(".")))
                 .map_err(|error| file_error(&error))?;
         let applied_defaults = settings.apply_defaults(path);
         // `runnable` rejects a wildcard address if there are peers, so they are withheld until the address is derived below.
@@ -376,7 +376,7 @@ impl NodeFile {
         }
         self.ensure_founding_record(&credentials.identity().cluster)
             .map_err(|error| RaftNodeError::Launch(error.into()))?;
-        for warning in self.warnings_of_file() {
+        for warning in self.file_specific_warnings() {
             tracing::warn!("{warning}");
         }
         // A node without data forgets its former cluster. One that `join` has just set up must enter only that of the join.

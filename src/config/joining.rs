@@ -491,11 +491,11 @@ impl NodeFolder {
                 "cannot make a valid {CONFIG_FILE} from these options and the cluster's settings"
             )));
         };
-        let mut inherited_settings = template::basic_settings(&welcome.settings);
+        let mut inherited_settings = template::baseline_settings(&welcome.settings);
         if let Some(inspection) = inspection {
             inherited_settings.extend_from_slice(&inspection.settings);
         }
-        Ok(template::inherit(&text, &inherited_settings))
+        Ok(template::apply_inherited_settings(&text, &inherited_settings))
     }
 
     /// Returns the existing file with `changes`, or `None` if that gives no valid file.
@@ -508,7 +508,7 @@ impl NodeFolder {
         }
         tracing::warn!("{CONFIG_FILE} was regenerated; your previous version is in {CONFIG_FILE}.earlier");
         self.write(&format!("{CONFIG_FILE}.earlier"), existing_bytes).ok()?;
-        template::apply_settings(&template::with_all_keys(&text)?, changes)
+        template::apply_settings(&template::regenerate(&text)?, changes)
     }
 
     /// Writes the files of an admitted node. Returns the directories that have received those of a former one.

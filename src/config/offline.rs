@@ -7,7 +7,7 @@ use super::file::{NodeFile, NodeFileError};
 use super::folder::{FolderError, NodeFolder};
 use super::founding::{draw_segment_salt, write_founding_record};
 use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE};
-use super::survivors::{find_running, reaches_quorum};
+use super::survivors::{find_conflict, reaches_quorum};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
@@ -343,7 +343,7 @@ impl NodeFile {
         if is_independent {
             return check_no_conflicting_node(addresses, is_independent, &credentials, self.own_address()?);
         }
-        let search_result = find_running(&credentials, addresses, |address, status| match status {
+        let search_result = find_conflict(&credentials, addresses, |address, status| match status {
             Some(status) => reaches_quorum(status).then_some(OfflineError::HasQuorum(address)),
             // The member has rejected the request for its status.
             None => Some(OfflineError::RefusedByMember(address)),
@@ -388,7 +388,7 @@ fn check_no_conflicting_node(
     let mut probed_addresses = member_addresses.clone();
     probed_addresses.retain(|address| address != own_address);
     probed_addresses.push(own_address.clone());
-    let search_result = find_running(credentials, probed_addresses, |address, status| {
+    let search_result = find_conflict(credentials, probed_addresses, |address, status| {
         // A node that was started again with an empty disk belongs to no cluster.
         let has_no_cluster = status.is_some_and(|status| status.formation.cluster().is_none());
         if address != *own_address && has_no_cluster {

@@ -99,15 +99,15 @@ pub(super) struct Gossip {
 }
 
 /// Everything in a configuration file.
-pub(super) struct Parsed {
+pub(super) struct ParsedFile {
     pub(super) settings: Settings,
     /// The keys that [`Settings`] has no field for, because a new field would break its public API.
     pub(super) options: StartOptions,
     pub(super) warnings: Vec<String>,
 }
 
-impl Parsed {
-    pub(super) fn read(text: &str, dir: &Path) -> Result<Parsed, ConfigError> {
+impl ParsedFile {
+    pub(super) fn read(text: &str, base_dir: &Path) -> Result<ParsedFile, ConfigError> {
         let cluster = parse_yaml(text)?.cluster;
         let scrub_rate = cluster.partitioning.as_ref().and_then(|section| section.scrub_bytes_per_s.as_ref());
         let options = StartOptions {
@@ -116,32 +116,32 @@ impl Parsed {
             ..StartOptions::default()
         };
         let warnings = key_warnings(&cluster);
-        Ok(Parsed { settings: Settings::of_section(cluster, dir)?, options, warnings })
+        Ok(ParsedFile { settings: Settings::from_section(cluster, base_dir)?, options, warnings })
     }
 }
 
 impl Settings {
-    /// Parses and validates the text of a configuration file. Relative paths are resolved against `folder`.
+    /// Parses and validates the text of a configuration file. Relative paths are resolved against `base_dir`.
     ///
     /// # Errors
     ///
     /// [`ConfigError`] for the first problem.
-    pub fn parse(text: &str, folder: &Path) -> Result<Settings, ConfigError> {
-        Parsed::read(text, folder).map(|parsed| parsed.settings)
+    pub fn parse(text: &str, base_dir: &Path) -> Result<Settings, ConfigError> {
+        ParsedFile::read(text, base_dir).map(|parsed| parsed.settings)
     }
 
-    fn of_section(cluster: Cluster, dir: &Path) -> Result<Settings, ConfigError> {
+    fn from_section(cluster: Cluster, base_dir: &Path) -> Result<Settings, ConfigError> {
         let (node_id, bind_address) = required_keys(&cluster)?;
         let timing = read_timing(&cluster.raft)?;
         let memory = limits::memory_budget(cluster.memory_bytes.as_ref())?;
         let limits = limits::request_limits(
             &cluster.limits,
-            raft_limits(&cluster.raft, memory.limits(Limits::default()))?,
+            read_raft_limits(&cluster.raft, memory.limits(Limits::default()))?,
         )?;
         let connections = limits::connection_limits(&cluster.limits, memory)?;
         let metrics_address = cluster.metrics_address.as_ref();
         let metrics_address = metrics_address
-            .map(|configured| listen_address("cluster.metrics_address", configured))
+            .map(|configured| parse_listen_address("cluster.metrics_address", configured))
             .transpose()?;
         let partitioning = cluster.partitioning.as_ref();
         let partitioning = partitioning
@@ -151,14 +151,14 @@ impl Settings {
         let node_id = NodeId::new(node_id.value)
             .ok_or_else(|| invalid_value("cluster.node_id", node_id, "0 is not a node id: use 1 or more"))?;
         let name = cluster.name.as_ref().map(|name| parse_name("cluster.name", name)).transpose()?;
-        let bind_address = listen_address("cluster.bind_address", bind_address)?;
+        let bind_address = parse_listen_address("cluster.bind_address", bind_address)?;
         let advertise_address = read_advertise_address(&cluster, bind_address)?;
         let peers = read_peers(&cluster.raft, advertise_address.as_ref())?;
         let gossip = read_gossip(&cluster, bind_address)?;
-        let tls = cluster.tls.as_ref().map(|tls| tls.read(dir)).transpose()?;
+        let tls = cluster.tls.as_ref().map(|tls| tls.read(base_dir)).transpose()?;
         let data_dir = cluster.data_dir.as_ref();
         let data_dir =
-            data_dir.map(|configured| paths::read("cluster.data_dir", configured, dir)).transpose()?;
+            data_dir.map(|configured| paths::read("cluster.data_dir", configured, base_dir)).transpose()?;
         let rack = cluster.rack;
         Ok(Settings {
             node_id,
@@ -200,7 +200,7 @@ fn parse_yaml(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
             key_path.map_or("the file".to_owned(), |key_path| key_path.trim_end_matches(".value").to_owned());
         let line = error.location().map(|location| location.line());
         if !has_cluster_section(text) {
-            return not_a_node_file(text, line);
+            return wrong_file_error(text, line);
         }
         let source_line = line.and_then(|line_number| line_at(text, line_number));
         let problem = explain_error(&error.to_string(), source_line);
@@ -231,7 +231,7 @@ fn has_cluster_section(text: &str) -> bool {
 }
 
 /// Returns the error for a file of another kind. It quotes nothing, because that file may be a key in any encoding.
-fn not_a_node_file(text: &str, line: Option<u64>) -> ConfigError {
+fn wrong_file_error(text: &str, line: Option<u64>) -> ConfigError {
     let problem = if text.trim().is_empty() {
         "it is empty: use the file of a node, with the section `cluster`, or a client's file from `access issue`"
     } else if find_key(text).is_some() {
@@ -316,7 +316,7 @@ fn read_timing(raft: &Raft) -> Result<Timing, ConfigError> {
     Ok(timing)
 }
 
-fn raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
+fn read_raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
     check_positive("cluster.raft.snapshot_entries", raft.snapshot_entries.as_ref())?;
     check_positive("cluster.raft.snapshot_bytes", raft.snapshot_bytes.as_ref())?;
     let value_or =
@@ -332,11 +332,11 @@ fn raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
 }
 
 /// Default port for gossip.
-const GOSSIP_PORT: u16 = 7946;
+const DEFAULT_GOSSIP_PORT: u16 = 7946;
 
 fn read_gossip(cluster: &Cluster, bind_address: SocketAddr) -> Result<Option<GossipSettings>, ConfigError> {
     let Some(section) = &cluster.gossip else { return Ok(None) };
-    let bind_port = section.bind_port.as_ref().map_or(GOSSIP_PORT, |port| port.value);
+    let bind_port = section.bind_port.as_ref().map_or(DEFAULT_GOSSIP_PORT, |port| port.value);
     if let Some(port) = &section.bind_port
         && port.value == 0
     {
@@ -350,12 +350,16 @@ fn read_gossip(cluster: &Cluster, bind_address: SocketAddr) -> Result<Option<Gos
     }
     let zone = cluster.rack.as_deref().map_or(0, zone_of);
     let known_peers = known_peers(cluster, section, bind_port)?;
-    let timing = gossip_timing(section)?;
+    let timing = read_gossip_timing(section)?;
     Ok(Some(GossipSettings { bind_port, known_peers, timing, zone }))
 }
 
-/// Returns the gossip seeds. If the file lists none, they are the hosts of the Raft peers, with the gossip `port`.
-fn known_peers(cluster: &Cluster, gossip: &Gossip, port: u16) -> Result<BTreeSet<PeerName>, ConfigError> {
+/// Returns the gossip seeds. If the file lists none, they are the hosts of the Raft peers, with the gossip `gossip_port`.
+fn known_peers(
+    cluster: &Cluster,
+    gossip: &Gossip,
+    gossip_port: u16,
+) -> Result<BTreeSet<PeerName>, ConfigError> {
     let key = |index: usize| format!("cluster.gossip.known_peers[{index}]");
     let configured_peers = gossip.known_peers.iter().enumerate();
     let mut peers: BTreeSet<PeerName> =
@@ -363,12 +367,12 @@ fn known_peers(cluster: &Cluster, gossip: &Gossip, port: u16) -> Result<BTreeSet
     if peers.is_empty() {
         let hosts =
             cluster.raft.peers.iter().filter_map(|peer| peer.value.rsplit_once(':').map(|(host, _)| host));
-        peers.extend(hosts.filter_map(|host| format!("{host}:{port}").parse().ok()));
+        peers.extend(hosts.filter_map(|host| format!("{host}:{gossip_port}").parse().ok()));
     }
     Ok(peers)
 }
 
-fn gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
+fn read_gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
     let default = swim::Timing::LAN;
     let configured_period = gossip.protocol_period_ms.as_ref();
     let period = configured_period
@@ -397,7 +401,7 @@ fn zone_of(rack: &str) -> u16 {
     u16::try_from(hash % 65_535 + 1).expect("at most 65535")
 }
 
-fn listen_address(key: &str, configured: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
+fn parse_listen_address(key: &str, configured: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
     let problem =
         format!("{:?} is not an address to listen on: use IP:port, such as 0.0.0.0:9093", configured.value);
     let address: SocketAddr =
@@ -408,12 +412,15 @@ fn listen_address(key: &str, configured: &Spanned<String>) -> Result<SocketAddr,
     Ok(address)
 }
 
-/// Returns the advertised address, which defaults to the address `bind`. `None` if that is a wildcard.
-fn read_advertise_address(cluster: &Cluster, bind: SocketAddr) -> Result<Option<PeerName>, ConfigError> {
+/// Returns the advertised address, which defaults to the address `bind_address`. `None` if that is a wildcard.
+fn read_advertise_address(
+    cluster: &Cluster,
+    bind_address: SocketAddr,
+) -> Result<Option<PeerName>, ConfigError> {
     match &cluster.advertise_address {
         Some(configured) => parse_name("cluster.advertise_address", configured).map(Some),
-        None if bind.ip().is_unspecified() => Ok(None),
-        None => Ok(bind.to_string().parse().ok()),
+        None if bind_address.ip().is_unspecified() => Ok(None),
+        None => Ok(bind_address.to_string().parse().ok()),
     }
 }
 
@@ -448,14 +455,14 @@ fn parse_name<T: core::str::FromStr<Err = crate::base::id::NameError>>(
 
 /// Returns the warnings that depend on which keys are written.
 fn key_warnings(cluster: &Cluster) -> Vec<String> {
-    let has_zones = cluster.gossip.is_some() || cluster.partitioning.is_some();
+    let uses_rack = cluster.gossip.is_some() || cluster.partitioning.is_some();
     let raises_retained_bytes = cluster
         .raft
         .retained_bytes
         .as_ref()
         .is_some_and(|bytes| bytes.value > Limits::default().retained_bytes);
     let mut warnings = Vec::new();
-    if cluster.rack.is_some() && !has_zones {
+    if cluster.rack.is_some() && !uses_rack {
         warnings.push("rack has no effect without the section gossip or partitioning".to_owned());
     }
     if raises_retained_bytes && cluster.memory_bytes.is_none() {

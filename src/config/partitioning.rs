@@ -54,10 +54,10 @@ pub(super) struct Section {
 }
 
 /// Default number of replicas of a partition.
-const REPLICATION_FACTOR: u16 = 3;
+const DEFAULT_REPLICATION_FACTOR: u16 = 3;
 
 /// Default weight of a node on the ring.
-const WEIGHT: u32 = 1;
+const DEFAULT_WEIGHT: u32 = 1;
 
 pub(super) fn read(
     section: &Section,
@@ -65,7 +65,7 @@ pub(super) fn read(
     memory: MemoryBudget,
 ) -> Result<PartitioningSettings, ConfigError> {
     let replication_factor = read_positive("replication_factor", section.replication_factor.as_ref())?
-        .unwrap_or(REPLICATION_FACTOR);
+        .unwrap_or(DEFAULT_REPLICATION_FACTOR);
     let min_in_sync = read_positive("min_in_sync", section.min_in_sync.as_ref())?;
     if let Some(configured) = &section.min_in_sync
         && configured.value > u64::from(replication_factor)
@@ -76,7 +76,7 @@ pub(super) fn read(
         return Err(invalid_value("cluster.partitioning.min_in_sync", configured, &problem));
     }
     let node = Partitioning {
-        weight: read_positive("weight", section.weight.as_ref())?.unwrap_or(WEIGHT),
+        weight: read_positive("weight", section.weight.as_ref())?.unwrap_or(DEFAULT_WEIGHT),
         rack: rack.map(str::to_owned),
         settings: read_controller_settings(section)?,
         replicas: memory.replicas(read_replication_settings(section)?),
@@ -102,7 +102,7 @@ fn read_controller_settings(section: &Section) -> Result<Settings, ConfigError> 
         configured_ms.as_ref().map_or(default, |millis| Duration::from_millis(millis.value))
     };
     let replace_after_s = section.replace_after_s.as_ref();
-    let limits = Limits {
+    let move_limits = Limits {
         per_node: read_positive("moves_per_node", section.moves_per_node.as_ref())?
             .unwrap_or(default.limits.per_node),
         total: read_positive("moves_total", section.moves_total.as_ref())?.unwrap_or(default.limits.total),
@@ -113,7 +113,7 @@ fn read_controller_settings(section: &Section) -> Result<Settings, ConfigError> 
         unfence_hold: duration_or(&section.unfence_hold_ms, default.unfence_hold),
         replace_after: replace_after_s
             .map_or(default.replace_after, |seconds| Duration::from_secs(seconds.value)),
-        limits,
+        limits: move_limits,
         ..default
     };
     settings.validate().map_err(|error| to_config_error(section, &error))?;

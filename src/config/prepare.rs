@@ -15,17 +15,17 @@ const FLIGHTS_DIR: &str = "flights";
 
 /// Converts the settings of a configuration file into a [`NodeBuilder`].
 ///
-/// If `founds` is set, a node without peers bootstraps a cluster even if it cannot reach itself at its advertised
+/// If `force_bootstrap` is set, a node without peers bootstraps a cluster even if it cannot reach itself at its advertised
 /// address.
 #[must_use]
 pub fn prepare(
     settings: Settings,
     runnable: Runnable,
     credentials: Credentials,
-    founds: bool,
+    force_bootstrap: bool,
 ) -> NodeBuilder {
     let bind = settings.bind_address;
-    let config = config_of(&settings, &runnable, founds);
+    let config = config_without_gossip(&settings, &runnable, force_bootstrap);
     let gossip = settings
         .gossip
         .map(|section| gossip_config(section, &runnable.advertise_address, bind.ip(), &credentials));
@@ -41,9 +41,13 @@ pub fn prepare(
 }
 
 /// Returns the configuration of the node, without gossip.
-pub(super) fn config_of(settings: &Settings, runnable: &Runnable, founds: bool) -> Config {
+pub(super) fn config_without_gossip(
+    settings: &Settings,
+    runnable: &Runnable,
+    force_bootstrap: bool,
+) -> Config {
     let address_cache_time =
-        if founds { Duration::ZERO } else { Limits::cache_time_of(&runnable.advertise_address) };
+        if force_bootstrap { Duration::ZERO } else { Limits::cache_time_of(&runnable.advertise_address) };
     Config {
         id: settings.node_id,
         address: runnable.advertise_address.clone(),
@@ -61,12 +65,12 @@ pub(super) fn config_of(settings: &Settings, runnable: &Runnable, founds: bool) 
 fn gossip_config(
     section: GossipSettings,
     address: &PeerName,
-    bind: IpAddr,
+    bind_ip: IpAddr,
     credentials: &Credentials,
 ) -> Gossip {
     let GossipSettings { bind_port, known_peers, timing, zone } = section;
     let own_name = address.as_str().rsplit_once(':').map(|(host, _)| format!("{host}:{bind_port}"));
-    let address = SocketAddr::new(gossip_ip(address.host(), bind), bind_port);
+    let address = SocketAddr::new(advertised_gossip_ip(address.host(), bind_ip), bind_port);
     let is_own =
         |peer: &PeerName| own_name.as_deref() == Some(peer.as_str()) || peer.as_str() == address.to_string();
     let seeds = known_peers.into_iter().filter(|peer| !is_own(peer)).collect();
@@ -78,12 +82,12 @@ fn gossip_config(
 /// runtime.
 ///
 /// This does not resolve the host's own name, which may map to a host-local address or not resolve yet.
-fn gossip_ip(host: &str, bind: IpAddr) -> IpAddr {
-    let is_reachable_through_bind = |ip: &IpAddr| !ip.is_unspecified() && (bind.is_ipv6() || ip.is_ipv4());
-    match host.parse::<IpAddr>().ok().filter(is_reachable_through_bind) {
+fn advertised_gossip_ip(advertised_host: &str, bind_ip: IpAddr) -> IpAddr {
+    let is_reachable_through_bind = |ip: &IpAddr| !ip.is_unspecified() && (bind_ip.is_ipv6() || ip.is_ipv4());
+    match advertised_host.parse::<IpAddr>().ok().filter(is_reachable_through_bind) {
         Some(ip) => ip,
-        None if bind.is_loopback() => bind,
-        None if bind.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
+        None if bind_ip.is_loopback() => bind_ip,
+        None if bind_ip.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
         None => Ipv4Addr::UNSPECIFIED.into(),
     }
 }
@@ -104,7 +108,7 @@ mod tests {
             ("2001:db8::1", "0.0.0.0", "0.0.0.0"),
             ("2001:db8::1", "::", "2001:db8::1"),
         ] {
-            let ip = gossip_ip(host, bind.parse().unwrap());
+            let ip = advertised_gossip_ip(host, bind.parse().unwrap());
             assert_eq!(ip.to_string(), advertised, "{host}, listening on {bind}");
         }
     }

@@ -36,7 +36,7 @@ pub enum QuantityError {
 ///
 /// Fails if the text is no size, or if the size overflows.
 pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
-    let (term, rest) = Term::split(text.trim()).ok_or(QuantityError::Size)?;
+    let (term, rest) = Term::split_first(text.trim()).ok_or(QuantityError::Size)?;
     if !rest.is_empty() {
         return Err(QuantityError::Size);
     }
@@ -51,7 +51,7 @@ pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
         None if matches!(unit.as_str(), "" | "b" | "byte" | "bytes") && term.fraction.is_empty() => 1,
         Some(_) | None => return Err(QuantityError::Size),
     };
-    Ok(term.times(factor)?.value)
+    Ok(term.multiply(factor)?.value)
 }
 
 /// Parses a duration. A number without a unit means seconds, and a year has 365 days.
@@ -68,7 +68,7 @@ fn parse_millis(text: &str, default_unit_ms: u64) -> Result<u64, QuantityError> 
     let mut rest = text.trim();
     let mut total_ms = None::<u64>;
     while !rest.is_empty() {
-        let (term, after_term) = Term::split(rest).ok_or(QuantityError::Duration)?;
+        let (term, after_term) = Term::split_first(rest).ok_or(QuantityError::Duration)?;
         let is_only_term = total_ms.is_none() && after_term.is_empty();
         let factor = match term.unit.to_ascii_lowercase().as_str() {
             // A fraction needs a unit, because the dot in `36.000` may separate thousands.
@@ -83,7 +83,7 @@ fn parse_millis(text: &str, default_unit_ms: u64) -> Result<u64, QuantityError> 
             "y" | "yr" | "yrs" | "year" | "years" => 365 * DAY_MS,
             _ => return Err(QuantityError::Duration),
         };
-        let millis = term.times(factor)?;
+        let millis = term.multiply(factor)?;
         if !millis.is_exact {
             return Err(QuantityError::Fraction("milliseconds"));
         }
@@ -112,7 +112,7 @@ struct Product {
 
 impl<'a> Term<'a> {
     /// Splits a text into its first term and the rest.
-    fn split(text: &'a str) -> Option<(Term<'a>, &'a str)> {
+    fn split_first(text: &'a str) -> Option<(Term<'a>, &'a str)> {
         let split_while = |text: &'a str, is_part: fn(char) -> bool| {
             text.split_at(text.find(|character| !is_part(character)).unwrap_or(text.len()))
         };
@@ -129,7 +129,7 @@ impl<'a> Term<'a> {
     }
 
     /// Multiplies the number.
-    fn times(&self, factor: u64) -> Result<Product, QuantityError> {
+    fn multiply(&self, factor: u64) -> Result<Product, QuantityError> {
         let multiply = || {
             let digits: u128 = (self.whole.replace('_', "") + self.fraction).parse().ok()?;
             let scale = 10_u128.checked_pow(self.fraction.len().try_into().ok()?)?;
@@ -142,23 +142,23 @@ impl<'a> Term<'a> {
 
 /// Reads the value of a key that is a size.
 pub(super) fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Spanned<u64>>, D::Error> {
-    read(deserializer, parse_size)
+    deserialize_quantity(deserializer, parse_size)
 }
 
 /// Reads the value of a key that ends with `_ms`.
 pub(super) fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Spanned<u64>>, D::Error> {
-    read(deserializer, |text| parse_millis(text, 1))
+    deserialize_quantity(deserializer, |text| parse_millis(text, 1))
 }
 
 /// Reads the value of a key that ends with `_s`.
 pub(super) fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Spanned<u64>>, D::Error> {
-    read(deserializer, |text| match parse_millis(text, SECOND_MS)? {
+    deserialize_quantity(deserializer, |text| match parse_millis(text, SECOND_MS)? {
         millis if millis % SECOND_MS == 0 => Ok(millis / SECOND_MS),
         _ => Err(QuantityError::Fraction("seconds")),
     })
 }
 
-fn read<'de, D: Deserializer<'de>>(
+fn deserialize_quantity<'de, D: Deserializer<'de>>(
     deserializer: D,
     parse: fn(&str) -> Result<u64, QuantityError>,
 ) -> Result<Option<Spanned<u64>>, D::Error> {

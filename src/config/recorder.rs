@@ -9,7 +9,7 @@ use crate::flight::Payloads;
 use crate::quic::MemoryBudget;
 
 /// Minimum size of the ring buffer in bytes. A smaller one holds barely a second of a busy node's inputs.
-const BYTES_MIN: u64 = 1024 * 1024;
+const RING_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Settings of the flight recorder.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -40,8 +40,8 @@ impl Section {
 pub(super) fn read(section: &Section, memory: MemoryBudget) -> Result<Option<RecorderSettings>, ConfigError> {
     let bytes = match &section.memory_bytes {
         None => memory.recorder_bytes(),
-        Some(configured) if configured.value < BYTES_MIN => {
-            let problem = format!("too small: use at least {BYTES_MIN} bytes, or `enabled: false`");
+        Some(configured) if configured.value < RING_BYTES_MIN => {
+            let problem = format!("too small: use at least {RING_BYTES_MIN} bytes, or `enabled: false`");
             return Err(invalid_value("cluster.recorder.memory_bytes", configured, &problem));
         }
         Some(configured) => to_usize(configured.value),

@@ -41,7 +41,7 @@ use crate::quic::{Authority, CredentialFiles, Credentials, Identity, read_withou
 use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, discard_store_for_restore};
 
 /// Name of the configuration file while the data is being restored.
-const STAGED_FILE: &str = "node.yaml.restoring";
+const STAGED_CONFIG_FILE: &str = "node.yaml.restoring";
 
 /// Options for [`NodeFolder::restore`].
 #[derive(Clone, Debug, Default)]
@@ -124,7 +124,7 @@ impl NodeFolder {
         )?);
         let data_dir = Settings::parse(&config_text, self.path()).ok().and_then(|settings| settings.data_dir);
         let data_folder = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join(DATA_DIR)))?;
-        let was_interrupted = existing_file.is_none() && self.path().join(STAGED_FILE).exists();
+        let was_interrupted = existing_file.is_none() && self.path().join(STAGED_CONFIG_FILE).exists();
         if was_interrupted {
             // No node has used the data of the earlier attempt, so it is discarded.
             discard_store_for_restore(&data_folder)?;
@@ -149,15 +149,15 @@ impl NodeFolder {
         let salt = draw_segment_salt().map_err(BackupError::from)?;
         let contents =
             backup.restore_to(&data_folder, |data_folder| SegmentStorage::open(data_folder, &owner, salt))?;
-        if let Err(error) = self.write_data_marker() {
+        if let Err(error) = self.write_enrollment_marker() {
             // The restored data is discarded, because a repeated restore would reject a directory that has data.
             discard_store_for_restore(&data_folder)?;
             return Err(self.io_error(error).into());
         }
         drop(data_folder);
         if existing_file.is_none() {
-            let rename_result =
-                fs::rename(self.path().join(STAGED_FILE), self.file()).and_then(|()| sync(self.path()));
+            let rename_result = fs::rename(self.path().join(STAGED_CONFIG_FILE), self.file())
+                .and_then(|()| sync(self.path()));
             rename_result.map_err(|error| self.io_error(error))?;
         }
         NodeFile::read(&self.file())?.reset_caches(lineage);
@@ -176,28 +176,28 @@ impl NodeFolder {
         let identity = Identity { caller: Caller::Node(owner.node), cluster: owner.cluster.clone() };
         let credentials = Authority::read(authority_dir)?.issue(identity)?;
         // The node's own file may have the root and other issuing CAs, on which its clients rely.
-        let own_trust_file = match existing_file {
+        let node_trust_file = match existing_file {
             Some(file) => file.runnable.tls.ca.clone(),
             None => self.path().join("ca.pem"),
         };
-        Ok(match credentials.clone().trusted_by_file(&own_trust_file) {
-            Ok(trusted_credentials) => (trusted_credentials, own_trust_file),
+        Ok(match credentials.clone().trusted_by_file(&node_trust_file) {
+            Ok(trusted_credentials) => (trusted_credentials, node_trust_file),
             Err(_) => (credentials, authority_dir.join("ca.pem")),
         })
     }
 
     /// Replaces the configuration file, or stages it if the directory has none.
-    fn write_config(&self, config_text: &str, has_file: bool) -> io::Result<()> {
+    fn write_config(&self, config_text: &str, has_existing_file: bool) -> io::Result<()> {
         remove_if_present(&self.path().join(FIRST_TOKEN_FILE))?;
-        if !has_file {
-            return self.write(STAGED_FILE, config_text);
+        if !has_existing_file {
+            return self.write(STAGED_CONFIG_FILE, config_text);
         }
-        remove_if_present(&self.path().join(STAGED_FILE))?;
+        remove_if_present(&self.path().join(STAGED_CONFIG_FILE))?;
         self.write(CONFIG_FILE, config_text)
     }
 
     /// Marks the default data directory as `init` and `join` do.
-    fn write_data_marker(&self) -> io::Result<()> {
+    fn write_enrollment_marker(&self) -> io::Result<()> {
         let data_dir = self.path().join(DATA_DIR);
         if data_dir.is_dir() {
             fs::write(data_dir.join(MARKER_FILE), "")?;
@@ -231,8 +231,8 @@ impl NodeFolder {
         existing_file: Option<&NodeFile>,
         options: &RestoreOptions,
     ) -> Result<PeerName, FolderError> {
-        let configured = existing_file.map(|file| file.runnable.advertise_address.clone());
-        let mut address = options.address.clone().or(configured);
+        let existing_address = existing_file.map(|file| file.runnable.advertise_address.clone());
+        let mut address = options.address.clone().or(existing_address);
         if address.is_none() && !backup.is_independent() {
             address = backup.address();
         }
@@ -277,7 +277,7 @@ impl NodeFolder {
             return Ok(changed_text);
         }
         // The layout of the file may prevent an edit, so try again with one line for each key.
-        template::with_all_keys(&text)
+        template::regenerate(&text)
             .and_then(|regenerated_text| template::apply_settings(&regenerated_text, &changes))
             .ok_or_else(|| {
                 FolderError::Invalid(

@@ -15,26 +15,26 @@ use crate::quic::{Client, ClientConfig, Credentials, Environment};
 /// Time for which an address may be silent before it counts as free.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the first finding that `check` makes in the answer of a node. A node that rejects the request has no status.
+/// Returns the first finding that `conflict_in` makes in the answer of a node. A node that rejects the request has no status.
 ///
 /// A node with another CA does not count: it can neither be stopped nor take commands.
-pub(super) fn find_running<T: Send>(
+pub(super) fn find_conflict<T: Send>(
     credentials: &Credentials,
     addresses: Vec<PeerName>,
-    check: impl Fn(PeerName, Option<&Status>) -> Option<T> + Sync,
+    conflict_in: impl Fn(PeerName, Option<&Status>) -> Option<T> + Sync,
 ) -> std::io::Result<Option<T>> {
     if addresses.is_empty() {
         return Ok(None);
     }
     let search = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let finding = runtime.block_on(first_finding(credentials, addresses, &check));
+        let conflict = runtime.block_on(probe_addresses(credentials, addresses, &conflict_in));
         // A DNS lookup may still be blocked.
         runtime.shutdown_background();
-        finding
+        conflict
     };
-    let finding = std::thread::scope(|scope| scope.spawn(search).join());
-    finding.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    let conflict = std::thread::scope(|scope| scope.spawn(search).join());
+    conflict.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Checks whether a node is connected to a majority of its voters, including itself.
@@ -46,10 +46,10 @@ pub(super) fn reaches_quorum(status: &Status) -> bool {
     reached_voter_count > raft.voters.len() / 2
 }
 
-async fn first_finding<T>(
+async fn probe_addresses<T>(
     credentials: &Credentials,
     addresses: Vec<PeerName>,
-    check: impl Fn(PeerName, Option<&Status>) -> Option<T>,
+    conflict_in: impl Fn(PeerName, Option<&Status>) -> Option<T>,
 ) -> std::io::Result<Option<T>> {
     let config = ClientConfig { addresses: addresses.clone(), timeout: PROBE_TIMEOUT };
     let client =
@@ -59,16 +59,16 @@ async fn first_finding<T>(
         let client = client.clone();
         requests.spawn(async move { (timeout(PROBE_TIMEOUT, client.status(&address)).await, address) });
     }
-    let mut finding = None;
-    while finding.is_none()
+    let mut conflict = None;
+    while conflict.is_none()
         && let Some(response) = requests.join_next().await
     {
-        finding = match response {
-            Ok((Ok(Ok(status)), address)) => check(address, Some(&status)),
-            Ok((Ok(Err(ClientError::Rejected(_))), address)) => check(address, None),
+        conflict = match response {
+            Ok((Ok(Ok(status)), address)) => conflict_in(address, Some(&status)),
+            Ok((Ok(Err(ClientError::Rejected(_))), address)) => conflict_in(address, None),
             _ => None,
         };
     }
     client.close();
-    Ok(finding)
+    Ok(conflict)
 }

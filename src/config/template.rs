@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use super::edit;
-use super::parser::Parsed;
+use super::parser::ParsedFile;
 use super::settings::{Settings, TlsPaths};
 use crate::base::id::{NodeId, PeerName};
 use crate::quic::{Setting, SharedSettings};
@@ -27,12 +27,12 @@ const INHERITED_SECTIONS: [InheritedSection; 4] = [
 ];
 /// Keys of `limits` that must be equal on all nodes.
 const CLUSTER_WIDE_LIMITS: [&str; 2] = ["command_bytes_max", "snapshot_state_bytes_max"];
-const DEFAULT_TLS: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }";
+const DEFAULT_TLS_SECTION: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }";
 /// A file with all sections and no optional key.
-const DEFAULT_FILE: &str =
+const MINIMAL_FILE: &str =
     "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:1\"\n  gossip: {}\n  partitioning: {}\n";
 /// The key of the memory budget, from which other keys take their defaults. A joining node inherits the budget, not those defaults.
-const BUDGET_KEY: &str = "memory_bytes";
+const MEMORY_BUDGET_KEY: &str = "memory_bytes";
 
 /// Optional settings for the configuration file that [`NodeFolder`](super::NodeFolder) writes.
 #[derive(Clone, Debug, Default)]
@@ -67,9 +67,9 @@ pub(super) fn shared_settings(settings: &Settings) -> SharedSettings {
     });
     let inheritable = inheritable_settings(settings);
     let budget_settings: Vec<Setting> =
-        settings_differing_from(DEFAULT_FILE, inheritable.iter().filter(|setting| is_budget(setting)));
+        settings_differing_from(MINIMAL_FILE, inheritable.iter().filter(|setting| is_memory_budget(setting)));
     // This file has the member's budget and no other key, so its values are the defaults that follow from that budget.
-    let defaults_text = apply_settings(DEFAULT_FILE, &budget_settings).unwrap_or_default();
+    let defaults_text = apply_settings(MINIMAL_FILE, &budget_settings).unwrap_or_default();
     // These limits are passed on even if they have their defaults, because the file of a joining node may have other values.
     let cluster_wide = inheritable
         .iter()
@@ -82,7 +82,7 @@ pub(super) fn shared_settings(settings: &Settings) -> SharedSettings {
 }
 
 /// Returns the settings that the members of all releases pass on.
-pub(super) fn basic_settings(shared: &SharedSettings) -> Vec<Setting> {
+pub(super) fn baseline_settings(shared: &SharedSettings) -> Vec<Setting> {
     let raft = shared.raft.iter().map(|(key, value)| setting(Some("raft"), key, value));
     let partitioning =
         shared.partitioning.iter().flatten().map(|(key, value)| setting(Some("partitioning"), key, value));
@@ -105,8 +105,8 @@ fn inheritable_settings(settings: &Settings) -> Vec<Setting> {
         } else {
             // This line begins a section, or is a key outside of the sections, such as the budget.
             section = line.trim().trim_end_matches(':');
-            if let Some((BUDGET_KEY, bytes)) = section.split_once(": ") {
-                inheritable.push(setting(None, BUDGET_KEY, bytes));
+            if let Some((MEMORY_BUDGET_KEY, bytes)) = section.split_once(": ") {
+                inheritable.push(setting(None, MEMORY_BUDGET_KEY, bytes));
             }
         }
     }
@@ -119,16 +119,16 @@ fn is_inherited_key(section: &str, key: &str) -> bool {
         .any(|inherited| inherited.name == section && !inherited.local_keys.contains(&key))
 }
 
-fn is_budget(setting: &Setting) -> bool {
-    setting.section.is_none() && setting.key == BUDGET_KEY
+fn is_memory_budget(setting: &Setting) -> bool {
+    setting.section.is_none() && setting.key == MEMORY_BUDGET_KEY
 }
 
-/// Returns those of `settings` that have another value in the file `text`. If that file is invalid, it returns all.
-fn settings_differing_from<'a>(text: &str, settings: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
+/// Returns those of `candidates` that have another value in the file `text`. If that file is invalid, it returns all.
+fn settings_differing_from<'a>(text: &str, candidates: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
     let present_settings = Settings::parse(text, Path::new(""))
         .map(|file_settings| inheritable_settings(&file_settings))
         .unwrap_or_default();
-    settings.filter(|setting| !present_settings.contains(setting)).cloned().collect()
+    candidates.filter(|setting| !present_settings.contains(setting)).cloned().collect()
 }
 
 /// Creates a setting. Without a `section`, its key is directly below `cluster`.
@@ -171,7 +171,7 @@ pub(super) fn render(
         format!("  bind_address: \"{}\"", bind_address(address)),
         format!("  advertise_address: {:?}", address.as_str()),
         "  data_dir: data".to_owned(),
-        format!("  tls: {DEFAULT_TLS}"),
+        format!("  tls: {DEFAULT_TLS_SECTION}"),
     ];
     lines.extend(options.metrics_address.map(|address| format!("  metrics_address: \"{address}\"")));
     lines.extend(["  raft:".to_owned(), format!("    peers: {}", yaml_list(peers))]);
@@ -188,14 +188,14 @@ pub(super) fn render(
 
 /// Returns the settings for a node's rack and role.
 pub(super) fn placement_settings(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
-    let mut settings = Vec::new();
+    let mut changes = Vec::new();
     if let Some(rack) = rack {
-        settings.push(setting(None, "rack", &serde_json::Value::from(rack)));
+        changes.push(setting(None, "rack", &serde_json::Value::from(rack)));
     }
     if is_learner {
-        settings.push(setting(Some("raft"), "learner", &true));
+        changes.push(setting(Some("raft"), "learner", &true));
     }
-    settings
+    changes
 }
 
 /// Returns the settings that turn the file of a former node into that of its successor.
@@ -218,7 +218,7 @@ pub(super) fn successor_settings(
         }
     }
     if former.tls.as_ref() != Some(tls) {
-        changes.push(setting(None, "tls", DEFAULT_TLS));
+        changes.push(setting(None, "tls", DEFAULT_TLS_SECTION));
     }
     changes.extend(options.metrics_address.map(|address| quoted("metrics_address", &address)));
     changes
@@ -234,8 +234,8 @@ pub(super) fn apply_settings(text: &str, changes: &[Setting]) -> Option<String> 
 }
 
 /// Returns an equivalent file in which every key has a line of its own.
-pub(super) fn with_all_keys(text: &str) -> Option<String> {
-    let Parsed { settings, options, .. } = Parsed::read(text, Path::new("")).ok()?;
+pub(super) fn regenerate(text: &str) -> Option<String> {
+    let ParsedFile { settings, options, .. } = ParsedFile::read(text, Path::new("")).ok()?;
     Some(settings.effective_with(&options))
 }
 
@@ -247,10 +247,11 @@ fn has_line_for(text: &str, setting: &Setting) -> bool {
 
 /// Applies the settings of a member. Warns of those that replace a value, and of those that this release or the layout of the file
 /// does not allow.
-pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
+pub(super) fn apply_inherited_settings(text: &str, member_settings: &[Setting]) -> String {
     // The budget is applied first, because it changes the defaults with which the other settings are compared.
-    let budget_settings =
-        settings.iter().filter(|setting| is_budget(setting) && setting.value.parse::<u64>().is_ok());
+    let budget_settings = member_settings
+        .iter()
+        .filter(|setting| is_memory_budget(setting) && setting.value.parse::<u64>().is_ok());
     let text = &apply_settings(text, &settings_differing_from(text, budget_settings))
         .unwrap_or_else(|| text.to_owned());
     let is_inherited = |setting: &&Setting| {
@@ -261,7 +262,7 @@ pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
             .all(|character| character.is_ascii_alphanumeric() || character == '_');
         is_plain && section.as_deref().is_some_and(|section| is_inherited_key(section, key))
     };
-    let differing_settings = settings_differing_from(text, settings.iter().filter(is_inherited));
+    let differing_settings = settings_differing_from(text, member_settings.iter().filter(is_inherited));
     for Setting { section, key, value } in
         differing_settings.iter().filter(|setting| has_line_for(text, setting))
     {

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde::de::value::MapDeserializer;
 
-use super::parser::{Cluster, Gossip, Parsed, Raft};
+use super::parser::{Cluster, Gossip, ParsedFile, Raft};
 use super::*;
 use crate::base::id::{ClusterName, PeerName};
 use crate::node::Limits;
@@ -239,9 +239,9 @@ fn limits_section_is_parsed_and_validated() {
 #[test]
 fn priority_is_a_byte_and_is_printed_only_if_it_is_set() {
     let with = |priority| PUBLISHED.replace("  raft:\n", &format!("  raft:\n    priority: {priority}\n"));
-    assert_eq!(Parsed::read(&with(7), Path::new("")).unwrap().options.priority, 7);
-    assert!(template::with_all_keys(&with(7)).unwrap().contains("    priority: 7\n"));
-    assert!(!template::with_all_keys(&with(0)).unwrap().contains("priority"));
+    assert_eq!(ParsedFile::read(&with(7), Path::new("")).unwrap().options.priority, 7);
+    assert!(template::regenerate(&with(7)).unwrap().contains("    priority: 7\n"));
+    assert!(!template::regenerate(&with(0)).unwrap().contains("priority"));
     assert!(parse(&with(256)).unwrap_err().to_string().contains("priority"));
 }
 

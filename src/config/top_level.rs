@@ -31,13 +31,13 @@ pub(super) struct File<T> {
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for File<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<File<T>, D::Error> {
-        deserializer.deserialize_struct("File", &["cluster"], SectionsVisitor(PhantomData))
+        deserializer.deserialize_struct("File", &["cluster"], FileVisitor(PhantomData))
     }
 }
 
-struct SectionsVisitor<T>(PhantomData<T>);
+struct FileVisitor<T>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for SectionsVisitor<T> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for FileVisitor<T> {
     type Value = File<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -46,7 +46,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for SectionsVisitor<T> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut sections: A) -> Result<File<T>, A::Error> {
         let mut cluster = None;
-        while let Some(Key { is_cluster }) = sections.next_key()? {
+        while let Some(TopLevelKey { is_cluster }) = sections.next_key()? {
             if is_cluster {
                 cluster = Some(sections.next_value()?);
             } else {
@@ -57,12 +57,12 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for SectionsVisitor<T> {
     }
 }
 
-struct Key {
+struct TopLevelKey {
     is_cluster: bool,
 }
 
-impl<'de> Deserialize<'de> for Key {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Key, D::Error> {
+impl<'de> Deserialize<'de> for TopLevelKey {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<TopLevelKey, D::Error> {
         let key = String::deserialize(deserializer)?;
         // White space that YAML does not know, such as a no-break space, was meant as indentation.
         if key.starts_with(char::is_whitespace) {
@@ -72,6 +72,6 @@ impl<'de> Deserialize<'de> for Key {
             let advice = "indent it under `cluster`, or rename it if it is your own section";
             return Err(Error::custom(format_args!("`{key}` is reserved for the node's settings: {advice}")));
         }
-        Ok(Key { is_cluster: key == "cluster" })
+        Ok(TopLevelKey { is_cluster: key == "cluster" })
     }
 }

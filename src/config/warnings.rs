@@ -3,36 +3,36 @@
 use core::time::Duration;
 
 use super::file::{NodeFile, VIRTUAL_NODES_MAX};
-use super::prepare::config_of;
+use super::prepare::config_without_gossip;
 use super::settings::Settings;
 use crate::base::primitives::to_u64;
 use crate::quic::ignored;
 
 /// Largest size whose unit is probably missing.
-const TINY_BYTES_MAX: u64 = 1024;
+const SUSPICIOUS_BYTES_MAX: u64 = 1024;
 
 /// Shortest time that was probably meant as milliseconds.
-const PLAUSIBLE_TIME_MIN: Duration = Duration::from_millis(100);
+const PLAUSIBLE_DURATION_MIN: Duration = Duration::from_millis(100);
 
 impl NodeFile {
     /// Describes each setting that is valid, but probably does not have the intended effect. A node logs these when it starts.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.warnings_of_file();
-        let config = config_of(&self.settings, &self.runnable, self.founds);
+        let mut warnings = self.file_specific_warnings();
+        let config = config_without_gossip(&self.settings, &self.runnable, self.founds);
         warnings.extend(ignored::warnings(&config, self.settings.gossip.is_some()));
         warnings
     }
 
     /// Returns the warnings that only a configuration file can cause. Every node checks for the others when it starts.
-    pub(super) fn warnings_of_file(&self) -> Vec<String> {
+    pub(super) fn file_specific_warnings(&self) -> Vec<String> {
         let mut warnings = self.missing_comment_warnings();
         warnings.extend(
             self.key_warnings
                 .iter()
                 .cloned()
                 .chain(self.tiny_size_warnings())
-                .chain(tiny_time_warnings(&self.settings)),
+                .chain(tiny_duration_warnings(&self.settings)),
         );
         if self
             .settings
@@ -64,7 +64,7 @@ impl NodeFile {
             ("limits.snapshot_state_bytes_max", limits.snapshot_state_bytes_max),
             ("partitioning.scrub_bytes_per_s", self.scrub_rate.unwrap_or_default()),
         ];
-        let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=TINY_BYTES_MAX).contains(bytes));
+        let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=SUSPICIOUS_BYTES_MAX).contains(bytes));
         tiny.map(|(key, bytes)| {
             format!("{key} is only {bytes} bytes; write `{bytes}KiB` or `{bytes}MiB` if you mean that")
         })
@@ -73,8 +73,8 @@ impl NodeFile {
 }
 
 /// Describes the times in milliseconds that were probably meant as seconds.
-fn tiny_time_warnings(settings: &Settings) -> Vec<String> {
-    let times = [
+fn tiny_duration_warnings(settings: &Settings) -> Vec<String> {
+    let durations = [
         ("limits.frame_timeout_ms", Some(settings.connections.frame_timeout)),
         (
             "gossip.suspect_timeout_ms",
@@ -86,11 +86,11 @@ fn tiny_time_warnings(settings: &Settings) -> Vec<String> {
         ),
     ];
     let mut warnings = Vec::new();
-    for (key, time) in times {
-        if let Some(time) = time
-            && time < PLAUSIBLE_TIME_MIN
+    for (key, duration) in durations {
+        if let Some(duration) = duration
+            && duration < PLAUSIBLE_DURATION_MIN
         {
-            let millis = time.as_millis();
+            let millis = duration.as_millis();
             warnings.push(format!("{key} is only {millis} ms; write `{millis}s` if you mean that"));
         }
     }

@@ -63,14 +63,14 @@ impl HashRedactor {
         HashRedactor { key }
     }
 
-    fn hash_of_same_length(&self, bytes: &[u8]) -> Bytes {
+    fn repeated_hash(&self, bytes: &[u8]) -> Bytes {
         let hash = self.key.hash(bytes);
         hash.iter().copied().cycle().take(bytes.len()).collect()
     }
 
     /// Replaces a malformed entry with another malformed one.
-    fn malformed_entry(&self, bytes: &[u8]) -> Bytes {
-        let mut malformed = BytesMut::from(&self.hash_of_same_length(bytes)[..]);
+    fn redact_malformed_entry(&self, bytes: &[u8]) -> Bytes {
+        let mut malformed = BytesMut::from(&self.repeated_hash(bytes)[..]);
         if let Some(first) = malformed.first_mut() {
             *first = session::NO_RECORD;
         }
@@ -79,13 +79,13 @@ impl HashRedactor {
 
     /// Replaces invalid records with other invalid ones. If their checksum is correct and only a length is wrong, the
     /// replacement has a correct checksum and a wrong length, too.
-    fn damaged_records(&self, bytes: &[u8]) -> Bytes {
+    fn redact_invalid_records(&self, bytes: &[u8]) -> Bytes {
         if records::is_sound(bytes) {
             // A length that is read from these bytes exceeds the records.
             let content = vec![u8::MAX - 1; bytes.len() - CHECKSUM_BYTES];
             return [&records::checksum(&content).to_le_bytes()[..], &content].concat().into();
         }
-        let content = self.hash_of_same_length(bytes.get(CHECKSUM_BYTES..).unwrap_or_default());
+        let content = self.repeated_hash(bytes.get(CHECKSUM_BYTES..).unwrap_or_default());
         let mut damaged = BytesMut::with_capacity(bytes.len());
         // The inverted checksum never matches.
         damaged.put_u64_le(!records::checksum(&content));
@@ -97,24 +97,24 @@ impl HashRedactor {
 
 impl Disguise for HashRedactor {
     fn plain(&self, bytes: &[u8]) -> Cover {
-        Cover::Long(redaction::payload(bytes, |data| self.hash_of_same_length(data)))
+        Cover::Long(redaction::payload(bytes, |data| self.repeated_hash(data)))
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
-        let redacted = redaction::entry(bytes)
-            .or_else(|| session::reseal(bytes, |command| self.hash_of_same_length(command)));
-        Cover::Long(redacted.unwrap_or_else(|| self.malformed_entry(bytes)))
+        let redacted =
+            redaction::entry(bytes).or_else(|| session::reseal(bytes, |command| self.repeated_hash(command)));
+        Cover::Long(redacted.unwrap_or_else(|| self.redact_malformed_entry(bytes)))
     }
 
     fn records(&self, bytes: &[u8]) -> Cover {
-        let redacted = records::rewrite(bytes, |part| self.hash_of_same_length(part));
-        Cover::Long(redacted.unwrap_or_else(|| self.damaged_records(bytes)))
+        let redacted = records::rewrite(bytes, |part| self.repeated_hash(part));
+        Cover::Long(redacted.unwrap_or_else(|| self.redact_invalid_records(bytes)))
     }
 
     fn snapshot(&self, bytes: &[u8]) -> Cover {
         Cover::Long(match ClusterState::restore(bytes) {
-            Ok((cluster_state, state)) => cluster_state.snapshot(&self.hash_of_same_length(state)),
-            Err(_) => self.hash_of_same_length(bytes),
+            Ok((cluster_state, state)) => cluster_state.snapshot(&self.repeated_hash(state)),
+            Err(_) => self.repeated_hash(bytes),
         })
     }
 
@@ -153,12 +153,12 @@ impl DigestRedactor {
     }
 
     /// Returns the length of `payload`, without a hash.
-    fn length_of(&self, payload: &[u8]) -> Cover {
-        self.digest_of(payload, &[])
+    fn length_only(&self, payload: &[u8]) -> Cover {
+        self.length_and_hash(payload, &[])
     }
 
     /// Returns the length of `payload` in 8 bytes, followed by up to 8 bytes of the hash of `hashed_part`.
-    fn digest_of(&self, payload: &[u8], hashed_part: &[u8]) -> Cover {
+    fn length_and_hash(&self, payload: &[u8], hashed_part: &[u8]) -> Cover {
         let (hash, hash_length) = self.hash(hashed_part);
         let mut digest = [0; 16];
         digest[..8].copy_from_slice(&encoded_length(payload));
@@ -176,9 +176,9 @@ impl Disguise for DigestRedactor {
         // If redaction keeps the first bytes of a payload, a replay sees those instead of a hash. The digest must use them, too.
         let is_head_unredacted = matches!(self, DigestRedactor::Hashed(_)) && redaction::keeps_head(bytes);
         if is_head_unredacted {
-            DigestRedactor::AlreadyHashed.digest_of(bytes, bytes)
+            DigestRedactor::AlreadyHashed.length_and_hash(bytes, bytes)
         } else {
-            self.digest_of(bytes, bytes)
+            self.length_and_hash(bytes, bytes)
         }
     }
 
@@ -187,12 +187,12 @@ impl Disguise for DigestRedactor {
             DigestRedactor::Lengths => None,
             DigestRedactor::Hashed(_) | DigestRedactor::AlreadyHashed => session::command_in(bytes),
         };
-        self.digest_of(bytes, command.map_or(&[], |(_, command)| command))
+        self.length_and_hash(bytes, command.map_or(&[], |(_, command)| command))
     }
 
     fn records(&self, bytes: &[u8]) -> Cover {
         if matches!(self, DigestRedactor::Lengths) || bytes.len() > HASHED_RECORDS_BYTES_MAX {
-            return self.length_of(bytes);
+            return self.length_only(bytes);
         }
         let mut digest = BytesMut::from(&encoded_length(bytes)[..]);
         for part in records::parts(bytes).unwrap_or_default() {
@@ -203,11 +203,11 @@ impl Disguise for DigestRedactor {
     }
 
     fn snapshot(&self, bytes: &[u8]) -> Cover {
-        self.length_of(bytes)
+        self.length_only(bytes)
     }
 
     fn part(&self, bytes: &[u8]) -> Cover {
-        self.length_of(bytes)
+        self.length_only(bytes)
     }
 
     fn checksum(&self, _checksum: u64) -> u64 {

@@ -33,7 +33,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const FRAME_HEADER_BYTES: usize = 16;
 
 /// Size in bytes at which a row of steps ends.
-const ROW_BYTES: usize = 256 * 1024;
+const BATCH_BYTES: usize = 256 * 1024;
 
 /// The reason why a flight recording cannot be decoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -90,14 +90,14 @@ impl Flight {
             codec::decode_state(read_frame(&mut rest)?).map_err(malformed)?;
         let mut flight = Flight { reason, payloads, key, image, steps: Vec::new() };
         loop {
-            let mut row = read_frame(&mut rest)?;
-            if row.is_empty() {
+            let mut batch = read_frame(&mut rest)?;
+            if batch.is_empty() {
                 break;
             }
-            while !row.is_empty() {
-                let (step, length) = codec::decode_prefix(row).map_err(malformed)?;
+            while !batch.is_empty() {
+                let (step, length) = codec::decode_prefix(batch).map_err(malformed)?;
                 flight.steps.push(step);
-                row = &row[length..];
+                batch = &batch[length..];
             }
         }
         if rest.is_empty() { Ok(flight) } else { Err(FlightError::Damaged) }
@@ -107,7 +107,7 @@ impl Flight {
 /// An iterator that encodes a flight recording incrementally. Its chunks, concatenated, form the file.
 pub struct Chunks<I> {
     /// First chunk, until it is returned.
-    head: Option<Vec<u8>>,
+    first_chunk: Option<Vec<u8>>,
     steps: I,
     /// Replaces the payloads with hashes; `None` writes them unchanged.
     redactor: Option<Arc<HashRedactor>>,
@@ -129,15 +129,15 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
             Payloads::Whole => (None, key),
         };
         let version_length = u8::try_from(VERSION.len()).expect("a version is short");
-        let mut head = Vec::new();
-        head.extend_from_slice(MAGIC);
-        head.extend_from_slice(&FLIGHT_FORMAT.to_le_bytes());
-        head.push(version_length);
-        head.extend_from_slice(VERSION.as_bytes());
-        let head_content =
+        let mut first_chunk = Vec::new();
+        first_chunk.extend_from_slice(MAGIC);
+        first_chunk.extend_from_slice(&FLIGHT_FORMAT.to_le_bytes());
+        first_chunk.push(version_length);
+        first_chunk.extend_from_slice(VERSION.as_bytes());
+        let initial_frame =
             with_redaction(redactor.as_ref(), || codec::encode(&(reason, payloads, key, image)));
-        write_frame(&head_content, &mut head);
-        Chunks { head: Some(head), steps, redactor, step_count: 0, is_finished: false }
+        write_frame(&initial_frame, &mut first_chunk);
+        Chunks { first_chunk: Some(first_chunk), steps, redactor, step_count: 0, is_finished: false }
     }
 
     /// Returns the number of steps encoded so far.
@@ -146,15 +146,15 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
         self.step_count
     }
 
-    fn encode_row(&mut self) -> Vec<u8> {
-        let mut row = Vec::new();
-        while row.len() < ROW_BYTES
+    fn encode_batch(&mut self) -> Vec<u8> {
+        let mut batch = Vec::new();
+        while batch.len() < BATCH_BYTES
             && let Some(step) = self.steps.next()
         {
-            codec::encode_into(step.borrow(), &mut row);
+            codec::encode_into(step.borrow(), &mut batch);
             self.step_count += 1;
         }
-        row
+        batch
     }
 }
 
@@ -165,30 +165,30 @@ impl<I: Iterator<Item: Borrow<Step>>> Iterator for Chunks<I> {
         if self.is_finished {
             return None;
         }
-        if let Some(head) = self.head.take() {
-            return Some(head);
+        if let Some(first_chunk) = self.first_chunk.take() {
+            return Some(first_chunk);
         }
         let redactor = self.redactor.clone();
-        let row = with_redaction(redactor.as_ref(), || self.encode_row());
-        self.is_finished = row.is_empty();
-        let mut chunk = Vec::with_capacity(FRAME_HEADER_BYTES + row.len());
-        write_frame(&row, &mut chunk);
+        let batch = with_redaction(redactor.as_ref(), || self.encode_batch());
+        self.is_finished = batch.is_empty();
+        let mut chunk = Vec::with_capacity(FRAME_HEADER_BYTES + batch.len());
+        write_frame(&batch, &mut chunk);
         Some(chunk)
     }
 }
 
-/// Runs `work`. With a `redactor`, the payloads that it encodes are replaced by hashes.
-fn with_redaction<T>(redactor: Option<&Arc<HashRedactor>>, work: impl FnOnce() -> T) -> T {
+/// Runs `encode`. With a `redactor`, the payloads that it encodes are replaced by hashes.
+fn with_redaction<T>(redactor: Option<&Arc<HashRedactor>>, encode: impl FnOnce() -> T) -> T {
     match redactor {
-        Some(redactor) => disguised(Arc::<HashRedactor>::clone(redactor), work),
-        None => work(),
+        Some(redactor) => disguised(Arc::<HashRedactor>::clone(redactor), encode),
+        None => encode(),
     }
 }
 
-fn write_frame(bytes: &[u8], output: &mut Vec<u8>) {
-    output.extend_from_slice(&to_u64(bytes.len()).to_le_bytes());
-    output.extend_from_slice(&xxh3_64(bytes).to_le_bytes());
-    output.extend_from_slice(bytes);
+fn write_frame(content: &[u8], output: &mut Vec<u8>) {
+    output.extend_from_slice(&to_u64(content.len()).to_le_bytes());
+    output.extend_from_slice(&xxh3_64(content).to_le_bytes());
+    output.extend_from_slice(content);
 }
 
 /// Removes the first frame from `input`, and returns its content after checking the checksum.
@@ -196,10 +196,10 @@ fn read_frame<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], FlightError> {
     let (length, rest) = input.split_first_chunk().ok_or(FlightError::Damaged)?;
     let (checksum, rest) = rest.split_first_chunk().ok_or(FlightError::Damaged)?;
     let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| FlightError::Damaged)?;
-    let (bytes, rest) = rest.split_at_checked(length).ok_or(FlightError::Damaged)?;
-    if u64::from_le_bytes(*checksum) != xxh3_64(bytes) {
+    let (content, rest) = rest.split_at_checked(length).ok_or(FlightError::Damaged)?;
+    if u64::from_le_bytes(*checksum) != xxh3_64(content) {
         return Err(FlightError::Damaged);
     }
     *input = rest;
-    Ok(bytes)
+    Ok(content)
 }

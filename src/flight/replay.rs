@@ -89,10 +89,10 @@ impl<S: StateMachine> Player<S> {
             recorded: Box::new(step.clone()),
             found: output.map(Box::new),
         };
-        if let Step::Output(recorded) = step {
+        if let Step::Output(recorded_digest) = step {
             self.is_draining = true;
             return match self.node.poll() {
-                Some(output) if self.digester.of(&output) == *recorded => {
+                Some(output) if self.digester.digest(&output) == *recorded_digest => {
                     // Discard the snapshot job, because its result is among the recorded inputs.
                     let _ = self.node.take_snapshot_job();
                     Ok(Some(output))
@@ -122,7 +122,7 @@ impl<S: StateMachine> Player<S> {
 /// Computes the digests of outputs. Replies count with the content of their payloads. All other outputs only repeat
 /// data from inputs, so their payloads count with their lengths.
 pub(super) struct Digester {
-    content_redactor: Arc<DigestRedactor>,
+    reply_redactor: Arc<DigestRedactor>,
     length_redactor: Arc<DigestRedactor>,
     buffer: Vec<u8>,
 }
@@ -132,10 +132,14 @@ impl Digester {
     /// already.
     pub(super) fn new(key: Option<Key>) -> Digester {
         let content_redactor = Arc::new(key.map_or(DigestRedactor::AlreadyHashed, DigestRedactor::Hashed));
-        Digester { content_redactor, length_redactor: Arc::new(DigestRedactor::Lengths), buffer: Vec::new() }
+        Digester {
+            reply_redactor: content_redactor,
+            length_redactor: Arc::new(DigestRedactor::Lengths),
+            buffer: Vec::new(),
+        }
     }
 
-    pub(super) fn of(&mut self, output: &Output) -> Digest {
+    pub(super) fn digest(&mut self, output: &Output) -> Digest {
         self.buffer.clear();
         if let Output::Send { to: peer, message: Message::Raft(raft::Message { to, term, body }) } = output
             && let raft::Body::Append { previous, commit, entries } = body
@@ -147,7 +151,7 @@ impl Digester {
             return Digest(xxh3_64(&self.buffer));
         }
         let is_reply = matches!(output, Output::Reply { .. });
-        let redactor = Arc::clone(if is_reply { &self.content_redactor } else { &self.length_redactor });
+        let redactor = Arc::clone(if is_reply { &self.reply_redactor } else { &self.length_redactor });
         disguised(redactor, || codec::encode_into(output, &mut self.buffer));
         Digest(xxh3_64(&self.buffer))
     }

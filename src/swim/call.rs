@@ -6,7 +6,7 @@ use super::{Answer, CallId, Output, Question, Swim, Target};
 use crate::base::id::NodeId;
 
 /// Maximum number of open requests. When it is reached, no further ones are sent.
-const CALLS_MAX: usize = 64;
+const OPEN_CALLS_MAX: usize = 64;
 /// Number of periods after which a request counts as failed, even if the driver has not reported a failure.
 const CALL_TIMEOUT_PERIODS: u32 = 10;
 
@@ -29,13 +29,13 @@ impl Calls {
 
 impl Swim {
     /// Checks whether a join request to this member is open.
-    pub(super) fn has_open_join_request(&self, id: NodeId) -> bool {
+    pub(super) fn has_open_join_call(&self, id: NodeId) -> bool {
         self.calls.open.values().any(|call| call.purpose == Purpose::Join && call.to.id == Some(id))
     }
 
     /// Sends a request to a member. Returns whether it was sent.
-    pub(super) fn send_request(&mut self, to: Target, purpose: Purpose, question: Question) -> bool {
-        if self.calls.open.len() >= CALLS_MAX {
+    pub(super) fn start_call(&mut self, to: Target, purpose: Purpose, question: Question) -> bool {
+        if self.calls.open.len() >= OPEN_CALLS_MAX {
             return false;
         }
         let call_id = CallId(self.calls.next_id);
@@ -46,10 +46,10 @@ impl Swim {
     }
 
     /// Answers a request from another member. Every request is answered immediately.
-    pub(super) fn handle_request(&mut self, call_id: CallId, from: NodeId, question: Question) {
+    pub(super) fn handle_question(&mut self, call_id: CallId, from: NodeId, question: Question) {
         // Only a ping may come with this member's own ID: it is how two processes detect that they share one.
         let uses_own_id = from == self.config.id && question != Question::Ping;
-        let exceeds_rate_limit = !self.rate_limit.try_spend(from, cost_of(&question));
+        let exceeds_rate_limit = !self.rate_limit.try_spend(from, rate_limit_cost(&question));
         if uses_own_id {
             self.stats.forged += 1;
         }
@@ -70,7 +70,7 @@ impl Swim {
     }
 
     /// Processes the answer to one of this member's requests. An answer of the wrong type counts as a failure.
-    pub(super) fn handle_response(&mut self, call: CallId, from: NodeId, answer: Answer) {
+    pub(super) fn handle_answer(&mut self, call: CallId, from: NodeId, answer: Answer) {
         let Some(call) = self.calls.open.remove(&call) else { return };
         if call.to.id.is_some_and(|id| id != from) {
             self.stats.misdirected += 1;
@@ -95,7 +95,7 @@ impl Swim {
         }
     }
 
-    pub(super) fn handle_request_failure(&mut self, call: CallId) {
+    pub(super) fn handle_call_failure(&mut self, call: CallId) {
         if let Some(call) = self.calls.open.remove(&call) {
             self.on_call_failed(call.purpose, call.to);
         }
@@ -120,7 +120,7 @@ impl Swim {
 }
 
 /// Returns the cost of a request for the rate limit: roughly the number of datagrams that it would fill.
-fn cost_of(question: &Question) -> u16 {
+fn rate_limit_cost(question: &Question) -> u16 {
     let item_count = match question {
         Question::Join(_) | Question::Ping | Question::Metadata => 0,
         Question::Digest(_) => BUCKETS,

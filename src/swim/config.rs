@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::logarithm::{self, ONE};
+use super::logarithm::{self, FIXED_POINT_ONE};
 use super::message::METADATA_MAX;
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::{saturating_u32, saturating_u64, to_u64, to_usize};
@@ -20,7 +20,7 @@ const PERIOD_MIN: Duration = Duration::from_millis(10);
 const COUNT_MAX: u32 = 64;
 
 /// Maximum number of times that an update is sent.
-const RETRANSMISSIONS_MAX: u32 = 60;
+const TRANSMISSIONS_MAX: u32 = 60;
 
 /// Maximum number of confirmations that can shorten a suspicion.
 pub(super) const CONFIRMATIONS_MAX: usize = 4;
@@ -241,8 +241,9 @@ impl Timing {
     /// Returns the shortest suspicion timeout in a cluster of `member_count` members.
     pub(super) fn min_suspicion_timeout(&self, member_count: usize) -> Duration {
         self.suspicion_min.unwrap_or_else(|| {
-            let factor = u64::from(self.suspicion_alpha) * logarithm::log10(to_u64(member_count)).max(ONE);
-            scale(self.period, factor)
+            let fixed_point_factor =
+                u64::from(self.suspicion_alpha) * logarithm::log10(to_u64(member_count)).max(FIXED_POINT_ONE);
+            scale_duration(self.period, fixed_point_factor)
         })
     }
 
@@ -262,16 +263,19 @@ impl Timing {
     }
 
     /// Returns how many times an update is sent in a cluster of `member_count` members.
-    pub(super) fn retransmissions(&self, member_count: usize) -> u8 {
-        let transmissions = self.retransmit.saturating_mul(logarithm::digits(to_u64(member_count)));
-        u8::try_from(transmissions.clamp(1, RETRANSMISSIONS_MAX)).expect("it is at most 60")
+    pub(super) fn transmissions_max(&self, member_count: usize) -> u8 {
+        let transmissions = self.retransmit.saturating_mul(logarithm::decimal_digits(to_u64(member_count)));
+        u8::try_from(transmissions.clamp(1, TRANSMISSIONS_MAX)).expect("it is at most 60")
     }
 
     /// Returns the interval between table comparisons in a cluster of `member_count` members. It grows with the cluster.
     pub(super) fn scaled_sync_interval(&self, member_count: usize) -> Duration {
         // factor = max(1, ceil(log2(n)) - 4): it is 1 up to 32 members, and grows by 1 each time that the cluster doubles.
-        let log2_ceiling =
-            if member_count <= 32 { 0 } else { logarithm::log2(to_u64(member_count) - 1) / ONE + 1 };
+        let log2_ceiling = if member_count <= 32 {
+            0
+        } else {
+            logarithm::log2(to_u64(member_count) - 1) / FIXED_POINT_ONE + 1
+        };
         let factor = log2_ceiling.saturating_sub(4).max(1);
         self.sync_interval.saturating_mul(u32::try_from(factor).unwrap_or(1))
     }
@@ -331,9 +335,9 @@ pub enum IdConflictPolicy {
 }
 
 /// Multiplies `duration` by a fixed-point factor.
-pub(super) fn scale(duration: Duration, factor: u64) -> Duration {
+pub(super) fn scale_duration(duration: Duration, fixed_point_factor: u64) -> Duration {
     let nanos = u128::from(saturating_u64(duration.as_nanos()));
-    Duration::from_nanos(saturating_u64(nanos * u128::from(factor) / u128::from(ONE)))
+    Duration::from_nanos(saturating_u64(nanos * u128::from(fixed_point_factor) / u128::from(FIXED_POINT_ONE)))
 }
 
 #[cfg(test)]
@@ -356,7 +360,7 @@ mod tests {
             .map(|member_count| Timing::LAN.min_suspicion_timeout(member_count).as_secs());
         assert_eq!(seconds, [4, 8, 12, 16]);
         assert_eq!(
-            [9, 10, 100, 10_000].map(|member_count| Timing::LAN.retransmissions(member_count)),
+            [9, 10, 100, 10_000].map(|member_count| Timing::LAN.transmissions_max(member_count)),
             [4, 8, 12, 20]
         );
         let syncs = [32, 33, 100, 1000, 10_000]

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::time::WallSeconds;
 
 /// Maximum time in seconds by which the generation of an accusation may be ahead of the local clock.
-const AHEAD_SECONDS_MAX: u32 = 24 * 60 * 60;
+const CLOCK_LEAD_SECONDS_MAX: u32 = 24 * 60 * 60;
 /// Additional limit in seconds for claims by the owner, so that it can refute any accusation that was accepted.
 const REFUTATION_MARGIN_SECONDS: u32 = 60 * 60;
 /// Maximum difference between the incarnation in an accusation and the known one.
@@ -42,7 +42,7 @@ impl Epoch {
     #[must_use]
     pub fn at_start(wall_clock: WallSeconds, remembered: Option<Epoch>) -> Epoch {
         let from_clock = Epoch(u64::from(wall_clock.0) << 32);
-        remembered.map_or(from_clock, |last| last.next().max(from_clock))
+        remembered.map_or(from_clock, |last_epoch| last_epoch.next().max(from_clock))
     }
 
     /// Returns the epoch as a number.
@@ -75,9 +75,9 @@ impl Epoch {
     }
 
     /// Returns whether a claim by another member than the owner may carry this epoch.
-    pub(super) fn is_plausible_accusation(self, known: Option<Epoch>, wall_clock: WallSeconds) -> bool {
+    pub(super) fn is_plausible_accusation(self, known_epoch: Option<Epoch>, wall_clock: WallSeconds) -> bool {
         let is_accusation = true;
-        self.is_plausible(is_accusation, known, wall_clock)
+        self.is_plausible(is_accusation, known_epoch, wall_clock)
     }
 
     /// Returns whether the owner may have published this epoch.
@@ -86,22 +86,31 @@ impl Epoch {
         self.is_plausible(is_accusation, None, wall_clock)
     }
 
-    /// Returns whether a claim may carry this epoch, given the member's `known` epoch and the wall-clock time.
+    /// Returns whether a claim may carry this epoch, given the member's `known_epoch` epoch and the wall-clock time.
     ///
     /// The known epoch is always plausible. Otherwise the generation may be at most 25 hours ahead of `wall_clock`.
     /// `is_accusation` marks a claim made by another member, for which the limit is 24 hours, and whose incarnation
     /// number may be at most 2^20 ahead of the known one.
     #[must_use]
-    pub fn is_plausible(self, is_accusation: bool, known: Option<Epoch>, wall_clock: WallSeconds) -> bool {
-        if known == Some(self) {
+    pub fn is_plausible(
+        self,
+        is_accusation: bool,
+        known_epoch: Option<Epoch>,
+        wall_clock: WallSeconds,
+    ) -> bool {
+        if known_epoch == Some(self) {
             return true;
         }
-        let ahead_seconds_max =
-            if is_accusation { AHEAD_SECONDS_MAX } else { AHEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS };
+        let ahead_seconds_max = if is_accusation {
+            CLOCK_LEAD_SECONDS_MAX
+        } else {
+            CLOCK_LEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS
+        };
         if self.generation() > wall_clock.0.saturating_add(ahead_seconds_max) {
             return false;
         }
-        let known_in_generation = known.filter(|known| known.generation() == self.generation());
+        let known_in_generation =
+            known_epoch.filter(|known_epoch| known_epoch.generation() == self.generation());
         let incarnation_max =
             known_in_generation.map_or(0, Epoch::incarnation).saturating_add(INCARNATION_LEAP_MAX);
         !is_accusation || self.incarnation() <= incarnation_max
@@ -141,7 +150,7 @@ mod tests {
         for hostile in [
             Epoch(u64::MAX),
             epoch(u32::MAX, 0),
-            epoch(NOW.0 + AHEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS + 1, 0),
+            epoch(NOW.0 + CLOCK_LEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS + 1, 0),
         ] {
             assert!(!hostile.is_plausible(true, None, NOW), "{hostile}");
             assert!(!hostile.is_plausible(false, None, NOW), "{hostile}");
@@ -153,14 +162,14 @@ mod tests {
 
     #[test]
     fn every_plausible_accusation_can_be_refuted() {
-        let highest = epoch(NOW.0 + AHEAD_SECONDS_MAX, INCARNATION_LEAP_MAX);
+        let highest = epoch(NOW.0 + CLOCK_LEAD_SECONDS_MAX, INCARNATION_LEAP_MAX);
         assert!(highest.is_plausible(true, None, NOW));
         assert!(highest.next().is_plausible(false, None, NOW));
     }
 
     #[test]
     fn member_at_epoch_limit_can_still_be_suspected() {
-        let ceiling = epoch(NOW.0 + AHEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS, 0);
+        let ceiling = epoch(NOW.0 + CLOCK_LEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS, 0);
         assert!(ceiling.is_plausible(true, Some(ceiling), NOW));
     }
 }

@@ -71,63 +71,67 @@ impl BroadcastQueue {
         self.length
     }
 
-    pub(super) fn is_queued(&self, index: MemberIndex) -> bool {
-        self.queue_position(index).is_some()
+    pub(super) fn is_queued(&self, member: MemberIndex) -> bool {
+        self.queue_position(member).is_some()
     }
 
     /// Returns the class of a queued update and the number of its transmissions.
-    fn queue_position(&self, index: MemberIndex) -> Option<(usize, usize)> {
-        let link = self.links.get(index.as_usize())?;
+    fn queue_position(&self, member: MemberIndex) -> Option<(usize, usize)> {
+        let link = self.links.get(member.as_usize())?;
         (link.list != NOT_QUEUED).then(|| class_and_transmissions(link.list))
     }
 
     /// Queues an update about a member, in front of all others of its class.
-    pub(super) fn put(&mut self, table: &Table, index: MemberIndex) {
-        self.unlink(index);
-        if self.links.len() <= index.as_usize() {
+    pub(super) fn enqueue(&mut self, table: &Table, member: MemberIndex) {
+        self.unlink(member);
+        if self.links.len() <= member.as_usize() {
             self.links.resize(table.index_bound(), Link::NONE);
         }
         let transmissions = 0;
-        self.link(index, class_of(table.entry(index).state), transmissions, ListEnd::Front);
+        self.link(member, class_of(table.entry(member).state), transmissions, ListEnd::Front);
     }
 
     /// Removes the update about a member from the queue.
-    pub(super) fn remove(&mut self, index: MemberIndex) {
-        self.unlink(index);
-        self.release_if_empty();
+    pub(super) fn remove(&mut self, member: MemberIndex) {
+        self.unlink(member);
+        self.free_links_if_empty();
     }
 
     /// Counts one transmission of an update, and removes the update after `transmissions_max` of them.
-    pub(super) fn count_transmission(&mut self, index: MemberIndex, transmissions_max: u8) {
-        let Some((class, transmissions)) = self.queue_position(index) else { return };
-        self.unlink(index);
+    pub(super) fn count_transmission(&mut self, member: MemberIndex, transmissions_max: u8) {
+        let Some((class, transmissions)) = self.queue_position(member) else { return };
+        self.unlink(member);
         if transmissions + 1 < usize::from(transmissions_max).min(LISTS_PER_CLASS) {
-            self.link(index, class, transmissions + 1, ListEnd::Back);
+            self.link(member, class, transmissions + 1, ListEnd::Back);
         }
-        self.release_if_empty();
+        self.free_links_if_empty();
     }
 
-    /// Offers updates in order, and adds those that `accept` takes to `chosen`. Stops after too many were
+    /// Offers updates in order, and adds those that `try_add` takes to `selected`. Stops after too many were
     /// declined.
-    pub(super) fn offer(&self, chosen: &mut Vec<MemberIndex>, mut accept: impl FnMut(MemberIndex) -> bool) {
+    pub(super) fn select_updates(
+        &self,
+        selected: &mut Vec<MemberIndex>,
+        mut try_add: impl FnMut(MemberIndex) -> bool,
+    ) {
         let mut skipped_count = 0;
-        for class in [BAD_NEWS, GOOD_NEWS] {
+        for class in [FAILURE_CLASS, ALIVE_CLASS] {
             let mut remaining_lists = self.non_empty_lists[class];
             while remaining_lists != 0 {
                 let transmissions = to_usize(remaining_lists.trailing_zeros());
                 // This clears the lowest bit that is set.
                 remaining_lists &= remaining_lists - 1;
                 let mut cursor = self.lists[class][transmissions].head;
-                while let Some(index) = cursor {
-                    if accept(index) {
-                        chosen.push(index);
+                while let Some(member) = cursor {
+                    if try_add(member) {
+                        selected.push(member);
                     } else {
                         skipped_count += 1;
                         if skipped_count > SKIPPED_MAX {
                             return;
                         }
                     }
-                    cursor = self.links[index.as_usize()].next;
+                    cursor = self.links[member.as_usize()].next;
                 }
             }
         }
@@ -140,11 +144,11 @@ impl BroadcastQueue {
     /// If that is not the case, which is a bug in this crate.
     pub(super) fn assert_invariants(&self, table: &Table) {
         let mut queued = Vec::new();
-        self.offer(&mut queued, |index| table.find(table.entry(index).id()) == Some(index));
+        self.select_updates(&mut queued, |member| table.find(table.entry(member).id()) == Some(member));
         assert_eq!(queued.len(), self.length, "each piece of news is about a member");
     }
 
-    fn link(&mut self, index: MemberIndex, class: usize, transmissions: usize, end: ListEnd) {
+    fn link(&mut self, member: MemberIndex, class: usize, transmissions: usize, end: ListEnd) {
         let lists = &mut self.lists[class];
         if lists.len() <= transmissions {
             lists.resize(transmissions + 1, List::default());
@@ -152,25 +156,25 @@ impl BroadcastQueue {
         let list = &mut lists[transmissions];
         let list_number = list_number_of(class, transmissions);
         if end == ListEnd::Front {
-            self.links[index.as_usize()] = Link { previous: None, next: list.head, list: list_number };
-            match list.head.replace(index) {
-                Some(old_head) => self.links[old_head.as_usize()].previous = Some(index),
-                None => list.tail = Some(index),
+            self.links[member.as_usize()] = Link { previous: None, next: list.head, list: list_number };
+            match list.head.replace(member) {
+                Some(old_head) => self.links[old_head.as_usize()].previous = Some(member),
+                None => list.tail = Some(member),
             }
         } else {
-            self.links[index.as_usize()] = Link { previous: list.tail, next: None, list: list_number };
-            match list.tail.replace(index) {
-                Some(old_tail) => self.links[old_tail.as_usize()].next = Some(index),
-                None => list.head = Some(index),
+            self.links[member.as_usize()] = Link { previous: list.tail, next: None, list: list_number };
+            match list.tail.replace(member) {
+                Some(old_tail) => self.links[old_tail.as_usize()].next = Some(member),
+                None => list.head = Some(member),
             }
         }
         self.non_empty_lists[class] |= 1 << transmissions;
         self.length += 1;
     }
 
-    fn unlink(&mut self, index: MemberIndex) {
-        let Some((class, transmissions)) = self.queue_position(index) else { return };
-        let Link { previous, next, .. } = core::mem::replace(&mut self.links[index.as_usize()], Link::NONE);
+    fn unlink(&mut self, member: MemberIndex) {
+        let Some((class, transmissions)) = self.queue_position(member) else { return };
+        let Link { previous, next, .. } = core::mem::replace(&mut self.links[member.as_usize()], Link::NONE);
         let list = &mut self.lists[class][transmissions];
         match previous {
             Some(previous) => self.links[previous.as_usize()].next = next,
@@ -187,7 +191,7 @@ impl BroadcastQueue {
     }
 
     /// Releases the links when the queue is empty, which it is most of the time.
-    fn release_if_empty(&mut self) {
+    fn free_links_if_empty(&mut self) {
         if self.length == 0 {
             self.links = Vec::new();
         }
@@ -195,14 +199,14 @@ impl BroadcastQueue {
 }
 
 /// Class of Suspect, Dead and Left updates, which are sent first.
-const BAD_NEWS: usize = 0;
+const FAILURE_CLASS: usize = 0;
 /// Class of Alive updates.
-const GOOD_NEWS: usize = 1;
+const ALIVE_CLASS: usize = 1;
 
 fn class_of(state: State) -> usize {
     match state {
-        State::Alive => GOOD_NEWS,
-        State::Suspect | State::Dead | State::Left => BAD_NEWS,
+        State::Alive => ALIVE_CLASS,
+        State::Suspect | State::Dead | State::Left => FAILURE_CLASS,
     }
 }
 
@@ -240,50 +244,50 @@ mod tests {
         (table, BroadcastQueue::default(), places)
     }
 
-    fn offered(news: &BroadcastQueue, room: usize) -> Vec<MemberIndex> {
-        let mut chosen = Vec::new();
+    fn offered(queue: &BroadcastQueue, room: usize) -> Vec<MemberIndex> {
+        let mut selected = Vec::new();
         let mut left = room;
-        news.offer(&mut chosen, |_| {
+        queue.select_updates(&mut selected, |_| {
             left = left.saturating_sub(1);
             left + 1 > 1 || room == usize::MAX
         });
-        chosen
+        selected
     }
 
     #[test]
     fn newest_and_least_transmitted_updates_go_first() {
-        let (table, mut news, places) = world(3);
-        for index in &places {
-            news.put(&table, *index);
+        let (table, mut queue, members) = world(3);
+        for member in &members {
+            queue.enqueue(&table, *member);
         }
-        assert_eq!(offered(&news, usize::MAX), [places[2], places[1], places[0]]);
-        news.count_transmission(places[2], 4);
-        assert_eq!(offered(&news, usize::MAX), [places[1], places[0], places[2]]);
-        news.put(&table, places[2]);
-        assert_eq!(offered(&news, usize::MAX), [places[2], places[1], places[0]]);
+        assert_eq!(offered(&queue, usize::MAX), [members[2], members[1], members[0]]);
+        queue.count_transmission(members[2], 4);
+        assert_eq!(offered(&queue, usize::MAX), [members[1], members[0], members[2]]);
+        queue.enqueue(&table, members[2]);
+        assert_eq!(offered(&queue, usize::MAX), [members[2], members[1], members[0]]);
     }
 
     #[test]
     fn failure_updates_go_before_alive_updates() {
-        let (mut table, mut news, places) = world(2);
-        news.put(&table, places[0]);
+        let (mut table, mut queue, members) = world(2);
+        queue.enqueue(&table, members[0]);
         let mut draws = Seed::new(1).stream("order", 0);
-        table.set(places[0], State::Suspect, Epoch::new(1), 0, &mut draws);
-        news.put(&table, places[0]);
-        news.put(&table, places[1]);
-        assert_eq!(offered(&news, usize::MAX), places);
-        assert_eq!(news.len(), 2);
+        table.set(members[0], State::Suspect, Epoch::new(1), 0, &mut draws);
+        queue.enqueue(&table, members[0]);
+        queue.enqueue(&table, members[1]);
+        assert_eq!(offered(&queue, usize::MAX), members);
+        assert_eq!(queue.len(), 2);
     }
 
     #[test]
     fn update_is_dropped_after_retransmit_limit() {
-        let (table, mut news, places) = world(1);
-        news.put(&table, places[0]);
+        let (table, mut queue, members) = world(1);
+        queue.enqueue(&table, members[0]);
         for left in (0..4).rev() {
-            assert_eq!(offered(&news, usize::MAX), places);
-            news.count_transmission(places[0], 4);
-            assert_eq!(news.len(), usize::from(left > 0));
+            assert_eq!(offered(&queue, usize::MAX), members);
+            queue.count_transmission(members[0], 4);
+            assert_eq!(queue.len(), usize::from(left > 0));
         }
-        assert!(!news.is_queued(places[0]));
+        assert!(!queue.is_queued(members[0]));
     }
 }

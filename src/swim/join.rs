@@ -81,7 +81,7 @@ impl Swim {
                 for address in self.joining.seeds[seed_index].lost_addresses(&self.table, &mut self.rngs.heal)
                 {
                     let card = self.own_card();
-                    self.send_request(Target { id: None, address }, Purpose::Join, Question::Join(card));
+                    self.start_call(Target { id: None, address }, Purpose::Join, Question::Join(card));
                 }
             }
             Lifecycle::Active | Lifecycle::Isolated => self.ping_seed(seed_index),
@@ -97,13 +97,13 @@ impl Swim {
             self.member(id).filter(|member| member.state.is_live()).map(|member| member.record.address);
         let is_leaving = self.lifecycle == Lifecycle::Leaving;
         let is_known = id == self.config.id || live_address == Some(address);
-        if is_known || is_leaving || self.has_open_join_request(id) {
+        if is_known || is_leaving || self.has_open_join_call(id) {
             return;
         }
         // With the ID, the transport would use its connection to the other address.
         let id = if live_address.is_some() { None } else { Some(id) };
         let card = self.own_card();
-        self.send_request(Target { id, address }, Purpose::Join, Question::Join(card));
+        self.start_call(Target { id, address }, Purpose::Join, Question::Join(card));
     }
 
     fn own_card(&self) -> Card {
@@ -180,7 +180,7 @@ impl Swim {
             let should_gossip = false;
             self.apply_card(card, is_first_hand, should_gossip);
         }
-        self.broadcasts.put(&self.table, MemberIndex::OWN);
+        self.broadcasts.enqueue(&self.table, MemberIndex::OWN);
         self.compare_tables(responder);
     }
 

@@ -4,7 +4,7 @@
 //! fixed-point numbers with 16 fractional bits.
 
 /// The number one in this fixed-point format.
-pub(super) const ONE: u64 = 1 << 16;
+pub(super) const FIXED_POINT_ONE: u64 = 1 << 16;
 
 /// log10(2), in fixed point.
 const LOG10_OF_2: u64 = 19_728;
@@ -40,7 +40,7 @@ pub(super) fn log10(n: u64) -> u64 {
 }
 
 /// Returns `ceil(log10(n + 1))`, the number of decimal digits of `n`.
-pub(super) fn digits(n: u64) -> u32 {
+pub(super) fn decimal_digits(n: u64) -> u32 {
     n.checked_ilog10().map_or(0, |log| log + 1)
 }
 
@@ -55,23 +55,31 @@ mod tests {
 
     #[test]
     fn logarithms_match_reference_values() {
-        for (n, expected) in [(1, 0), (2, ONE), (8, 3 * ONE), (10, 217_705), (1000, 653_117)] {
+        for (n, expected) in
+            [(1, 0), (2, FIXED_POINT_ONE), (8, 3 * FIXED_POINT_ONE), (10, 217_705), (1000, 653_117)]
+        {
             assert!(log2(n).abs_diff(expected) <= 2, "log2({n}) = {}, not {expected}", log2(n));
         }
-        for (n, expected) in [(1, 0), (10, ONE), (100, 2 * ONE), (10_000, 4 * ONE), (50, 111_345)] {
+        for (n, expected) in [
+            (1, 0),
+            (10, FIXED_POINT_ONE),
+            (100, 2 * FIXED_POINT_ONE),
+            (10_000, 4 * FIXED_POINT_ONE),
+            (50, 111_345),
+        ] {
             assert!(log10(n).abs_diff(expected) <= 8, "log10({n}) = {}, not {expected}", log10(n));
         }
     }
 
     #[test]
     fn digits_is_the_ceiling_of_the_logarithm_of_one_more() {
-        assert_eq!([0, 1, 9, 10, 99, 100, 9_999, 10_000].map(digits), [0, 1, 1, 2, 2, 3, 4, 5]);
+        assert_eq!([0, 1, 9, 10, 99, 100, 9_999, 10_000].map(decimal_digits), [0, 1, 1, 2, 2, 3, 4, 5]);
     }
 
     #[test]
     fn number_that_is_wider_than_the_mantissa_keeps_its_fraction() {
         for shift in [28, 29, 60] {
-            assert_eq!(log2(10 << shift), log2(10) + shift * ONE);
+            assert_eq!(log2(10 << shift), log2(10) + shift * FIXED_POINT_ONE);
         }
     }
 }

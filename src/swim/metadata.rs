@@ -104,7 +104,7 @@ impl Swim {
             let purpose = Purpose::Metadata(Fetch { owner: id, epoch: entry.epoch, boot: entry.boot });
             // With one fetch per owner, its answers arrive in order.
             let has_open_fetch = self.calls.metadata_fetch_owners().any(|owner| owner == id);
-            if has_open_fetch || !self.send_request(self.target_at(index), purpose, Question::Metadata) {
+            if has_open_fetch || !self.start_call(self.target_at(index), purpose, Question::Metadata) {
                 self.schedule_metadata_fetch(id);
             }
         }

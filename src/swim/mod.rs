@@ -493,9 +493,9 @@ impl Machine for Swim {
                     return self.finish_probe_step();
                 }
             }
-            Input::Asked { call, from, question } => self.handle_request(call, from, question),
-            Input::Answered { call, from, answer } => self.handle_response(call, from, answer),
-            Input::Unanswered { call } => self.handle_request_failure(call),
+            Input::Asked { call, from, question } => self.handle_question(call, from, question),
+            Input::Answered { call, from, answer } => self.handle_answer(call, from, answer),
+            Input::Unanswered { call } => self.handle_call_failure(call),
             Input::Resolved { name, addresses } => self.handle_resolved(&name, addresses),
             Input::Met { id, address } => self.handle_discovered(id, address),
             Input::WallClock(wall) => self.set_wall_clock(wall),

@@ -154,7 +154,7 @@ impl Swim {
         self.own.record.epoch = epoch;
         let now_seconds = self.now_seconds();
         self.table.set(MemberIndex::OWN, State::Alive, epoch, now_seconds, &mut self.rngs.order);
-        self.broadcasts.put(&self.table, MemberIndex::OWN);
+        self.broadcasts.enqueue(&self.table, MemberIndex::OWN);
     }
 
     /// Handles an Alive claim with this member's ID, made by itself or by another process.
@@ -240,7 +240,7 @@ impl Swim {
         {
             // A pong from that address proves that another process has this member's certificate.
             let to = Target { id: Some(self.config.id), address };
-            self.send_request(to, Purpose::DuplicateProcess { epoch, boot }, Question::Ping);
+            self.start_call(to, Purpose::DuplicateProcess { epoch, boot }, Question::Ping);
         }
     }
 
@@ -297,6 +297,6 @@ impl Swim {
         let record = self.own.record;
         let now_seconds = self.now_seconds();
         self.table.replace_record(MemberIndex::OWN, &record, State::Alive, now_seconds, &mut self.rngs.order);
-        self.broadcasts.put(&self.table, MemberIndex::OWN);
+        self.broadcasts.enqueue(&self.table, MemberIndex::OWN);
     }
 }

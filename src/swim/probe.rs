@@ -183,7 +183,7 @@ impl Swim {
             self.send(helper, Kind::PingReq, body, sequence, FirstItem::Nothing);
         }
         if self.config.caution.stream_ping {
-            self.send_request(to, Purpose::Ping { sequence }, Question::Ping);
+            self.start_call(to, Purpose::Ping { sequence }, Question::Ping);
         }
     }
 

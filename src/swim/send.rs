@@ -120,8 +120,8 @@ impl Swim {
         }
         // This member's own update was written above. `push` declines an update that does not fit.
         let try_write = |index| index != MemberIndex::OWN && writer.push(&self.update_of(index));
-        self.broadcasts.offer(&mut chosen, try_write);
-        let transmissions_max = self.config.timing.retransmissions(self.table.size());
+        self.broadcasts.select_updates(&mut chosen, try_write);
+        let transmissions_max = self.config.timing.transmissions_max(self.table.size());
         let is_transmission = !chosen.is_empty() && self.counts_as_transmission(to, kind);
         for index in chosen.drain(..) {
             if is_transmission {

@@ -27,8 +27,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::Swim;
-use super::config::{CONFIRMATIONS_MAX, scale};
-use super::logarithm::{ONE, ln};
+use super::config::{CONFIRMATIONS_MAX, scale_duration};
+use super::logarithm::{FIXED_POINT_ONE, ln};
 use super::member::State;
 use super::state::{ACCUSERS_MAX, Cause, Suspicion, SuspicionSlab, Suspicions, TimeoutRange};
 use super::table::MemberIndex;
@@ -53,9 +53,10 @@ impl TimeoutRange {
         if self.confirmations == 0 {
             return timeout_min;
         }
-        let reduction_fixed_point =
-            (ln(confirmations + 1) * ONE / ln(usize::from(self.confirmations) + 1)).min(ONE);
-        timeout_max - scale(timeout_max - timeout_min, reduction_fixed_point)
+        let reduction_fixed_point = (ln(confirmations + 1) * FIXED_POINT_ONE
+            / ln(usize::from(self.confirmations) + 1))
+        .min(FIXED_POINT_ONE);
+        timeout_max - scale_duration(timeout_max - timeout_min, reduction_fixed_point)
     }
 }
 

@@ -171,7 +171,7 @@ impl Swim {
             return;
         }
         let buckets = self.table.buckets().to_vec();
-        if self.send_request(peer, Purpose::Digest, Question::Digest(buckets)) {
+        if self.start_call(peer, Purpose::Digest, Question::Digest(buckets)) {
             self.stats.syncs += 1;
             self.syncing.in_progress.push(peer);
             self.syncing.is_incomplete = false;
@@ -264,7 +264,7 @@ impl Swim {
         }
         let has_nothing_to_exchange = wanted.is_empty() && cards.is_empty() && accused.is_empty();
         let question = Question::Exchange { wanted, cards, accused };
-        if has_nothing_to_exchange || !self.send_request(peer, Purpose::Exchange, question) {
+        if has_nothing_to_exchange || !self.start_call(peer, Purpose::Exchange, question) {
             self.end_sync(peer);
         }
     }

@@ -97,7 +97,7 @@ impl Swim {
         let index = self.store_record(known_index, record);
         self.store_metadata(record, metadata);
         if should_gossip {
-            self.broadcasts.put(&self.table, index);
+            self.broadcasts.enqueue(&self.table, index);
         }
     }
 
@@ -167,7 +167,7 @@ impl Swim {
             (Verdict::Confirm, Some(index)) => {
                 if self.suspicions.confirm(index, by) {
                     self.stats.confirmations += 1;
-                    self.broadcasts.put(&self.table, index);
+                    self.broadcasts.enqueue(&self.table, index);
                 }
             }
             (Verdict::Incomplete, _) => self.syncing.record_unknown_member(),
@@ -195,7 +195,7 @@ impl Swim {
                 self.emit(Event::Suspected(id));
             }
         }
-        self.broadcasts.put(&self.table, index);
+        self.broadcasts.enqueue(&self.table, index);
     }
 
     /// Returns the timeout range of a suspicion that begins now.
@@ -334,7 +334,7 @@ impl Swim {
         let expires_at = self.now + self.config.timing.retention;
         let may_be_reachable = state == State::Dead && !self.table.entry(index).is_address_unknown();
         self.tombstones.add(id, epoch, self.now, expires_at, may_be_reachable);
-        self.broadcasts.put(&self.table, index);
+        self.broadcasts.enqueue(&self.table, index);
         self.limit_tombstones();
     }
 
@@ -350,7 +350,7 @@ impl Swim {
         let index = self.table.insert(&record, state, now_seconds, &mut self.rngs.order);
         let may_be_reachable = false;
         self.tombstones.add(id, epoch, self.now, self.now + self.config.timing.retention, may_be_reachable);
-        self.broadcasts.put(&self.table, index);
+        self.broadcasts.enqueue(&self.table, index);
         self.limit_tombstones();
     }
 

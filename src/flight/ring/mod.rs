@@ -71,7 +71,7 @@ impl Blocks {
     }
 
     /// Removes the steps, and keeps the memory except that of very long steps.
-    fn cleared(self) -> Blocks {
+    fn into_recycled(self) -> Blocks {
         let Blocks { mut sealed, current, mut spare, .. } = self;
         sealed.push(current);
         sealed.retain(|block| block.capacity() <= BLOCK_BYTES * 2);
@@ -123,11 +123,11 @@ pub struct Ring {
     /// Whether the last step was `Settled`, or there is no step yet.
     is_settled: bool,
     /// States of the snapshots that the node held when it last settled, or has built since.
-    shared_snapshots: Vec<Bytes>,
+    snapshots_held_by_node: Vec<Bytes>,
     /// Bytes of an incomplete snapshot that the node held when it last settled.
     received_chunk_bytes: u64,
     /// Whether a snapshot has arrived while payloads are hashed. Nothing before its arrival can be replayed then.
-    must_restart: bool,
+    is_unreplayable: bool,
     /// Whether a part of a snapshot has arrived since the last snapshot was saved.
     has_received_chunk: bool,
     /// Halves that are no longer needed, until [`Ring::take_discarded`] or the next rotation removes them.
@@ -162,9 +162,9 @@ impl Ring {
             older: None,
             newer: None,
             is_settled: true,
-            shared_snapshots: Vec::new(),
+            snapshots_held_by_node: Vec::new(),
             received_chunk_bytes: 0,
-            must_restart: false,
+            is_unreplayable: false,
             has_received_chunk: false,
             discarded_halves: Vec::new(),
         }
@@ -180,7 +180,7 @@ impl Ring {
         let Input::SnapshotBuilt(state) = input else {
             return self.push(&StoredStep::Input(now, Cow::Borrowed(input)));
         };
-        self.shared_snapshots.push(state.clone());
+        self.snapshots_held_by_node.push(state.clone());
         self.push(&StoredStep::Built(now));
         if let Some(newer) = &mut self.newer {
             newer.built_snapshots.push(state.clone());
@@ -197,17 +197,17 @@ impl Ring {
         if let Output::SaveSnapshot(snapshot) = output {
             // A snapshot that the node built itself shares its memory with the recorded state.
             let is_built_locally =
-                self.shared_snapshots.iter().any(|state| shares_memory(state, &snapshot.state));
+                self.snapshots_held_by_node.iter().any(|state| shares_memory(state, &snapshot.state));
             // A large snapshot that the node has assembled from chunks can share that memory, too. So a received chunk
             // counts as well: earlier images would keep all of them.
             let has_received_chunk = core::mem::take(&mut self.has_received_chunk);
             let is_from_leader = !is_built_locally || has_received_chunk;
             if is_from_leader && self.payloads == Payloads::Hashed {
-                self.must_restart = true;
+                self.is_unreplayable = true;
             }
         }
         if self.newer.is_some() {
-            let digest = self.digester.of(output);
+            let digest = self.digester.digest(output);
             self.push(&StoredStep::Output(digest));
         }
     }
@@ -215,11 +215,11 @@ impl Ring {
     /// Records the end of a drain, and starts a new half if the current one is full.
     pub fn settled<S: StateMachine>(&mut self, node: &Node<S>) {
         self.said(node);
-        let released_bytes = self.take_released_bytes(node);
+        let released_bytes = self.detect_released_snapshots(node);
         let Some(newer) = &mut self.newer else {
             self.newer = start_half(node);
             self.is_settled = true;
-            self.must_restart = false;
+            self.is_unreplayable = false;
             return;
         };
         if !self.is_settled {
@@ -228,7 +228,7 @@ impl Ring {
         }
         newer.released_bytes = newer.released_bytes.saturating_add(released_bytes);
         let step_bytes = newer.steps.total_bytes;
-        if self.must_restart || newer.bytes() >= self.bytes / 2 {
+        if self.is_unreplayable || newer.bytes() >= self.bytes / 2 {
             let has_rotated = self.rotate(node);
             if !has_rotated && step_bytes > self.bytes && node.halted().is_none() {
                 // No image could be taken for a long time, so drop the recording instead of letting it grow.
@@ -257,8 +257,8 @@ impl Ring {
     pub fn take(&mut self, reason: Reason) -> Option<Tape> {
         let older = self.older.take();
         let newer = self.newer.take();
-        if self.must_restart {
-            self.must_restart = false;
+        if self.is_unreplayable {
+            self.is_unreplayable = false;
             return None;
         }
         let (first, second) = match older {
@@ -289,14 +289,14 @@ impl Ring {
     }
 
     /// Returns the number of bytes of snapshots that the node has released since it last settled.
-    fn take_released_bytes<S: StateMachine>(&mut self, node: &Node<S>) -> usize {
+    fn detect_released_snapshots<S: StateMachine>(&mut self, node: &Node<S>) -> usize {
         let is_released =
             |state: &mut Bytes| !node.snapshot_states().any(|held_state| shares_memory(held_state, state));
         let state_bytes: usize =
-            self.shared_snapshots.extract_if(.., is_released).map(|state| state.len()).sum();
+            self.snapshots_held_by_node.extract_if(.., is_released).map(|state| state.len()).sum();
         for held_state in node.snapshot_states() {
-            if !self.shared_snapshots.iter().any(|state| shares_memory(state, held_state)) {
-                self.shared_snapshots.push(held_state.clone());
+            if !self.snapshots_held_by_node.iter().any(|state| shares_memory(state, held_state)) {
+                self.snapshots_held_by_node.push(held_state.clone());
             }
         }
         let previous_chunk_bytes =
@@ -312,14 +312,14 @@ impl Ring {
         let Some(mut new_half) = start_half(node) else { return false };
         self.discarded_halves.clear();
         if let Some(mut older) = self.older.take() {
-            new_half.steps = core::mem::take(&mut older.steps).cleared();
+            new_half.steps = core::mem::take(&mut older.steps).into_recycled();
             self.discarded_halves.push(older);
         }
         self.older = self.newer.replace(new_half);
-        if self.must_restart {
+        if self.is_unreplayable {
             self.discarded_halves.extend(self.older.take());
         }
-        self.must_restart = false;
+        self.is_unreplayable = false;
         true
     }
 
@@ -340,8 +340,8 @@ fn start_half<S>(node: &Node<S>) -> Option<Half> {
 }
 
 /// Returns whether two states share their memory.
-fn shares_memory(one: &Bytes, other: &Bytes) -> bool {
-    one.as_ptr() == other.as_ptr()
+fn shares_memory(left: &Bytes, right: &Bytes) -> bool {
+    left.as_ptr() == right.as_ptr()
 }
 
 impl Tape {
@@ -389,8 +389,8 @@ impl Iterator for Steps {
         let rest = &self.block[self.offset..];
         let decoded = codec::decode_prefix::<StoredStep<'_>>(rest);
         debug_assert!(decoded.is_ok(), "what was written can be read");
-        let (stored_step, length) = decoded.ok()?;
-        self.offset += length;
+        let (stored_step, encoded_bytes) = decoded.ok()?;
+        self.offset += encoded_bytes;
         Some(match stored_step {
             StoredStep::Input(now, input) => Step::Input(now, input.into_owned()),
             StoredStep::Timeout(now) => Step::Timeout(now),

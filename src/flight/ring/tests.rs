@@ -21,8 +21,8 @@ fn steps_span_blocks_in_order_and_blocks_are_reused() {
         blocks
     };
     let older = written(Blocks::default());
-    let newer = written(Blocks::default().cleared());
-    let free = written(Blocks::default()).cleared().spare;
+    let newer = written(Blocks::default().into_recycled());
+    let free = written(Blocks::default()).into_recycled().spare;
     assert!(!free.is_empty() && free.iter().all(|block| block.capacity() <= BLOCK_BYTES * 2));
     let blocks = older.into_blocks().chain(newer.into_blocks());
     let steps = Steps { blocks, block: Vec::new(), offset: 0, built_snapshots: Vec::new().into_iter() };
