@@ -200,7 +200,7 @@ fn main() -> ExitCode {
         Command::Run(_) | Command::Lock(_) | Command::Elect(_) | Command::Guard(_)
     ) || matches!(&arguments.command, Command::Consume(options) if options.handles_signals());
     if let Command::Run(options) = &arguments.command {
-        memory::tune(&options.config);
+        memory::tune_for_node(&options.config);
     } else if matches!(arguments.command, Command::Backup(_) | Command::Restore(_)) {
         memory::tune_for_small_budget();
     }
@@ -208,29 +208,29 @@ fn main() -> ExitCode {
         signals::handle_signals_as_pid_1();
     }
     let is_health = matches!(arguments.command, Command::Health(_));
-    let result = start(arguments.command);
+    let result = run_on_runtime(arguments.command);
     let result = if is_health { result } else { result.map_err(waiting::with_advice) };
     // A command that has succeeded still fails if its output could not be written.
-    let result = result.and_then(|code| output::check().map(|()| code));
-    let code = result.unwrap_or_else(|failure| {
+    let result = result.and_then(|exit_code| output::flush_and_check().map(|()| exit_code));
+    let exit_code = result.unwrap_or_else(|failure| {
         // The exit code reports the failure even if nothing reads standard error.
         LOG.send(format!("error: {failure}\n").into_bytes());
         ExitCode::FAILURE
     });
     EVENTS.flush();
     LOG.flush();
-    code
+    exit_code
 }
 
 /// Maximum number of files that a command has open at its start. A node needs more, for its log and its peers.
-const DESCRIPTORS_MIN: usize = 16;
+const FREE_DESCRIPTORS_MIN: usize = 16;
 
 /// Runs a command. Tokio panics if it runs out of file descriptors, so this first checks that enough are free.
-fn start(command: Command) -> Result<ExitCode, Failure> {
+fn run_on_runtime(command: Command) -> Result<ExitCode, Failure> {
     let spare_files: Result<Vec<File>, io::Error> =
-        (0..DESCRIPTORS_MIN).map(|_| File::open("/dev/null")).collect();
+        (0..FREE_DESCRIPTORS_MIN).map(|_| File::open("/dev/null")).collect();
     drop(spare_files.map_err(|error| {
-        Failure(format!("cannot open {DESCRIPTORS_MIN} files: {error}; raise the limit (`ulimit -n`)"))
+        Failure(format!("cannot open {FREE_DESCRIPTORS_MIN} files: {error}; raise the limit (`ulimit -n`)"))
     })?);
     if let Command::Run(options) = command {
         return run_dedicated(async move { run::run(&options).await })?;
@@ -299,9 +299,9 @@ mod tests {
     #[test]
     fn commands_have_aliases() {
         let arguments = Arguments::command();
-        let named = |alias| arguments.find_subcommand(alias).map(clap::Command::get_name);
-        assert_eq!(named("transfer-leader"), Some("transfer"));
-        assert_eq!(named("lease"), Some("session"));
-        assert_eq!(named("dump-recording"), Some("record"));
+        let name_of_alias = |alias| arguments.find_subcommand(alias).map(clap::Command::get_name);
+        assert_eq!(name_of_alias("transfer-leader"), Some("transfer"));
+        assert_eq!(name_of_alias("lease"), Some("session"));
+        assert_eq!(name_of_alias("dump-recording"), Some("record"));
     }
 }

@@ -132,12 +132,12 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
             return add(connection, to_node_id(*node)?, address.parse()?, is_voter).await;
         }
         Action::Promote { connection, nodes, remove, confirmation } => {
-            let promotions = steps_for(nodes, Step::Promote)?;
-            (connection, [promotions, steps_for(remove, Step::Remove)?].concat(), Some(confirmation))
+            let promotions = to_steps(nodes, Step::Promote)?;
+            (connection, [promotions, to_steps(remove, Step::Remove)?].concat(), Some(confirmation))
         }
-        Action::Demote { connection, nodes } => (connection, steps_for(nodes, Step::Demote)?, None),
+        Action::Demote { connection, nodes } => (connection, to_steps(nodes, Step::Demote)?, None),
         Action::Remove { connection, nodes, confirmation } => {
-            (connection, steps_for(nodes, Step::Remove)?, Some(confirmation))
+            (connection, to_steps(nodes, Step::Remove)?, Some(confirmation))
         }
     };
     let (client, members) = connect_to_leader(&connection.for_administration()).await?;
@@ -241,8 +241,8 @@ async fn list(connection: &ConnectionOptions, json: bool) -> Result<(), Failure>
         return print_json(&MemberList { members, pending_joins });
     }
     print_members(&members);
-    for join in pending_joins.iter() {
-        println!("pending: {join}");
+    for pending_join in pending_joins.iter() {
+        println!("pending: {pending_join}");
     }
     Ok(())
 }
@@ -254,8 +254,8 @@ async fn cancel(connection: &ConnectionOptions, node: NodeId) -> Result<(), Fail
     // An interrupted cancellation leaves a learner that has never answered.
     let has_never_answered =
         |member: &MemberStatus| member.node == node && member.matched.is_some_and(|index| index.value() == 0);
-    let is_pending =
-        pending_joins.iter().any(|join| join.node == node) || members.members.iter().any(has_never_answered);
+    let is_pending = pending_joins.iter().any(|pending_join| pending_join.node == node)
+        || members.members.iter().any(has_never_answered);
     let is_voter = raft_role.is_some_and(|raft_role| raft_role != Part::Learner);
     let can_cancel = is_pending && !is_voter;
     if !can_cancel && !members.removed.contains(&node) {
@@ -302,12 +302,12 @@ pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
 }
 
 /// Returns the same kind of step for each of the nodes.
-fn steps_for(nodes: &[u64], step: impl Fn(NodeId) -> Step) -> Result<Vec<Step>, Failure> {
-    nodes.iter().map(|node| Ok(step(to_node_id(*node)?))).collect()
+fn to_steps(nodes: &[u64], make_step: impl Fn(NodeId) -> Step) -> Result<Vec<Step>, Failure> {
+    nodes.iter().map(|node| Ok(make_step(to_node_id(*node)?))).collect()
 }
 
 /// Returns the name of a member's role.
-pub fn role(part: Part, is_leader: bool) -> &'static str {
+pub fn describe_role(part: Part, is_leader: bool) -> &'static str {
     match part {
         Part::Voter if is_leader => "leader",
         Part::Voter => "voter",
@@ -319,7 +319,7 @@ pub fn role(part: Part, is_leader: bool) -> &'static str {
 fn print_members(members: &Members) {
     println!("{:>6}  {:<9} {:<24} {:>12} {:>14}", "node", "role", "address", "log index", "last heard");
     for MemberStatus { node, part, address, matched, silent: last_heard } in &members.members {
-        let role_name = role(*part, members.leader == Some(*node));
+        let role_name = describe_role(*part, members.leader == Some(*node));
         let address = address.as_ref().map_or("unknown".to_owned(), ToString::to_string);
         // The match index of a member is 0 until it has answered this leader.
         let matched = match matched {

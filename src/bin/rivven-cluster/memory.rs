@@ -20,10 +20,10 @@ const SMALL_BUDGET_SETTINGS: &[(&str, &str)] = &[(PURGE_DELAY_VARIABLE, "0"), ("
 const LARGE_BUDGET_SNAPSHOT_BYTES: u64 = 32 * 1024 * 1024;
 
 /// Sets the allocator up for the node of a configuration file, which may not exist yet.
-pub fn tune(config: &Path) {
+pub fn tune_for_node(config_path: &Path) {
     // A pipe can be read only once.
-    let has_large_budget = config.is_file()
-        && NodeFile::read(config)
+    let has_large_budget = config_path.is_file()
+        && NodeFile::read(config_path)
             .is_ok_and(|file| file.settings.limits.snapshot_bytes >= LARGE_BUDGET_SNAPSHOT_BYTES);
     re_execute_with(if has_large_budget { LARGE_BUDGET_SETTINGS } else { SMALL_BUDGET_SETTINGS });
 }

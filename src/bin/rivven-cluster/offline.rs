@@ -32,11 +32,11 @@ pub struct DataDirOptions {
     #[arg(long, requires = "data_dir")]
     cluster: Option<ClusterName>,
     /// With --data-dir: ID of the node that owns the data.
-    #[arg(long, requires = "data_dir", value_parser = parse_node)]
+    #[arg(long, requires = "data_dir", value_parser = parse_node_id)]
     node: Option<NodeId>,
 }
 
-fn parse_node(text: &str) -> Result<NodeId, String> {
+fn parse_node_id(text: &str) -> Result<NodeId, String> {
     let id = text.parse().ok().and_then(NodeId::new);
     id.ok_or_else(|| format!("{text:?} is not a node id: use 1 or more"))
 }
@@ -63,30 +63,30 @@ impl DataDirOptions {
 }
 
 /// A store that is opened read-only. The node must be stopped.
-type Store = SegmentStorage<ReadOnly<SystemFolder>>;
+type ReadOnlyStore = SegmentStorage<ReadOnly<SystemFolder>>;
 
-pub fn open_store(path: &Path, owner: &Owner) -> Result<Store, Failure> {
+pub fn open_store(path: &Path, owner: &Owner) -> Result<ReadOnlyStore, Failure> {
     let folder = SystemFolder::look(path)?;
-    check_no_unfinished_work(&folder)?;
+    check_no_unfinished_recovery(&folder)?;
     // Only new segments get a salt, and this store writes none.
     let unused_salt = 0;
-    SegmentStorage::resume(folder, owner, unused_salt, |_progress| {}).map_err(with_advice)
+    SegmentStorage::resume(folder, owner, unused_salt, |_progress| {}).map_err(with_salvage_advice)
 }
 
 /// Reads the whole store. Any damage is an error.
 fn read_store(path: &Path, owner: &Owner) -> Result<(Durable, Survey), Failure> {
-    let mut storage = open_store(path, owner)?;
-    Ok((storage.recover()?, storage.survey().map_err(with_advice)?))
+    let mut store = open_store(path, owner)?;
+    Ok((store.recover()?, store.survey().map_err(with_salvage_advice)?))
 }
 
 /// Converts an error, and points to `salvage` if the store is damaged.
-fn with_advice(error: StorageError) -> Failure {
+fn with_salvage_advice(error: StorageError) -> Failure {
     let is_damaged = matches!(error, StorageError::Damaged { .. });
     if is_damaged { Failure(format!("{error}; `salvage` reads what is left")) } else { error.into() }
 }
 
 /// Rejects a data directory with an unfinished quarantine or restore.
-pub fn check_no_unfinished_work(folder: &impl Folder) -> Result<(), Failure> {
+pub fn check_no_unfinished_recovery(folder: &impl Folder) -> Result<(), Failure> {
     if is_being_quarantined(folder)? {
         let location = folder.place();
         return Err(Failure(format!(
@@ -111,18 +111,18 @@ pub struct InspectOptions {
 pub fn inspect(options: &InspectOptions) -> Result<(), Failure> {
     let (path, owner) = options.data_dir.path_and_owner()?;
     let (durable, survey) = read_store(&path, &owner)?;
-    let mut description = describe(&owner, &durable, &survey);
+    let mut summary = summarize(&owner, &durable, &survey);
     if options.json {
-        print_json(&description)?;
+        print_json(&summary)?;
     } else {
         // `standing` is the formation state. The text output has a sentence in place of its debug form.
-        description["standing"] = describe_formation(&durable.standing).into();
-        print_fields(&description, "");
+        summary["standing"] = describe_formation(&durable.standing).into();
+        print_fields(&summary, "");
     }
     Ok(())
 }
 
-fn describe(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Value {
+fn summarize(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Value {
     let Durable { boot: start_count, standing: formation_state, snapshot, entries, hard_state, logs } =
         durable;
     let cluster_state = snapshot.as_ref().map(|snapshot| ClusterState::restore(&snapshot.state));

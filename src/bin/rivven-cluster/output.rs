@@ -41,7 +41,7 @@ pub fn record_write_result(result: io::Result<()>) -> bool {
 }
 
 /// Checks that all output was written.
-pub fn check() -> Result<(), Failure> {
+pub fn flush_and_check() -> Result<(), Failure> {
     record_write_result(io::stdout().lock().flush());
     let write_error = lock(&WRITE_ERROR).take();
     write_error.map_or(Ok(()), |write_error| Err(Failure(format!("cannot write the output: {write_error}"))))

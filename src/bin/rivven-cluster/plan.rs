@@ -83,7 +83,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             let extra_nodes =
                 extra_nodes.iter().map(|text| parse_extra_node(text)).collect::<Result<_, _>>()?;
             let (client, manager) = connection.for_administration().open_partition_manager().await?;
-            let progress = manager.progress().map(|(plan, schedule)| describe(plan, schedule));
+            let progress = manager.progress().map(|(plan, schedule)| to_progress(plan, schedule));
             let new_plan = manager.plan(extra_nodes)?;
             let moves = match manager.moves().await {
                 Err(ClientError::NotUpgraded(_)) => None,
@@ -94,9 +94,9 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
                 print_json(&PlanJson { active: progress, moves, certificate, changes })?;
             } else {
                 manager.with_metadata(|metadata| {
-                    print_active(progress.as_ref());
+                    print_progress(progress.as_ref());
                     print_moves(&moves.unwrap_or_default(), metadata);
-                    print_planned(&new_plan, metadata);
+                    print_new_plan(&new_plan, metadata);
                 });
             }
             client.close();
@@ -140,29 +140,30 @@ async fn wait_for_new_nodes(
     time_limit: Option<Duration>,
 ) -> Result<(), Failure> {
     // The joins are read first, so that a join that completes between the two requests is in the list of members.
-    let joins = client.pending_joins().await?;
+    let pending_joins = client.pending_joins().await?;
     let members = client.members().await?.members;
-    let mut nodes: BTreeSet<NodeId> = joins.iter().map(|join| join.node).collect();
+    let mut nodes: BTreeSet<NodeId> = pending_joins.iter().map(|join| join.node).collect();
     nodes.extend(members.iter().map(|member| member.node));
     // A node without replicas counts as new. An inactive node that has replicas is not waited for.
-    let expected_count = manager.with_metadata(|metadata| {
+    let awaited_node_count = manager.with_metadata(|metadata| {
         let is_active = |node| metadata.node(node).is_some_and(|record| record.state == NodeState::Active);
         let has_no_replicas = |node| metadata.partitions_of(node).next().is_none();
         nodes.into_iter().filter(|node| is_active(*node) || has_no_replicas(*node)).count()
     });
-    let activation = with_wait_notice("new nodes to become active", manager.wait_for_nodes(expected_count));
+    let activation =
+        with_wait_notice("new nodes to become active", manager.wait_for_nodes(awaited_node_count));
     if timeout(time_limit.unwrap_or(NODE_STARTUP_TIMEOUT), activation).await.is_err() {
         eprintln!("note: the plan leaves out the nodes that are not active; see `node list`");
     }
     Ok(())
 }
 
-fn describe(plan: ActivePlan, schedule: Schedule) -> PlanProgress {
+fn to_progress(plan: ActivePlan, schedule: Schedule) -> PlanProgress {
     let Schedule { start: startable, under_way, waiting, done, stale, is_paused } = schedule;
     PlanProgress { plan, done, under_way, waiting: waiting + startable.len(), stale, is_paused }
 }
 
-fn print_active(progress: Option<&PlanProgress>) {
+fn print_progress(progress: Option<&PlanProgress>) {
     if let Some(PlanProgress { plan, done, under_way, waiting, stale, is_paused }) = progress {
         let state = match (plan.is_complete, plan.is_cancelled) {
             (_, true) => "is being canceled",
@@ -184,12 +185,13 @@ fn print_active(progress: Option<&PlanProgress>) {
     }
 }
 
-fn print_moves(list: &MoveList, metadata: &Metadata) {
-    let move_count = list.moves.len() + list.omitted;
+fn print_moves(move_list: &MoveList, metadata: &Metadata) {
+    let move_count = move_list.moves.len() + move_list.omitted;
     if move_count > 0 {
         println!("partitions that are moving, or waiting to move: {move_count}");
     }
-    for Move { partition, from, to, reason, progress, .. } in list.moves.iter().take(LISTED_CHANGES_MAX) {
+    for Move { partition, from, to, reason, progress, .. } in move_list.moves.iter().take(LISTED_CHANGES_MAX)
+    {
         println!(
             "  {}: {} -> {} ({reason}): {progress}",
             partition_name(*partition, metadata),
@@ -207,7 +209,7 @@ fn partition_name(partition: PartitionId, metadata: &Metadata) -> String {
     format!("{topic}/{}", partition.number)
 }
 
-fn print_planned(new_plan: &Plan, metadata: &Metadata) {
+fn print_new_plan(new_plan: &Plan, metadata: &Metadata) {
     let Plan { changes, certificate } = new_plan;
     // This certificate is the planner's evidence of the plan's quality, and has nothing to do with TLS.
     let Certificate { moves, moves_bound, .. } = certificate;

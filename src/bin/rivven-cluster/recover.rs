@@ -8,7 +8,7 @@ use rivven_cluster::node::{ForcedRecovery, Holdings, Superseded};
 use rivven_cluster::quic::system_entropy;
 
 use crate::confirm::confirm_by_name;
-use crate::offline::check_no_unfinished_work;
+use crate::offline::check_no_unfinished_recovery;
 use crate::output::Failure;
 
 /// Make a stopped node the only voter after permanent quorum loss.
@@ -84,7 +84,7 @@ pub fn open_to_write(file: &NodeFile) -> Result<(Owner, SegmentStorage<SystemFol
     let credentials = file.credentials()?;
     let owner = Owner { cluster: credentials.identity().cluster.clone(), node: file.settings.node_id };
     let folder = SystemFolder::claim(&file.runnable.data_dir)?;
-    check_no_unfinished_work(&folder)?;
+    check_no_unfinished_recovery(&folder)?;
     let salt = system_entropy()?.stream("segment salt", 0).draw();
     let storage = SegmentStorage::resume(folder, &owner, salt, |_progress| {})?;
     Ok((owner, storage))

@@ -8,7 +8,7 @@ use rivven_cluster::quic::ClusterHealth;
 use super::problems::Finding;
 use super::survey::{MemberState, Survey};
 use super::text::describe_leadership;
-use crate::members::role;
+use crate::members::describe_role;
 
 /// Kinds of findings that get no event, because the events about the leader and the members say the same.
 const REDUNDANT_KINDS: [&str; 5] = ["no_quorum", "no_leader", "node_down", "not_ready", "settling"];
@@ -72,7 +72,7 @@ impl ChangeTracker {
             // A change of the leader is an event of its own, so the leader counts as a voter.
             let is_leader = false;
             let mut current = MemberSummary {
-                role: role(member.part, is_leader),
+                role: describe_role(member.part, is_leader),
                 state: MemberState::of(health, member),
                 boot_id: member.status.as_ref().map(|status| status.boot),
             };

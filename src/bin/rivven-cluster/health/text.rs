@@ -163,7 +163,7 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.
     let placement = Placement::of(health, member.node);
     [
         member.node.to_string(),
-        crate::members::role(member.part, is_leader).to_owned(),
+        crate::members::describe_role(member.part, is_leader).to_owned(),
         escape_control_characters(member.address.as_ref().map_or("unknown", PeerName::as_str)),
         MemberState::of(health, member).name().to_owned(),
         or_unknown(release),

@@ -44,14 +44,14 @@ const EXIT_NOT_FREE: u8 = 123;
 /// Exit code if the lease was lost.
 const EXIT_LEASE_LOST: u8 = 124;
 /// Exit code if the command was not started, because this process did not get the lock.
-const EXIT_NOT_HELD: u8 = 125;
+const EXIT_NOT_STARTED: u8 = 125;
 /// Maximum time between SIGTERM and SIGKILL.
-const GRACE_MAX: Duration = Duration::from_secs(10);
+const GRACE_PERIOD_MAX: Duration = Duration::from_secs(10);
 /// Maximum time that this process spends on the release at its end. After that, the lock ends with its lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Part of the help that `lock` and `elect` have in common.
-const HELP: &str = "\
+const AFTER_HELP: &str = "\
 The command receives a fencing token in the environment variable RIVVEN_FENCING_TOKEN.
 Each holder's token is greater than those of all earlier holders.
 Send it with every read and write, so that the resource can reject earlier holders.
@@ -72,7 +72,7 @@ const TIMEOUT_HELP: &str = "Time to wait for the cluster to answer [default: 30s
 
 /// Run a command while holding a distributed lock.
 #[derive(clap::Args)]
-#[command(after_help = HELP, mut_arg("timeout", |arg| arg.help(TIMEOUT_HELP)))]
+#[command(after_help = AFTER_HELP, mut_arg("timeout", |arg| arg.help(TIMEOUT_HELP)))]
 pub struct LockOptions {
     #[command(flatten)]
     connection: ConnectionOptions,
@@ -95,7 +95,7 @@ pub struct LockOptions {
 ///
 /// Without a command, prints the fencing token and stays the leader until interrupted.
 #[derive(clap::Args)]
-#[command(after_help = HELP, mut_arg("timeout", |arg| arg.help(TIMEOUT_HELP)))]
+#[command(after_help = AFTER_HELP, mut_arg("timeout", |arg| arg.help(TIMEOUT_HELP)))]
 pub struct ElectOptions {
     #[command(flatten)]
     connection: ConnectionOptions,
@@ -132,14 +132,14 @@ struct LeaseOptions {
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let (ttl_min, ttl_max) = LIFETIMES;
     match duration(text) {
-        Ok(lifetime) if (ttl_min..=ttl_max).contains(&lifetime) => Ok(lifetime),
+        Ok(ttl) if (ttl_min..=ttl_max).contains(&ttl) => Ok(ttl),
         Ok(_) | Err(_) => Err("use a time from `1s` to `24h`".to_owned()),
     }
 }
 
 impl LeaseOptions {
     /// Prints an event as JSON, if that is wanted. The standard output belongs to the command, if there is one.
-    fn report(&self, command: &[OsString], event: &Value) {
+    fn print_json_event(&self, command: &[OsString], event: &Value) {
         match (self.json, command) {
             (false, _) => {}
             (true, []) => println!("{event}"),
@@ -215,11 +215,11 @@ fn leader_value(connection: &ConnectionOptions, value: Option<&OsString>) -> Res
     })
 }
 
-/// Converts an exit code, or prints the failure and returns [`EXIT_NOT_HELD`], which few commands use themselves.
+/// Converts an exit code, or prints the failure and returns [`EXIT_NOT_STARTED`], which few commands use themselves.
 fn to_exit_code(result: Result<u8, Failure>) -> ExitCode {
     let code = result.unwrap_or_else(|failure| {
         eprintln!("error: {}", with_advice(failure));
-        EXIT_NOT_HELD
+        EXIT_NOT_STARTED
     });
     ExitCode::from(code)
 }
@@ -255,10 +255,10 @@ async fn run_under_lock(
     let client = ConnectionOptions { timeout: request_timeout, ..connection.clone() }.client()?;
     let deadline = lease_options.wait.or(connection.timeout).map(|wait| Instant::now() + wait);
     let wait_outcome = LockWaiter { client: &client, name, kind, lease_options, command }
-        .until_held(deadline, &mut signals)
+        .wait(deadline, &mut signals)
         .await?;
-    let lock_guard = match wait_outcome {
-        WaitOutcome::Held(lock_guard) => lock_guard,
+    let held_lock = match wait_outcome {
+        WaitOutcome::Held(held_lock) => held_lock,
         WaitOutcome::Signalled(signal) => {
             client.close();
             return Ok(exit_code_of_signal(signal.as_raw_value()));
@@ -272,9 +272,9 @@ async fn run_under_lock(
             return Ok(EXIT_NOT_FREE);
         }
     };
-    let token = lock_guard.token();
-    let lease = lock_guard.lease().clone();
-    lease_options.report(command, &json!({ "event": "held", "token": token }));
+    let token = held_lock.token();
+    let lease = held_lock.lease().clone();
+    lease_options.print_json_event(command, &json!({ "event": "held", "token": token }));
     if command.is_empty() && !lease_options.json {
         println!("{token}");
     }
@@ -282,25 +282,25 @@ async fn run_under_lock(
     let command_exit_code = if command.is_empty() {
         tokio::select! {
             _ = signals.next() => Some(0),
-            () = lock_guard.lost() => None,
+            () = held_lock.lost() => None,
         }
     } else {
-        run_command(command, &lock_guard, lease_options.ttl, &mut signals).await
+        run_command(command, &held_lock, lease_options.ttl, &mut signals).await
     };
     let release_outcome = match command_exit_code {
-        Some(_) => ReleaseOutcome::of(timeout(RELEASE_TIMEOUT, lock_guard.release()).await.ok()),
+        Some(_) => ReleaseOutcome::of(timeout(RELEASE_TIMEOUT, held_lock.release()).await.ok()),
         None => ReleaseOutcome::LeaseLost,
     };
     let code = match (release_outcome, command_exit_code) {
         (ReleaseOutcome::LeaseLost, _) | (_, None) => {
-            lease_options.report(command, &json!({ "event": "lost" }));
+            lease_options.print_json_event(command, &json!({ "event": "lost" }));
             eprintln!(
                 "error: {name:?} is lost: its lease expired or was ended, its key was deleted, or this client has lost its access"
             );
             EXIT_LEASE_LOST
         }
         (ReleaseOutcome::Released, Some(code)) => {
-            lease_options.report(command, &json!({ "event": "released" }));
+            lease_options.print_json_event(command, &json!({ "event": "released" }));
             code
         }
         (ReleaseOutcome::Unconfirmed, Some(code)) => {
@@ -352,11 +352,7 @@ struct LockWaiter<'a> {
 
 impl LockWaiter<'_> {
     /// Waits until the lock is held. An outage is an error only before the first lease has been granted.
-    async fn until_held(
-        &self,
-        deadline: Option<Instant>,
-        signals: &mut Signals,
-    ) -> Result<WaitOutcome, Failure> {
+    async fn wait(&self, deadline: Option<Instant>, signals: &mut Signals) -> Result<WaitOutcome, Failure> {
         let mut has_connected = false;
         let mut is_outage_reported = false;
         loop {
@@ -419,10 +415,10 @@ impl LockWaiter<'_> {
             .await
         };
         let wait_outcome = tokio::select! {
-            lock_guard = acquisition => match lock_guard {
-                Ok(lock_guard) => {
+            held_lock = acquisition => match held_lock {
+                Ok(held_lock) => {
                     publish_description(&lease, self.command).await;
-                    return Ok(WaitOutcome::Held(Box::new(lock_guard)));
+                    return Ok(WaitOutcome::Held(Box::new(held_lock)));
                 }
                 Err(ClientError::NotFree) => WaitOutcome::NotFree,
                 Err(error) => return Err(error),
@@ -430,7 +426,9 @@ impl LockWaiter<'_> {
             signal = signals.next() => WaitOutcome::Signalled(signal),
         };
         // Without an answer in time, the place in the queue ends with the lease.
-        let _ = timeout(RELEASE_TIMEOUT, leave_queue(&lease, self.kind.queue().prefix(self.name))).await;
+        let _ =
+            timeout(RELEASE_TIMEOUT, leave_queue_and_end_lease(&lease, self.kind.queue().prefix(self.name)))
+                .await;
         Ok(wait_outcome)
     }
 }
@@ -439,7 +437,7 @@ impl LockWaiter<'_> {
 ///
 /// The library does this in the background, but this process is about to exit. If the request that adds the entry is
 /// still in flight, nothing else would delete it before the lease expires.
-async fn leave_queue(lease: &Lease, queue_prefix: String) -> Result<(), ClientError> {
+async fn leave_queue_and_end_lease(lease: &Lease, queue_prefix: String) -> Result<(), ClientError> {
     let session = lease.session();
     // The empty transaction is a barrier: once it is answered, all earlier requests of the session have been executed.
     session.transact(&Transaction::new()).await?;
@@ -456,24 +454,24 @@ async fn leave_queue(lease: &Lease, queue_prefix: String) -> Result<(), ClientEr
 /// Runs a command until it ends, and returns its exit code. If the lease is lost, kills the command and returns `None`.
 async fn run_command(
     command: &[OsString],
-    lock_guard: &LockGuard,
+    held_lock: &LockGuard,
     ttl: Duration,
     signals: &mut Signals,
 ) -> Option<u8> {
-    let mut running_command = match RunningCommand::start(command, lock_guard.token()) {
+    let mut running_command = match RunningCommand::start(command, held_lock.token()) {
         Ok(running_command) => running_command,
         Err(error) => {
             eprintln!("error: cannot start the guard process for the command: {error}");
-            return Some(EXIT_NOT_HELD);
+            return Some(EXIT_NOT_STARTED);
         }
     };
-    let mut lease_loss = pin!(wait_for_lease_loss(lock_guard.lease(), ttl));
+    let mut lease_loss = pin!(wait_for_lease_loss(held_lock.lease(), ttl));
     loop {
         tokio::select! {
             biased;
             code = running_command.wait_for_exit() => return Some(code.unwrap_or_else(|error| {
                 eprintln!("error: cannot wait for the command: {error}");
-                EXIT_NOT_HELD
+                EXIT_NOT_STARTED
             })),
             kill_at = &mut lease_loss => {
                 running_command.kill(kill_at).await;
@@ -486,13 +484,13 @@ async fn run_command(
 
 /// Waits until the lease is lost. Returns the time until which the command may still run.
 async fn wait_for_lease_loss(lease: &Lease, ttl: Duration) -> Instant {
-    let mut expires_at = Instant::now();
+    let mut valid_until = Instant::now();
     loop {
         let now = Instant::now();
         if let Some(remaining) = lease.remaining() {
-            expires_at = now + remaining;
+            valid_until = now + remaining;
         }
-        // This loop runs more often than the lease is renewed, so `expires_at` is up to date when it is lost.
+        // This loop runs more often than the lease is renewed, so `valid_until` is up to date when it is lost.
         tokio::select! {
             () = lease.lost() => break,
             () = sleep(ttl / 10) => {}
@@ -501,8 +499,8 @@ async fn wait_for_lease_loss(lease: &Lease, ttl: Duration) -> Instant {
     // If the lease is lost before its time, the cluster has ended it, and another process may already hold the lock.
     let now = Instant::now();
     // Half of the tenth of the TTL that remains before the cluster can expire the lease.
-    let grace_period = (ttl / 20).min(GRACE_MAX);
-    if now < expires_at { now } else { expires_at + grace_period }
+    let grace_period = (ttl / 20).min(GRACE_PERIOD_MAX);
+    if now < valid_until { now } else { valid_until + grace_period }
 }
 
 #[cfg(test)]
@@ -511,7 +509,7 @@ mod tests {
 
     #[test]
     fn ttl_accepts_units_and_is_bounded() {
-        let seconds = |text| parse_ttl(text).ok().map(|lifetime| lifetime.as_secs());
+        let seconds = |text| parse_ttl(text).ok().map(|ttl| ttl.as_secs());
         assert_eq!(["1s", "90", "5m", "24h"].map(seconds), [Some(1), Some(90), Some(300), Some(86_400)]);
         assert_eq!(seconds("1d"), Some(86_400));
         assert_eq!(duration("0"), Ok(Duration::ZERO), "to wait for no time makes sense");

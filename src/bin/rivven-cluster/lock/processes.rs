@@ -11,74 +11,74 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 /// Process IDs, by the process that has started them.
 type ChildrenByParent = SortedMap<i32, Vec<i32>>;
 
-/// Sends a signal to all processes below `root`. Returns those to which this user may not send it.
-pub fn signal_descendants(root: i32, signal: Signal) -> Vec<i32> {
-    let mut denied = Vec::new();
-    for process in descendants(root) {
+/// Sends a signal to all processes below `root_pid`. Returns those to which this user may not send it.
+pub fn signal_descendants(root_pid: i32, signal: Signal) -> Vec<i32> {
+    let mut denied_pids = Vec::new();
+    for process in descendants(root_pid) {
         if let Some(pid) = Pid::from_raw(process)
             && kill_process(pid, signal) == Err(Errno::PERM)
         {
-            denied.push(process);
+            denied_pids.push(process);
         }
     }
-    denied
+    denied_pids
 }
 
-/// Returns the running processes that `root` has started, and those that these have started.
-pub fn descendants(root: i32) -> Vec<i32> {
-    let tree = if cfg!(target_os = "linux") { read_proc() } else { read_ps() };
-    let mut visited = BTreeSet::from([root]);
-    let mut unvisited = vec![root];
-    while let Some(parent) = unvisited.pop() {
-        let Some(children) = tree.get(&parent) else { continue };
+/// Returns the running processes that `root_pid` has started, and those that these have started.
+pub fn descendants(root_pid: i32) -> Vec<i32> {
+    let children_by_parent = if cfg!(target_os = "linux") { read_from_procfs() } else { read_from_ps() };
+    let mut found = BTreeSet::from([root_pid]);
+    let mut to_visit = vec![root_pid];
+    while let Some(parent) = to_visit.pop() {
+        let Some(children) = children_by_parent.get(&parent) else { continue };
         for &child in children {
-            let is_new = visited.insert(child);
+            let is_new = found.insert(child);
             if is_new {
-                unvisited.push(child);
+                to_visit.push(child);
             }
         }
     }
-    visited.remove(&root);
-    visited.into_iter().collect()
+    found.remove(&root_pid);
+    found.into_iter().collect()
 }
 
 /// Reads the running processes of Linux.
-fn read_proc() -> ChildrenByParent {
-    let mut tree = ChildrenByParent::new();
-    let Ok(entries) = fs::read_dir("/proc") else { return tree };
+fn read_from_procfs() -> ChildrenByParent {
+    let mut children_by_parent = ChildrenByParent::new();
+    let Ok(entries) = fs::read_dir("/proc") else { return children_by_parent };
     for process in entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
         // A process may end meanwhile.
         let Ok(status) = fs::read_to_string(format!("/proc/{process}/stat")) else { continue };
         // The name of the program is in parentheses, and can contain any character.
         let after_name = status.rsplit_once(") ").map_or("", |(_, fields)| fields);
-        insert_process(&mut tree, process, after_name);
+        insert_process(&mut children_by_parent, process, after_name);
     }
-    tree
+    children_by_parent
 }
 
 /// Reads the running processes of any Unix.
-fn read_ps() -> ChildrenByParent {
-    let mut tree = ChildrenByParent::new();
+fn read_from_ps() -> ChildrenByParent {
+    let mut children_by_parent = ChildrenByParent::new();
     let ps_output = Command::new("ps").args(["-A", "-o", "pid=", "-o", "state=", "-o", "ppid="]).output();
-    let Ok(ps_output) = ps_output else { return tree };
+    let Ok(ps_output) = ps_output else { return children_by_parent };
     for line in String::from_utf8_lossy(&ps_output.stdout).lines() {
         if let Some((process, status)) = line.trim_start().split_once(' ')
             && let Ok(process) = process.parse()
         {
-            insert_process(&mut tree, process, status);
+            insert_process(&mut children_by_parent, process, status);
         }
     }
-    tree
+    children_by_parent
 }
 
 /// Adds a process whose status begins with its state and its parent, unless it is a zombie (state `Z`).
-fn insert_process(tree: &mut ChildrenByParent, process: i32, status: &str) {
+fn insert_process(children_by_parent: &mut ChildrenByParent, process: i32, status: &str) {
     let mut fields = status.split_whitespace();
     if let Some(state) = fields.next()
         && let Some(Ok(parent)) = fields.next().map(str::parse)
         && !state.starts_with('Z')
     {
-        tree.entry(parent).or_default().push(process);
+        children_by_parent.entry(parent).or_default().push(process);
     }
 }
 
@@ -107,8 +107,8 @@ mod tests {
         let program = line.trim().parse().unwrap();
         assert_eq!(descendants(command), [program]);
         assert!(descendants(i32::try_from(std::process::id()).unwrap()).contains(&program));
-        for tree in [read_proc(), read_ps()] {
-            assert_eq!(tree[&command], [program]);
+        for children_by_parent in [read_from_procfs(), read_from_ps()] {
+            assert_eq!(children_by_parent[&command], [program]);
         }
         assert!(signal_descendants(command, Signal::KILL).is_empty());
         shell.wait().unwrap();

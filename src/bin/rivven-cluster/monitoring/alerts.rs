@@ -11,20 +11,20 @@ struct Alert {
     /// The alert fires if any of these holds. `JOB` stands for the name of the job.
     conditions: &'static [&'static str],
     /// Time for which a condition must hold.
-    duration: &'static str,
+    pending_period: &'static str,
     /// The `summary` annotation.
-    meaning: &'static str,
+    summary: &'static str,
     /// The `description` annotation, which tells the operator what to do.
     action: &'static str,
 }
 
 /// Users notice these failures already, or data is at risk.
-const CRITICAL: &[Alert] = &[
+const CRITICAL_ALERTS: &[Alert] = &[
     Alert {
         name: "RivvenNoLeader",
         conditions: &["max by (job) (rivven_has_leader) == 0", "max by (job) (up{job=\"JOB\"}) == 0"],
-        duration: "30s",
-        meaning: "No node knows a leader, or none runs, so the cluster serves no requests.",
+        pending_period: "30s",
+        summary: "No node knows a leader, or none runs, so the cluster serves no requests.",
         action: "Start the nodes that `health` reports as down.",
     },
     Alert {
@@ -34,8 +34,8 @@ const CRITICAL: &[Alert] = &[
             "max by (job) (rivven_partitions_leaderless and rivven_has_leader == 1) > 0",
             "max by (job) (rivven_partitions_below_min_in_sync and rivven_has_leader == 1) > 0",
         ],
-        duration: "1m",
-        meaning: "Some partitions have no leader, or reject writes because their ISR is smaller than `min_in_sync`.",
+        pending_period: "1m",
+        summary: "Some partitions have no leader, or reject writes because their ISR is smaller than `min_in_sync`.",
         action: "Start the nodes that `health` names. If those are lost for good, run `topic elect`.",
     },
     Alert {
@@ -47,15 +47,15 @@ const CRITICAL: &[Alert] = &[
             "rivven_damaged_batches > 0",
             "rivven_problems{kind=~\"disk_hung|database_unreadable\"} > 0",
         ],
-        duration: "30s",
-        meaning: "The node's disk hangs, cannot be read, or has returned damaged data within the last hour.",
+        pending_period: "30s",
+        summary: "The node's disk hangs, cannot be read, or has returned damaged data within the last hour.",
         action: "Check the disk, and replace it if this recurs. `health` shows whether the damage is repaired.",
     },
     Alert {
         name: "RivvenDiskFull",
         conditions: &["rivven_disk_full == 1"],
-        duration: "0s",
-        meaning: "The disk is full, so the node accepts only deletions.",
+        pending_period: "0s",
+        summary: "The disk is full, so the node accepts only deletions.",
         action: "Free some space, or delete topics or keys.",
     },
     Alert {
@@ -65,8 +65,8 @@ const CRITICAL: &[Alert] = &[
              (changes(rivven_certificate_expires_timestamp_seconds[6h]) > 0 and \
              rivven_certificate_expires_timestamp_seconds - time() > \
              max_over_time((rivven_certificate_expires_timestamp_seconds - time())[6h:1m]) / 4)"],
-        duration: "0s",
-        meaning: "The certificate of the node or its CA expires within six hours, and its renewal is due. After that, peers reject the node.",
+        pending_period: "0s",
+        summary: "The certificate of the node or its CA expires within six hours, and its renewal is due. After that, peers reject the node.",
         action: "Replace the certificate files. The node reloads them without a restart.",
     },
     Alert {
@@ -76,8 +76,8 @@ const CRITICAL: &[Alert] = &[
             "increase(rivven_alarms_total[15m]) > 0",
             "rivven_alarms_total > 0 and rivven_uptime_seconds < 900",
         ],
-        duration: "0s",
-        meaning: "A member has lost acknowledged entries.",
+        pending_period: "0s",
+        summary: "A member has lost acknowledged entries.",
         action: "Find the disk that reverted to an older state. `health` and the node's log name the member.",
     },
     Alert {
@@ -87,27 +87,27 @@ const CRITICAL: &[Alert] = &[
             "rivven_duplicate_ids_total > 0 and rivven_uptime_seconds < 900",
             "rivven_problems{kind=\"other_cluster\"} > 0 unless ignoring (kind) rivven_independent_cluster == 1",
         ],
-        duration: "30s",
-        meaning: "Two processes have the same node ID, or a second cluster with this name and CA runs.",
+        pending_period: "30s",
+        summary: "Two processes have the same node ID, or a second cluster with this name and CA runs.",
         action: "Stop the process or the cluster that you do not want, immediately. The node's log names it.",
     },
     Alert {
         name: "RivvenStateMachineFaulty",
         conditions: &["rivven_diverged == 1", "rivven_state_unreadable == 1"],
-        duration: "0s",
-        meaning: "The node's state machine has diverged from the others, or cannot decode its own state.",
+        pending_period: "0s",
+        summary: "The node's state machine has diverged from the others, or cannot decode its own state.",
         action: "Stop any rollout, and fix the state machine. `health` and the node's log have the details.",
     },
     Alert {
         name: "RivvenStateNearLimit",
         conditions: &["rivven_state_near_limit == 1"],
-        duration: "0s",
-        meaning: "The state has reached three quarters of the size above which no node can catch up from a snapshot.",
+        pending_period: "0s",
+        summary: "The state has reached three quarters of the size above which no node can catch up from a snapshot.",
         action: "Raise `limits.snapshot_state_bytes_max` on all nodes, or delete data.",
     },
 ];
 
-const WARNINGS: &[Alert] = &[
+const WARNING_ALERTS: &[Alert] = &[
     Alert {
         name: "RivvenNodeDown",
         conditions: &[
@@ -116,8 +116,8 @@ const WARNINGS: &[Alert] = &[
              sum by (job) (rivven_is_member) >= max by (job) (rivven_voters + rivven_learners)",
             "rivven_problems{kind=\"suspended\"} > 0",
         ],
-        duration: "1m",
-        meaning: "Prometheus cannot scrape a member, or one is suspended because of a damaged disk.",
+        pending_period: "1m",
+        summary: "Prometheus cannot scrape a member, or one is suspended because of a damaged disk.",
         action: "Start the node that `health` names, or replace it. After exit code 78, first fix the cause in its log.",
     },
     Alert {
@@ -129,8 +129,8 @@ const WARNINGS: &[Alert] = &[
             "max by (job) (rivven_address_conflicts) > 0",
             "max by (job, instance) (rivven_problems{kind=~\"unreachable|unanswered|gossip_blocked\"}) > 0",
         ],
-        duration: "2m",
-        meaning: "The node cannot connect to a member, gossip with it, or join its cluster, or it finds a test system at the address of a peer.",
+        pending_period: "2m",
+        summary: "The node cannot connect to a member, gossip with it, or join its cluster, or it finds a test system at the address of a peer.",
         action: "Check the firewall and the addresses. `health` names the nodes and the direction.",
     },
     Alert {
@@ -138,15 +138,15 @@ const WARNINGS: &[Alert] = &[
         conditions: &[
             "rivven_problems{kind=~\"follower_behind|not_ready|no_room_for_state|quorum_awaits_state\"} > 0",
         ],
-        duration: "5m",
-        meaning: "A node stays behind the leader, or is unready for another reason.",
+        pending_period: "5m",
+        summary: "A node stays behind the leader, or is unready for another reason.",
         action: "`health` names the node and the reason.",
     },
     Alert {
         name: "RivvenPartitionsUnderReplicated",
         conditions: &["max by (job) (rivven_partitions_under_replicated) > 0"],
-        duration: "5m",
-        meaning: "Some partitions have replicas outside the ISR, have fewer than their topics ask for, or span too few racks.",
+        pending_period: "5m",
+        summary: "Some partitions have replicas outside the ISR, have fewer than their topics ask for, or span too few racks.",
         action: "Run `health` and `plan show`. Start the nodes that are down, replace them, or add nodes or space.",
     },
     Alert {
@@ -155,15 +155,15 @@ const WARNINGS: &[Alert] = &[
             "rivven_problems{kind=\"disk_slow\"} > 0",
             "rate(rivven_messages_stalled_total[5m]) > 0",
         ],
-        duration: "1m",
-        meaning: "The node's disk cannot keep up with its writes.",
+        pending_period: "1m",
+        summary: "The node's disk cannot keep up with its writes.",
         action: "Check the disk, and look for other processes that use it.",
     },
     Alert {
         name: "RivvenStateMachineBehind",
         conditions: &["rivven_apply_lag_seconds > 5"],
-        duration: "1m",
-        meaning: "Committed commands wait for the node's state machine.",
+        pending_period: "1m",
+        summary: "Committed commands wait for the node's state machine.",
         action: "Look for a slow or hanging `apply` or `query`, and run long queries on a frozen copy.",
     },
     Alert {
@@ -171,8 +171,8 @@ const WARNINGS: &[Alert] = &[
         conditions: &[
             "sum by (job) (increase(rivven_failovers_total[15m]) + increase(rivven_resignations_total[15m])) > 5",
         ],
-        duration: "0s",
-        meaning: "The leader has changed more than five times in 15 minutes, apart from transfers and graceful shutdowns.",
+        pending_period: "0s",
+        summary: "The leader has changed more than five times in 15 minutes, apart from transfers and graceful shutdowns.",
         action: "Look for overloaded or stalling nodes, and for packet loss.",
     },
     Alert {
@@ -182,16 +182,16 @@ const WARNINGS: &[Alert] = &[
              increase(rivven_certificates_renewed_total[7d]) == 0",
             "rivven_certificates_invalid == 1",
         ],
-        duration: "5m",
-        meaning: "The node cannot load its new certificate files, or its certificate expires within seven days and was not renewed in the last seven.",
+        pending_period: "5m",
+        summary: "The node cannot load its new certificate files, or its certificate expires within seven days and was not renewed in the last seven.",
         action: "Replace the certificate files, and run `check`. The node reloads them without a restart.",
     },
     Alert {
         name: "RivvenPeersTurnedAway",
-        // The window is shorter than `duration`, so that one burst, as during a replacement, raises nothing.
+        // The window is shorter than `pending_period`, so that one burst, as during a replacement, raises nothing.
         conditions: &["rate(rivven_turned_away_total{reason!~\"full|crowd\"}[2m]) > 0.1"],
-        duration: "5m",
-        meaning: "The node rejects connections.",
+        pending_period: "5m",
+        summary: "The node rejects connections.",
         action: "The node's log names the addresses and the reasons. A common cause is a client with an old certificate.",
     },
     Alert {
@@ -201,15 +201,15 @@ const WARNINGS: &[Alert] = &[
             "rate(rivven_turned_away_total{reason=~\"full|crowd\"}[2m]) > 0",
             "rivven_member_health >= 4",
         ],
-        duration: "5m",
-        meaning: "The node has reached one of its `limits`, or is slow to answer gossip probes.",
+        pending_period: "5m",
+        summary: "The node has reached one of its `limits`, or is slow to answer gossip probes.",
         action: "Send fewer concurrent requests, raise the limit, or give the node more CPU time.",
     },
     Alert {
         name: "RivvenOutputBlocked",
         conditions: &["increase(rivven_lines_dropped_total[15m]) > 0"],
-        duration: "0s",
-        meaning: "Log lines or events were dropped because the node's output is not read fast enough.",
+        pending_period: "0s",
+        summary: "Log lines or events were dropped because the node's output is not read fast enough.",
         action: "Check the service that collects the log.",
     },
 ];
@@ -218,16 +218,16 @@ const WARNINGS: &[Alert] = &[
 pub fn rules(job: &str) -> String {
     let quoted = |text: &str| Value::from(text).to_string();
     let mut text = "groups:\n  - name: rivven\n    rules:\n".to_owned();
-    for (severity, alerts) in [("critical", CRITICAL), ("warning", WARNINGS)] {
-        for Alert { name, conditions, duration, meaning, action } in alerts {
+    for (severity, alerts) in [("critical", CRITICAL_ALERTS), ("warning", WARNING_ALERTS)] {
+        for Alert { name, conditions, pending_period, summary, action } in alerts {
             // `or` has the lowest precedence, so the conditions need no parentheses.
-            let condition = conditions.join(" or ").replace("\"JOB\"", &quoted(job));
+            let expression = conditions.join(" or ").replace("\"JOB\"", &quoted(job));
             let _ = write!(
                 text,
-                "      - alert: {name}\n        expr: {}\n        for: {duration}\n        labels: {{ severity: {severity} }}\n        \
+                "      - alert: {name}\n        expr: {}\n        for: {pending_period}\n        labels: {{ severity: {severity} }}\n        \
                  annotations:\n          summary: {}\n          description: {}\n",
-                quoted(&condition),
-                quoted(meaning),
+                quoted(&expression),
+                quoted(summary),
                 quoted(&format!("{action}{{{{ with $labels.instance }}}} Node: {{{{ . }}}}{{{{ end }}}}")),
             );
         }
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn alerts_use_metrics_that_exist() {
         let metrics = meter::list();
-        for condition in CRITICAL.iter().chain(WARNINGS).flat_map(|alert| alert.conditions) {
+        for condition in CRITICAL_ALERTS.iter().chain(WARNING_ALERTS).flat_map(|alert| alert.conditions) {
             let words = condition.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
             for word in words.filter(|word| word.starts_with("rivven_")) {
                 assert!(metrics.iter().any(|metric| metric.name == word), "{condition}: {word}");

@@ -4,16 +4,16 @@ use rivven_cluster::driver::meter::{self, Metric};
 use serde_json::{Value, json};
 
 /// Number of columns of a dashboard.
-const COLUMNS: usize = 24;
+const GRID_WIDTH: usize = 24;
 /// Height of a graph, and of a single figure, in rows of the dashboard.
 const GRAPH_HEIGHT: usize = 7;
 const STAT_HEIGHT: usize = 4;
 /// Number of panels side by side: single figures, graphs of the overview, and graphs of a section.
-const STATS_PER_ROW: usize = 4;
-const OVERVIEW_GRAPHS_PER_ROW: usize = 3;
-const SECTION_GRAPHS_PER_ROW: usize = 4;
+const STATS_PER_LINE: usize = 4;
+const OVERVIEW_GRAPHS_PER_LINE: usize = 3;
+const SECTION_GRAPHS_PER_LINE: usize = 4;
 /// The labels by which the series of a metric can differ.
-const LEGEND: &str = "{{instance}} {{state}}{{reason}}{{kind}}{{result}}";
+const LEGEND_FORMAT: &str = "{{instance}} {{state}}{{reason}}{{kind}}{{result}}";
 
 struct Panel {
     title: String,
@@ -25,21 +25,21 @@ struct Panel {
 }
 
 pub fn dashboard() -> Value {
-    let mut y = 0;
-    let mut panels = lay_out(&overview_stats(), STATS_PER_ROW, STAT_HEIGHT, &mut y);
-    panels.extend(lay_out(&overview_graphs(), OVERVIEW_GRAPHS_PER_ROW, GRAPH_HEIGHT, &mut y));
+    let mut next_y = 0;
+    let mut panels = lay_out(&overview_stats(), STATS_PER_LINE, STAT_HEIGHT, &mut next_y);
+    panels.extend(lay_out(&overview_graphs(), OVERVIEW_GRAPHS_PER_LINE, GRAPH_HEIGHT, &mut next_y));
     let mut metrics = meter::list();
     metrics.retain(|metric| !metric.meaning.starts_with("former name"));
     for section in metrics.chunk_by(|first, second| first.section == second.section) {
-        let position = json!({ "x": 0, "y": y, "w": COLUMNS, "h": 1 });
-        y += 1;
+        let grid_position = json!({ "x": 0, "y": next_y, "w": GRID_WIDTH, "h": 1 });
+        next_y += 1;
         let children: Vec<Panel> = section.iter().map(panel_of).collect();
         // A collapsed row takes no height, so its panels do not move the next row.
-        let mut children_y = y;
-        let children = lay_out(&children, SECTION_GRAPHS_PER_ROW, GRAPH_HEIGHT, &mut children_y);
+        let mut children_y = next_y;
+        let children = lay_out(&children, SECTION_GRAPHS_PER_LINE, GRAPH_HEIGHT, &mut children_y);
         let title = section[0].section;
         panels.push(
-            json!({ "type": "row", "title": title, "gridPos": position, "collapsed": true, "panels": children }),
+            json!({ "type": "row", "title": title, "gridPos": grid_position, "collapsed": true, "panels": children }),
         );
     }
     assign_ids(&mut panels, &mut 0);
@@ -98,7 +98,7 @@ fn overview_graphs() -> Vec<Panel> {
     let rate = |name: &str| format!("rate({name}{{job=\"$job\"}}[$__rate_interval])");
     let request_rates = ["commit", "read", "produce"]
         .map(|operation| rate(&format!("rivven_{operation}_duration_seconds_count")));
-    let leader_changes = "increase(rivven_elections_won_total{job=\"$job\"}[$__rate_interval])";
+    let leader_changes_query = "increase(rivven_elections_won_total{job=\"$job\"}[$__rate_interval])";
     let mut panels = vec![
         graph(
             "requests".to_owned(),
@@ -109,13 +109,13 @@ fn overview_graphs() -> Vec<Panel> {
         graph(
             "leader changes".to_owned(),
             "elections that each node has won",
-            leader_changes.to_owned(),
+            leader_changes_query.to_owned(),
             "none",
         ),
     ];
     for metric in meter::list().iter().filter(|metric| metric.is_histogram) {
         let title = format!("{}, 99th percentile", title_of(metric));
-        panels.push(graph(title, metric.meaning, quantile("0.99", metric.name), "s"));
+        panels.push(graph(title, metric.meaning, quantile_query("0.99", metric.name), "s"));
     }
     panels
 }
@@ -123,23 +123,23 @@ fn overview_graphs() -> Vec<Panel> {
 fn panel_of(metric: &Metric) -> Panel {
     let Metric { name, is_counter, is_histogram, meaning, .. } = *metric;
     let selector = format!("{name}{{job=\"$job\"}}");
-    let is_date = name.ends_with("_timestamp_seconds");
-    let has_bytes = name.contains("_bytes");
+    let is_timestamp = name.ends_with("_timestamp_seconds");
+    let is_in_bytes = name.contains("_bytes");
     let mut title = title_of(metric);
     let (query, unit) = if is_histogram {
         title += ", median";
-        (quantile("0.5", name), "s")
+        (quantile_query("0.5", name), "s")
     } else if is_counter {
-        (format!("rate({selector}[$__rate_interval])"), if has_bytes { "Bps" } else { "ops" })
-    } else if is_date {
+        (format!("rate({selector}[$__rate_interval])"), if is_in_bytes { "Bps" } else { "ops" })
+    } else if is_timestamp {
         // Grafana expects dates in milliseconds.
         (format!("{selector} * 1000"), "dateTimeFromNow")
     } else if name.ends_with("_seconds") {
         (selector, "s")
     } else {
-        (selector, if has_bytes { "bytes" } else { "short" })
+        (selector, if is_in_bytes { "bytes" } else { "short" })
     };
-    Panel { title, description: meaning.to_owned(), query, unit, is_stat: is_date }
+    Panel { title, description: meaning.to_owned(), query, unit, is_stat: is_timestamp }
 }
 
 fn title_of(metric: &Metric) -> String {
@@ -148,20 +148,20 @@ fn title_of(metric: &Metric) -> String {
     name.replace('_', " ")
 }
 
-fn quantile(fraction: &str, name: &str) -> String {
-    format!("histogram_quantile({fraction}, rate({name}_bucket{{job=\"$job\"}}[$__rate_interval]))")
+fn quantile_query(quantile: &str, histogram_name: &str) -> String {
+    format!("histogram_quantile({quantile}, rate({histogram_name}_bucket{{job=\"$job\"}}[$__rate_interval]))")
 }
 
-/// Places panels in rows, beginning at `y`, and advances `y` past them.
-fn lay_out(panels: &[Panel], per_row: usize, height: usize, y: &mut usize) -> Vec<Value> {
-    let width = COLUMNS / per_row;
+/// Places panels in rows, beginning at `next_y`, and advances `next_y` past them.
+fn lay_out(panels: &[Panel], panels_per_line: usize, height: usize, next_y: &mut usize) -> Vec<Value> {
+    let width = GRID_WIDTH / panels_per_line;
     let mut placed_panels = Vec::new();
-    for row in panels.chunks(per_row) {
-        for (column, panel) in row.iter().enumerate() {
+    for line in panels.chunks(panels_per_line) {
+        for (column, panel) in line.iter().enumerate() {
             placed_panels
-                .push(panel.to_json(&json!({ "x": column * width, "y": *y, "w": width, "h": height })));
+                .push(panel.to_json(&json!({ "x": column * width, "y": *next_y, "w": width, "h": height })));
         }
-        *y += height;
+        *next_y += height;
     }
     placed_panels
 }
@@ -178,7 +178,7 @@ fn assign_ids(panels: &mut [Value], last_id: &mut u64) {
 }
 
 impl Panel {
-    fn to_json(&self, position: &Value) -> Value {
+    fn to_json(&self, grid_position: &Value) -> Value {
         let datasource = json!({ "type": "prometheus", "uid": "${datasource}" });
         // Grafana would color a figure green, whatever it means.
         let options = if self.is_stat { json!({ "colorMode": "none" }) } else { json!({}) };
@@ -187,10 +187,10 @@ impl Panel {
             "title": self.title,
             "description": self.description,
             "datasource": datasource,
-            "gridPos": position,
+            "gridPos": grid_position,
             "options": options,
             "fieldConfig": { "defaults": { "unit": self.unit }, "overrides": [] },
-            "targets": [{ "refId": "A", "datasource": datasource, "expr": self.query, "legendFormat": LEGEND }]
+            "targets": [{ "refId": "A", "datasource": datasource, "expr": self.query, "legendFormat": LEGEND_FORMAT }]
         })
     }
 }

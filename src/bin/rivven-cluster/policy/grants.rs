@@ -6,10 +6,10 @@ use rivven_cluster::access::{Access, Grant, Resource};
 #[derive(clap::Args)]
 pub struct GrantOptions {
     /// Reading, such as `key:config/` for a prefix, or `key=config/mode` for exactly one name.
-    #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse(Access::Read, text))]
+    #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse_argument(Access::Read, text))]
     read: Vec<GrantArgument>,
     /// Reading and writing, such as `key:shop/`. For a topic, that includes deleting it.
-    #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse(Access::Write, text))]
+    #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse_argument(Access::Write, text))]
     write: Vec<GrantArgument>,
     /// Only appending records, such as `topic=orders` or `topic:orders-`.
     #[arg(long, value_name = "topic=NAME", value_parser = parse_produce)]
@@ -20,7 +20,7 @@ pub struct GrantOptions {
 #[derive(Clone)]
 struct GrantArgument(Vec<Grant>);
 
-fn parse(access: Access, text: &str) -> Result<GrantArgument, String> {
+fn parse_argument(access: Access, text: &str) -> Result<GrantArgument, String> {
     let (kind, name) =
         text.split_once([':', '=']).ok_or("expected KIND:PREFIX or KIND=NAME, such as key:shop/")?;
     let mut grants = Grant::all(access, name);
@@ -46,32 +46,33 @@ fn parse_produce(text: &str) -> Result<GrantArgument, &'static str> {
 
 impl GrantOptions {
     /// Iterates over the grants of each argument.
-    pub fn arguments(&self) -> impl Iterator<Item = &[Grant]> {
+    pub fn per_argument(&self) -> impl Iterator<Item = &[Grant]> {
         self.read.iter().chain(&self.write).chain(&self.produce).map(|argument| &argument.0[..])
     }
 
     pub fn all(&self) -> Vec<Grant> {
-        self.arguments().flatten().cloned().collect()
+        self.per_argument().flatten().cloned().collect()
     }
 
     /// Warns of each argument that matches nothing or everything.
     pub fn warn_of_mistakes(&self) {
-        for mistake in self.arguments().filter_map(likely_mistake) {
+        for mistake in self.per_argument().filter_map(describe_likely_mistake) {
             eprintln!("note: {mistake}");
         }
     }
 }
 
-fn likely_mistake(grants: &[Grant]) -> Option<String> {
+fn describe_likely_mistake(grants: &[Grant]) -> Option<String> {
     let Grant { resource, prefix: name, is_exact, .. } = grants.first()?;
     let resource = if *resource == Resource::Produce { Resource::Topic } else { *resource };
     let kind = if grants.len() > 1 { "all".to_owned() } else { resource.to_string() };
-    let names_topics =
+    let applies_to_topics =
         grants.iter().any(|grant| matches!(grant.resource, Resource::Topic | Resource::Produce));
     let is_quote = |character: char| "\"'“”‘’".contains(character);
     let is_invisible = |character: char| character.is_control() || "\u{feff}\u{200b}".contains(character);
     let is_valid_in_topic = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    let is_list = name.contains(',') || name.split(' ').skip(1).any(|word| parse(Access::Read, word).is_ok());
+    let is_list =
+        name.contains(',') || name.split(' ').skip(1).any(|word| parse_argument(Access::Read, word).is_ok());
     let problem = if name.is_empty() && *is_exact {
         "matches only the empty name; is a variable unset?"
     } else if name.is_empty() {
@@ -84,7 +85,7 @@ fn likely_mistake(grants: &[Grant]) -> Option<String> {
         "has white space at an end or an invisible character, and probably matches nothing"
     } else if name.starts_with(is_quote) || name.starts_with(['$', '=', ':']) || name.contains("${") {
         "has a stray quote, separator or variable, and probably matches nothing"
-    } else if names_topics && !name.bytes().all(is_valid_in_topic) {
+    } else if applies_to_topics && !name.bytes().all(is_valid_in_topic) {
         "can match no topic, because their names have only letters, digits, '.', '_' and '-'"
     } else if *is_exact && name.ends_with('/') {
         "matches only this very name; write `:` instead of `=` for a prefix"
@@ -109,7 +110,8 @@ mod tests {
 
     #[test]
     fn grant_that_matches_nothing_or_everything_gets_a_note() {
-        let has_note = |text| likely_mistake(&parse(Access::Write, text).unwrap().0).is_some();
+        let has_note =
+            |text| describe_likely_mistake(&parse_argument(Access::Write, text).unwrap().0).is_some();
         for text in [
             "key:",
             "key=",
@@ -130,7 +132,7 @@ mod tests {
             assert!(!has_note(text), "{text}");
         }
         assert!(
-            likely_mistake(&parse_produce("topic=a/b").unwrap().0)
+            describe_likely_mistake(&parse_produce("topic=a/b").unwrap().0)
                 .unwrap()
                 .starts_with("topic=\"a/b\" can match no")
         );

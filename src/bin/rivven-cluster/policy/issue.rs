@@ -19,7 +19,7 @@ use crate::output::Failure;
 use crate::values;
 
 /// Maximum time for asking the cluster what the certificate may do. The command also works without a running cluster.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const ACCESS_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub struct IssueOptions {
@@ -56,8 +56,8 @@ impl IssueOptions {
         let print_line =
             |line: String| if writes_to_stdout { eprintln!("{line}") } else { println!("{line}") };
         let (path, replaced_certificate) = match name.role() {
-            Caller::Node(_) => self.write_for_node(&cluster_config, &credentials)?,
-            Caller::Client | Caller::Operator => self.write_file(&cluster_config, &credentials)?,
+            Caller::Node(_) => self.write_node_files(&cluster_config, &credentials)?,
+            Caller::Client | Caller::Operator => self.write_client_file(&cluster_config, &credentials)?,
         };
         print_line(format!("created {} for {name}; keep it secret", path.display()));
         if let Some(id) = credentials.sender().certificate {
@@ -102,11 +102,11 @@ impl IssueOptions {
         cluster_config: &ClusterConfig,
         requested_expiry: SystemTime,
     ) -> Result<Credentials, Failure> {
-        let node_authority = match &cluster_config.node_file {
+        let node_ca_directory = match &cluster_config.node_file {
             Some(node) if Authority::exists(&node.authority) => Some(&node.authority),
             Some(_) | None => None,
         };
-        let directory = self.authority.as_ref().or(node_authority).ok_or_else(|| {
+        let ca_directory = self.authority.as_ref().or(node_ca_directory).ok_or_else(|| {
             Failure(
                 "this host has no CA key; pass the directory with ca.pem and ca.key as --authority"
                     .to_owned(),
@@ -114,18 +114,18 @@ impl IssueOptions {
         })?;
         let cluster_name = cluster_config.credentials.identity().cluster.clone();
         let credentials =
-            Authority::read(directory)?.issue_named(self.name, cluster_name, requested_expiry)?;
+            Authority::read(ca_directory)?.issue_named(self.name, cluster_name, requested_expiry)?;
         credentials.trusted_by(&cluster_config.credentials).map_err(|error| {
             Failure(format!(
                 "{} does not trust the CA in {}: {error}; an intermediate CA needs the CAs above it in its ca.pem",
                 connection.config.display(),
-                directory.display()
+                ca_directory.display()
             ))
         })
     }
 
     /// Writes the file of a client or an operator. Returns its path, and the certificate that it had before.
-    fn write_file(
+    fn write_client_file(
         &self,
         cluster_config: &ClusterConfig,
         credentials: &Credentials,
@@ -170,7 +170,7 @@ impl IssueOptions {
     }
 
     /// Replaces the certificate and the key of a node. Returns the path of the key, and the previous certificate.
-    fn write_for_node(
+    fn write_node_files(
         &self,
         cluster_config: &ClusterConfig,
         credentials: &Credentials,
@@ -223,7 +223,9 @@ async fn describe_access(cluster_config: &ClusterConfig, credentials: &Credentia
     let unconfirmed_text = format!(
         "unconfirmed, because no node of 0.1.4 or later has answered; unless `access list` says otherwise, {unrestricted_text}"
     );
-    let Ok(client) = cluster_config.open_client(credentials, TIMEOUT) else { return unconfirmed_text };
+    let Ok(client) = cluster_config.open_client(credentials, ACCESS_QUERY_TIMEOUT) else {
+        return unconfirmed_text;
+    };
     let grants = client.own_grants().await;
     client.close();
     match grants {

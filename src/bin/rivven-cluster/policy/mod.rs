@@ -18,7 +18,7 @@ use self::issue::IssueOptions;
 use crate::connection::ConnectionOptions;
 use crate::output::{Failure, print_json};
 
-const GRANT_OPTIONS: [&str; 3] = ["read", "write", "produce"];
+const GRANT_FLAGS: [&str; 3] = ["read", "write", "produce"];
 
 /// Issue named certificates, restrict clients, and revoke access.
 ///
@@ -51,7 +51,7 @@ enum Action {
         #[command(flatten)]
         grants: GrantOptions,
         /// Allow nothing.
-        #[arg(long, conflicts_with_all = GRANT_OPTIONS, required_unless_present_any = GRANT_OPTIONS)]
+        #[arg(long, conflicts_with_all = GRANT_FLAGS, required_unless_present_any = GRANT_FLAGS)]
         nothing: bool,
     },
     /// Add grants to those of a restricted client.
@@ -108,7 +108,7 @@ enum Action {
 }
 
 #[derive(clap::Args)]
-#[command(group = clap::ArgGroup::new("grants").args(GRANT_OPTIONS).required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("grants").args(GRANT_FLAGS).required(true).multiple(true))]
 struct GrantEdit {
     /// Name of the client, such as `shop.client`.
     name: Principal,
@@ -200,12 +200,12 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn show(connection: &ConnectionOptions, is_json: bool) -> Result<(), Failure> {
+async fn show(connection: &ConnectionOptions, json: bool) -> Result<(), Failure> {
     let Sender { principal, certificate, .. } = connection.read_cluster_config()?.credentials.sender();
     let client = connection.client()?;
     let grants = client.own_grants().await?;
     client.close();
-    if is_json {
+    if json {
         return print_json(
             &json!({ "name": principal.to_string(), "certificate": certificate, "grants": grants }),
         );
@@ -225,8 +225,9 @@ async fn withdraw(client: &Client, GrantEdit { name, grants }: &GrantEdit) -> Re
     if name.role() == Caller::Client
         && let Some(current_grants) =
             listed_grants_of(*name).or_else(|| listed_grants_of(Caller::Client.into()))
-        && let Some(missing_grants) =
-            grants.arguments().find(|argument| !argument.iter().any(|grant| current_grants.contains(grant)))
+        && let Some(missing_grants) = grants
+            .per_argument()
+            .find(|argument| !argument.iter().any(|grant| current_grants.contains(grant)))
     {
         let missing_grants = describe_grants(Some(missing_grants));
         let current_grants = describe_grants(Some(current_grants));
@@ -287,21 +288,21 @@ async fn warn_if_unseen(client: &Client, subject: Revocation) {
     }
 }
 
-fn list(policy: &Policy, is_json: bool) -> Result<(), Failure> {
-    if is_json {
+fn list(policy: &Policy, json: bool) -> Result<(), Failure> {
+    if json {
         let clients: SortedMap<_, _> =
             policy.clients().map(|(name, grants)| (name.to_string(), grants)).collect();
-        let mut names = Vec::new();
-        let mut certificates = Vec::new();
+        let mut revoked_names = Vec::new();
+        let mut revoked_certificates = Vec::new();
         for revocation in policy.revocations() {
             if let Revocation::Certificate(id) = revocation {
-                certificates.push(id);
+                revoked_certificates.push(id);
             } else {
-                names.push(revocation.to_string());
+                revoked_names.push(revocation.to_string());
             }
         }
         return print_json(
-            &json!({ "clients": clients, "revoked_names": names, "revoked_certificates": certificates }),
+            &json!({ "clients": clients, "revoked_names": revoked_names, "revoked_certificates": revoked_certificates }),
         );
     }
     for (name, grants) in policy.clients() {

@@ -78,7 +78,7 @@ impl GroupSelector {
         manager: &'a Arc<PartitionManager>,
         only_partition: Option<u32>,
     ) -> NeededPartitions<'a> {
-        NeededPartitions { partitions: manager, topic: &self.topic, only_partition }
+        NeededPartitions { manager, topic: &self.topic, only_partition }
     }
 
     fn unknown_group_failure(&self) -> Failure {
@@ -138,7 +138,7 @@ fn list(groups: &[(String, String)], json: bool) -> Result<(), Failure> {
 }
 
 /// Returns the members of a group and a row for each partition, or no rows if the group does not exist.
-pub(super) async fn rows(
+pub(super) async fn fetch_members_and_rows(
     manager: &Arc<PartitionManager>,
     group: &str,
     topic: &str,
@@ -186,7 +186,7 @@ async fn describe(
 ) -> Result<(), Failure> {
     let (members, rows) = selector
         .needed_partitions(manager, None)
-        .with_read_notice(rows(manager, &selector.group, &selector.topic))
+        .with_read_notice(fetch_members_and_rows(manager, &selector.group, &selector.topic))
         .await?;
     if rows.is_empty() {
         return Err(selector.unknown_group_failure());

@@ -110,7 +110,7 @@ impl ProduceOptions {
     }
 
     fn needed_partitions<'a>(&'a self, manager: &'a Arc<PartitionManager>) -> NeededPartitions<'a> {
-        NeededPartitions { partitions: manager, topic: &self.topic, only_partition: self.partition }
+        NeededPartitions { manager, topic: &self.topic, only_partition: self.partition }
     }
 
     fn warn_of_unused_separator(&self) {

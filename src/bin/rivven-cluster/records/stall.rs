@@ -42,7 +42,7 @@ async fn race_with_notice<T>(work: impl Future<Output = T>, notice: impl Future<
 /// The partitions that a command needs.
 #[derive(Clone, Copy)]
 pub struct NeededPartitions<'a> {
-    pub partitions: &'a Arc<PartitionManager>,
+    pub manager: &'a Arc<PartitionManager>,
     pub topic: &'a str,
     /// `None` for all partitions of the topic.
     pub only_partition: Option<u32>,
@@ -108,7 +108,7 @@ impl NeededPartitions<'_> {
     async fn describe_silent_leader(&self) -> Option<String> {
         // For each leader, the partition with the smallest ISR.
         let mut candidates_by_leader = BTreeMap::new();
-        self.partitions.with_metadata(|metadata| {
+        self.manager.with_metadata(|metadata| {
             let Some((_, topic)) = metadata.topic_named(self.topic) else { return };
             for (number, partition) in (0..).zip(&topic.partitions) {
                 if self.includes(number)
@@ -122,7 +122,7 @@ impl NeededPartitions<'_> {
         });
         let mut probes = JoinSet::new();
         for (leader, ProbeCandidate { number, .. }) in candidates_by_leader {
-            let mut consumer = Consumer::new(self.partitions.clone(), self.topic, number, StartAt::Earliest);
+            let mut consumer = Consumer::new(self.manager.clone(), self.topic, number, StartAt::Earliest);
             probes.spawn(async move {
                 let is_silent = timeout(NOTICE_AFTER, consumer.offsets()).await.is_err();
                 is_silent.then_some((number, leader))
@@ -142,7 +142,7 @@ impl NeededPartitions<'_> {
 
     /// Returns the first result of `visit`, which gets each partition with its number and its minimum ISR size.
     fn find_map_needed<T>(&self, mut visit: impl FnMut(u32, &Partition, usize) -> Option<T>) -> Option<T> {
-        self.partitions.with_metadata(|metadata| {
+        self.manager.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(self.topic)?;
             let mut needed_partitions =
                 (0..).zip(&topic.partitions).filter(|(number, _)| self.includes(*number));

@@ -30,7 +30,7 @@ pub async fn trim(
     }
     let manager = Arc::new(manager);
     let needed_partitions =
-        NeededPartitions { partitions: &manager, topic: name, only_partition: Some(partition) };
+        NeededPartitions { manager: &manager, topic: name, only_partition: Some(partition) };
     let mut consumer = Consumer::new(manager.clone(), name, partition, StartAt::Earliest);
     let deletion = consumer.delete_before(Offset::new(trim_offset));
     let new_start = match with_notice(deletion, || needed_partitions.awaited_by_write()).await {

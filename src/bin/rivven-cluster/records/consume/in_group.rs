@@ -17,13 +17,13 @@ use super::printing::{Printer, PrinterState};
 use super::retries::Retries;
 use crate::output::Failure;
 use crate::plural::counted_are;
-use crate::records::group::rows;
+use crate::records::group::fetch_members_and_rows;
 use crate::records::stall::NOTICE_AFTER;
 use crate::records::start::Start;
 use crate::signals::Signals;
 
 /// Interval at which the member records how far it has printed, and checks that it still owns the partition.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+const PRINTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after a signal in which the record that is being printed must be complete. Otherwise the next owner gets it, too.
 const LAST_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a member at the end of its partitions checks the lag of the other members.
@@ -51,7 +51,7 @@ pub async fn consume(
         ..GroupSettings::default()
     };
     let printer = Printer::start(options.format(), options.count)?;
-    let lease_lifetime = settings.lifetime;
+    let lease_ttl = settings.lifetime;
     let mut group_options = GroupOptions::from(settings);
     group_options.stops_at_deletion = options.on_deletion == OnDeletion::Stop;
     let consumer =
@@ -59,12 +59,12 @@ pub async fn consume(
     let stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let wait_limit =
-        (lease_lifetime + LAST_RECORD_TIMEOUT).min(options.connection.timeout.unwrap_or(Duration::MAX));
+        (lease_ttl + LAST_RECORD_TIMEOUT).min(options.connection.timeout.unwrap_or(Duration::MAX));
     let takeover_deadline = Instant::now() + wait_limit;
     let mut member = Member {
         options,
         group,
-        partitions: manager,
+        manager,
         consumer,
         printer,
         stop_signals,
@@ -80,7 +80,7 @@ pub async fn consume(
 struct Member<'a> {
     options: &'a ConsumeOptions,
     group: &'a str,
-    partitions: Arc<PartitionManager>,
+    manager: Arc<PartitionManager>,
     consumer: GroupConsumer,
     printer: Printer,
     stop_signals: Signals,
@@ -104,14 +104,14 @@ enum Event {
 impl Member<'_> {
     async fn print_all(&mut self) -> Result<(), Failure> {
         let follows = self.options.follow;
-        let mut last_progress_at = Instant::now();
+        let mut last_printed_at = Instant::now();
         loop {
-            let flow = match self.next_event(last_progress_at).await? {
+            let flow = match self.next_event(last_printed_at).await? {
                 Event::StopSignal => return Ok(()),
-                Event::Records(records) => {
+                Event::Records(batch) => {
                     self.retries.record_success();
-                    let flow = self.print(records).await?;
-                    last_progress_at = Instant::now();
+                    let flow = self.print_batch(batch).await?;
+                    last_printed_at = Instant::now();
                     flow
                 }
                 Event::EndOfPartitions => self.wait_for_takeover().await?,
@@ -145,7 +145,7 @@ impl Member<'_> {
     }
 
     /// Waits for records, or without `--follow` for the end of the member's partitions.
-    async fn next_event(&mut self, last_progress_at: Instant) -> Result<Event, Failure> {
+    async fn next_event(&mut self, last_printed_at: Instant) -> Result<Event, Failure> {
         let follows = self.options.follow;
         let timeout = if follows { None } else { self.options.connection.timeout };
         // Without a timeout, the branch that waits for this deadline is disabled.
@@ -157,7 +157,7 @@ impl Member<'_> {
                 let result =
                     if follows { consumer.next().await.map(Some) } else { consumer.next_before_end().await };
                 match result {
-                    Ok(Some(records)) => Event::Records(records),
+                    Ok(Some(batch)) => Event::Records(batch),
                     Ok(None) => Event::EndOfPartitions,
                     Err(failure) => Event::ReadFailed(failure),
                 }
@@ -165,9 +165,9 @@ impl Member<'_> {
             tokio::select! {
                 biased;
                 _ = self.stop_signals.next() => return Ok(Event::StopSignal),
-                () = sleep_until(last_progress_at + NOTICE_AFTER), if may_report_wait => {
+                () = sleep_until(last_printed_at + NOTICE_AFTER), if may_report_wait => {
                     may_report_wait = false;
-                    self.report_missing_partitions();
+                    self.report_wait_for_partitions();
                 }
                 event = read => return Ok(event),
                 () = sleep_until(deadline), if timeout.is_some() => {
@@ -182,7 +182,7 @@ impl Member<'_> {
     }
 
     /// Says that the member waits for the group, unless it only waits for records.
-    fn report_missing_partitions(&mut self) {
+    fn report_wait_for_partitions(&mut self) {
         let has_no_partition = self.consumer.partitions().is_empty();
         if has_no_partition || (!self.options.follow && !self.owns_all_partitions()) {
             self.has_reported_wait = true;
@@ -195,15 +195,15 @@ impl Member<'_> {
 
     fn owns_all_partitions(&self) -> bool {
         let owned_count = u32::try_from(self.consumer.partitions().len()).ok();
-        let partition_count = self.partitions.partitions(&self.options.topic).ok();
+        let partition_count = self.manager.partitions(&self.options.topic).ok();
         owned_count == partition_count
     }
 
     /// Prints records while the member owns their partition, and marks the printed ones as processed.
     ///
     /// Breaks after a stop signal, or if the printer accepts no more records.
-    async fn print(&mut self, mut records: GroupRecords) -> Result<ControlFlow<()>, Failure> {
-        self.printer.begin_batch(records.position.partition().number, core::mem::take(&mut records.records));
+    async fn print_batch(&mut self, mut batch: GroupRecords) -> Result<ControlFlow<()>, Failure> {
+        self.printer.begin_batch(batch.position.partition().number, core::mem::take(&mut batch.records));
         loop {
             let printer_state = tokio::select! {
                 biased;
@@ -212,13 +212,13 @@ impl Member<'_> {
                     // After a signal, no batch follows, even if this one has not ended.
                     self.printer.wait_for_batch(LAST_RECORD_TIMEOUT).await.map(|_| PrinterState::Finished)
                 }
-                printer_state = self.printer.wait_for_batch(PROGRESS_INTERVAL) => printer_state,
+                printer_state = self.printer.wait_for_batch(PRINTER_POLL_INTERVAL) => printer_state,
             };
             self.consumer.finish_before(self.printer.printed_end_offset());
             match printer_state? {
                 PrinterState::Ready => return Ok(ControlFlow::Continue(())),
                 PrinterState::Finished => return Ok(ControlFlow::Break(())),
-                PrinterState::Printing if !self.consumer.owns(&records) => self.printer.stop(),
+                PrinterState::Printing if !self.consumer.owns(&batch) => self.printer.stop(),
                 PrinterState::Printing => {}
             }
         }
@@ -226,12 +226,12 @@ impl Member<'_> {
 
     /// Waits a moment if other members own partitions with a lag, since they may have crashed. Breaks if nothing is left to read.
     async fn wait_for_takeover(&mut self) -> Result<ControlFlow<()>, Failure> {
-        let own_partitions = self.consumer.partitions();
+        let owned_partitions = self.consumer.partitions();
         if self.owns_all_partitions() {
             return Ok(ControlFlow::Break(()));
         }
-        let (_, rows) = rows(&self.partitions, self.group, &self.options.topic).await?;
-        let other_rows = rows.iter().filter(|row| own_partitions.binary_search(&row.partition).is_err());
+        let (_, rows) = fetch_members_and_rows(&self.manager, self.group, &self.options.topic).await?;
+        let other_rows = rows.iter().filter(|row| owned_partitions.binary_search(&row.partition).is_err());
         let lag_of_others: u64 = other_rows.filter_map(|row| row.lag).sum();
         if lag_of_others > 0 && Instant::now() < self.takeover_deadline {
             return Ok(tokio::select! {
@@ -243,7 +243,7 @@ impl Member<'_> {
             eprintln!("{} left to other members of the group", counted_are(lag_of_others, "record"));
         }
         // This member may have been assigned more partitions meanwhile.
-        let is_reassigned = self.consumer.partitions() != own_partitions;
+        let is_reassigned = self.consumer.partitions() != owned_partitions;
         Ok(if is_reassigned { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     }
 }

@@ -35,9 +35,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause before `--follow` reads again after access was denied.
 const RETRY_DELAY_AFTER_DENIAL: Duration = Duration::from_secs(2);
 /// Time for which a node holds a read of `--follow` while the partition has no new records.
-const IDLE_WAIT: Duration = Duration::from_secs(20);
+const FETCH_WAIT_LONG: Duration = Duration::from_secs(20);
 /// How often a position is stored.
-const STORE_INTERVAL: Duration = Duration::from_secs(1);
+const POSITION_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of batches that wait for the printer.
 const QUEUED_BATCHES_MAX: usize = 64;
@@ -48,7 +48,7 @@ struct FetchedBatch {
     position: RecordPosition,
     records: Vec<Consumed>,
     /// Counts the records against the client's memory budget until they are printed.
-    _memory: Reservation,
+    _memory_reservation: Reservation,
 }
 
 pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
@@ -58,17 +58,17 @@ pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     let consumption = async {
         match &options.group {
             Some(group) => in_group::consume(options, group, manager.clone(), retries).await,
-            None => consume_alone(options, manager.clone(), retries).await,
+            None => consume_without_group(options, manager.clone(), retries).await,
         }
     };
     let needed_partitions =
-        NeededPartitions { partitions: &manager, topic: &options.topic, only_partition: options.partition };
+        NeededPartitions { manager: &manager, topic: &options.topic, only_partition: options.partition };
     let result = needed_partitions.with_read_notice(consumption).await;
     client.close();
     result
 }
 
-async fn consume_alone(
+async fn consume_without_group(
     options: &ConsumeOptions,
     manager: Arc<PartitionManager>,
     retries: Retries,
@@ -77,21 +77,23 @@ async fn consume_alone(
     let mut partition_numbers = selected_partitions(options, &manager)?;
     let mut position_file = PositionFile::read(options.position.as_deref(), topic)?;
     if position_file.is_empty() {
-        check_start(&manager, topic, &Vec::from_iter(partition_numbers.clone()), options.start()).await?;
+        check_start_offset(&manager, topic, &Vec::from_iter(partition_numbers.clone()), options.start())
+            .await?;
     }
-    let start_of_unread = options.on_deletion.start_of_unread();
-    if position_file.is_empty() && must_store_start(options) {
+    let fallback_start = options.on_deletion.fallback_start();
+    if position_file.is_empty() && must_store_start_positions(options) {
         for partition_number in partition_numbers.clone() {
-            position_file.record(find_start(&manager, topic, partition_number, options.start()).await?);
+            position_file
+                .record(find_start_position(&manager, topic, partition_number, options.start()).await?);
         }
     }
     let (sender, mut receiver) = mpsc::channel(QUEUED_BATCHES_MAX);
-    let memory = manager.memory_share(partition_numbers.end - partition_numbers.start);
+    let memory_share = manager.memory_share(partition_numbers.end - partition_numbers.start);
     let read_partition = |number: u32, requested_start: Option<Start>, position_file: &PositionFile| {
         let id = partition_id(&manager, topic, number);
         let (consumer, requested_start) = match id.and_then(|id| position_file.position(id)) {
             Some(position) => (Consumer::resume(manager.clone(), topic, position), None),
-            None => (Consumer::new(manager.clone(), topic, number, start_of_unread), requested_start),
+            None => (Consumer::new(manager.clone(), topic, number, fallback_start), requested_start),
         };
         let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
         let reader = PartitionReader {
@@ -99,11 +101,11 @@ async fn consume_alone(
             partition_number: number,
             requested_start,
             follows,
-            on_difference,
+            on_divergence: on_difference,
             on_deletion,
             retries,
         };
-        reader.read(memory.clone(), sender.clone())
+        reader.read(memory_share.clone(), sender.clone())
     };
     // If the file has positions, a partition without one was added after the last run, so all its records are unread.
     let uses_requested_start = position_file.is_empty() || options.partition.is_some();
@@ -113,11 +115,11 @@ async fn consume_alone(
         .map(|partition_number| read_partition(partition_number, requested_start, &position_file))
         .collect();
     let mut printer = Printer::start(options.format(), options.count)?;
-    let mut store_ticks = tokio::time::interval(STORE_INTERVAL);
+    let mut position_write_ticks = tokio::time::interval(POSITION_WRITE_INTERVAL);
     let result = loop {
         tokio::select! {
             biased;
-            _ = store_ticks.tick() => {
+            _ = position_write_ticks.tick() => {
                 position_file.write()?;
                 if options.follow && options.partition.is_none() {
                     // Starts readers for the partitions that were added since the last tick.
@@ -128,7 +130,7 @@ async fn consume_alone(
                     }
                 }
             }
-            Some(batch) = receiver.recv() => match print(&mut printer, &mut position_file, batch).await {
+            Some(batch) = receiver.recv() => match print_batch(&mut printer, &mut position_file, batch).await {
                 Ok(ControlFlow::Continue(())) => {}
                 Ok(ControlFlow::Break(())) => break Ok(()),
                 Err(failure) => break Err(failure),
@@ -165,26 +167,26 @@ fn selected_partitions(
 ///
 /// The run may end before it has read each partition. The next run would then treat a partition without a stored position
 /// as newly added, and ignore the requested start.
-fn must_store_start(options: &ConsumeOptions) -> bool {
+fn must_store_start_positions(options: &ConsumeOptions) -> bool {
     let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
-    let start_of_unread = Start::At(options.on_deletion.start_of_unread());
-    options.position.is_some() && may_end_early && options.start() != start_of_unread
+    let fallback_start = Start::At(options.on_deletion.fallback_start());
+    options.position.is_some() && may_end_early && options.start() != fallback_start
 }
 
 /// Prints a batch, and records the position after the printed records. Breaks if the printer accepts no more.
-async fn print(
+async fn print_batch(
     printer: &mut Printer,
     position_file: &mut PositionFile,
     batch: FetchedBatch,
 ) -> Result<ControlFlow<()>, Failure> {
-    let FetchedBatch { position, records, _memory } = batch;
+    let FetchedBatch { position, records, _memory_reservation } = batch;
     if records.is_empty() {
         position_file.record(position);
         return Ok(ControlFlow::Continue(()));
     }
     printer.begin_batch(position.partition().number, records);
     loop {
-        let printer_state = printer.wait_for_batch(STORE_INTERVAL).await;
+        let printer_state = printer.wait_for_batch(POSITION_WRITE_INTERVAL).await;
         position_file.record(position.before(printer.printed_end_offset()));
         match printer_state? {
             PrinterState::Printing => position_file.write()?,
@@ -195,7 +197,7 @@ async fn print(
 }
 
 /// Returns the position at `requested_start`, or at the end of a partition that is shorter.
-async fn find_start(
+async fn find_start_position(
     manager: &Arc<PartitionManager>,
     topic: &str,
     partition_number: u32,
@@ -211,19 +213,19 @@ async fn find_start(
 }
 
 /// Rejects a start offset beyond the end of all partitions. Accepts any offset if the end of a partition is unavailable.
-async fn check_start(
+async fn check_start_offset(
     manager: &Arc<PartitionManager>,
     topic: &str,
     partition_numbers: &[u32],
     requested_start: Start,
 ) -> Result<(), Failure> {
     let Start::At(StartAt::Offset(start_offset)) = requested_start else { return Ok(()) };
-    let mut end_offset = Offset::default();
+    let mut end_offset_max = Offset::default();
     for partition_number in partition_numbers {
         let mut consumer = Consumer::new(manager.clone(), topic, *partition_number, StartAt::Earliest);
         let Ok(offsets) = consumer.offsets().await else { return Ok(()) };
-        end_offset = end_offset.max(offsets.high_watermark);
-        if end_offset >= start_offset {
+        end_offset_max = end_offset_max.max(offsets.high_watermark);
+        if end_offset_max >= start_offset {
             return Ok(());
         }
     }
@@ -232,7 +234,7 @@ async fn check_start(
     } else {
         "all partitions end".to_owned()
     };
-    Err(Failure(format!("{subject} at offset {end_offset}, before the requested offset {start_offset}")))
+    Err(Failure(format!("{subject} at offset {end_offset_max}, before the requested offset {start_offset}")))
 }
 
 /// Reads one partition.
@@ -241,7 +243,7 @@ struct PartitionReader {
     partition_number: u32,
     /// Where the user wants to start. `None` after the first read, with a stored position, and for a partition that was added.
     requested_start: Option<Start>,
-    on_difference: OnDivergence,
+    on_divergence: OnDivergence,
     on_deletion: OnDeletion,
     /// Whether `--follow` is set, so that the reader waits for new records at the end of the partition.
     follows: bool,
@@ -251,40 +253,47 @@ struct PartitionReader {
 impl PartitionReader {
     /// Reads until the end of what was committed at the start, or forever.
     /// Sends the records, each time with the position after them.
-    async fn read(mut self, memory: MemoryShare, sender: mpsc::Sender<FetchedBatch>) -> Result<(), Failure> {
+    async fn read(
+        mut self,
+        memory_share: MemoryShare,
+        sender: mpsc::Sender<FetchedBatch>,
+    ) -> Result<(), Failure> {
         self.seek_start().await?;
         // `None` with `--follow`, which never stops.
-        let mut end_offset = self.find_end().await?;
+        let mut stop_offset = self.fetch_stop_offset().await?;
         if let Some(Start::At(StartAt::Offset(requested_offset))) = self.requested_start
-            && end_offset.is_some_and(|end_offset| end_offset < requested_offset)
+            && stop_offset.is_some_and(|stop_offset| stop_offset < requested_offset)
         {
             self.consumer.seek(StartAt::Latest);
         }
         let mut fetch_wait = Duration::ZERO;
-        let mut empty_responses = 0;
-        while self.follows || empty_responses < EMPTY_RESPONSES_MAX {
-            let (records, reservation) = match self.consumer.next_in(&memory, fetch_wait).await {
+        let mut empty_response_count = 0;
+        while self.follows || empty_response_count < EMPTY_RESPONSES_MAX {
+            let (records, reservation) = match self.consumer.next_in(&memory_share, fetch_wait).await {
                 Ok(fetched) => fetched,
                 Err(failure) => {
                     fetch_wait = fetch_wait.min(RETRY_DELAY);
-                    self.resume_after(failure).await?;
+                    self.recover_from(failure).await?;
                     // The log may have become shorter.
-                    end_offset = end_offset.min(self.find_end().await?);
+                    stop_offset = stop_offset.min(self.fetch_stop_offset().await?);
                     continue;
                 }
             };
             self.retries.record_success();
-            fetch_wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { RETRY_DELAY };
-            empty_responses = if records.is_empty() { empty_responses.saturating_add(1) } else { 0 };
+            fetch_wait =
+                if self.follows && self.consumer.is_checked() { FETCH_WAIT_LONG } else { RETRY_DELAY };
+            empty_response_count =
+                if records.is_empty() { empty_response_count.saturating_add(1) } else { 0 };
             // The position counts only once it has been checked against the leader's log.
             if !self.consumer.is_checked() {
                 continue;
             }
             let Some(position) = self.consumer.position() else { continue };
             self.requested_start = None;
-            let is_at_end = end_offset.is_some_and(|end_offset| end_offset <= position.offset());
-            let send_result =
-                sender.send(FetchedBatch { position: position.clone(), records, _memory: reservation }).await;
+            let is_at_end = stop_offset.is_some_and(|stop_offset| stop_offset <= position.offset());
+            let send_result = sender
+                .send(FetchedBatch { position: position.clone(), records, _memory_reservation: reservation })
+                .await;
             if send_result.is_err() || is_at_end {
                 return Ok(());
             }
@@ -303,30 +312,30 @@ impl PartitionReader {
                     self.consumer.seek(start_at);
                     return Ok(());
                 }
-                Err(failure) => self.resume_after(failure).await?,
+                Err(failure) => self.recover_from(failure).await?,
             }
         }
     }
 
     /// Returns the offset at which this run stops, if it does.
-    async fn find_end(&mut self) -> Result<Option<Offset>, Failure> {
+    async fn fetch_stop_offset(&mut self) -> Result<Option<Offset>, Failure> {
         if self.follows {
             return Ok(None);
         }
         loop {
             match self.consumer.offsets().await {
                 Ok(offsets) => return Ok(Some(offsets.high_watermark)),
-                Err(failure) => self.resume_after(failure).await?,
+                Err(failure) => self.recover_from(failure).await?,
             }
         }
     }
 
     /// Prepares the next attempt after a failure, or returns the failure.
-    async fn resume_after(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
+    async fn recover_from(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
         let partition_number = self.partition_number;
         match self.consumer.skip_to_valid() {
             // The failure is no gap or divergence in the log.
-            None => return self.back_off(failure).await,
+            None => return self.back_off_or_fail(failure).await,
             // The user has asked for an exact offset, which no longer exists.
             Some(Discontinuity::Deleted { .. })
                 if matches!(self.requested_start, Some(Start::At(StartAt::Offset(_)))) =>
@@ -343,7 +352,7 @@ impl PartitionReader {
             Some(deletion @ Discontinuity::Deleted { .. }) => {
                 eprintln!("partition {partition_number}: {deletion}")
             }
-            Some(divergence) if self.on_difference == OnDivergence::Stop => {
+            Some(divergence) if self.on_divergence == OnDivergence::Stop => {
                 return Err(Failure(format!(
                     "partition {partition_number}: {divergence}; use `--on-difference continue` to resume"
                 )));
@@ -351,7 +360,7 @@ impl PartitionReader {
             Some(divergence) => {
                 eprintln!("partition {partition_number}: {divergence}; continuing with the first new record");
                 if divergence == Discontinuity::Replaced {
-                    self.consumer.seek(self.on_deletion.start_of_unread());
+                    self.consumer.seek(self.on_deletion.fallback_start());
                 }
             }
         }
@@ -359,7 +368,7 @@ impl PartitionReader {
     }
 
     /// With `--follow`, waits before the next attempt. Otherwise returns the failure.
-    async fn back_off(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
+    async fn back_off_or_fail(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
         if let Some(denial) = failure.denial()
             && self.retries.should_retry(denial)
         {

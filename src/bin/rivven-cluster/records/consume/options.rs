@@ -104,7 +104,7 @@ pub(super) enum OnDeletion {
 
 impl OnDeletion {
     /// Returns where to start in a partition of which no record was read.
-    pub(super) fn start_of_unread(self) -> StartAt {
+    pub(super) fn fallback_start(self) -> StartAt {
         match self {
             OnDeletion::Continue => StartAt::Earliest,
             OnDeletion::Stop => StartAt::Offset(Offset::default()),
