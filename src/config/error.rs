@@ -2,9 +2,12 @@
 
 use core::fmt;
 
-use serde_saphyr::{Location, Spanned};
+use serde_saphyr::Spanned;
 
 use crate::base::redact::redact;
+
+/// The [`ConfigError::key`] of a problem that belongs to no single key.
+pub(super) const WHOLE_FILE: &str = "the file";
 
 /// An error in a configuration file. It never quotes a private key.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -36,13 +39,14 @@ pub(super) fn check_positive(key: &str, configured: Option<&Spanned<u64>>) -> Re
     Ok(())
 }
 
-/// Returns an error at the line that uses the value. For a YAML alias, that is not the line of its anchor.
+/// Returns an error at the line of a value.
 pub(super) fn invalid_value<T>(key: &str, spanned: &Spanned<T>, problem: &str) -> ConfigError {
-    ConfigError { key: key.to_owned(), line: line_of(spanned.referenced), problem: redact(problem) }
+    ConfigError { key: key.to_owned(), line: line_of_value(spanned), problem: redact(problem) }
 }
 
-pub(super) fn line_of(location: Location) -> Option<u64> {
+/// Returns the line on which the file has a value. For a YAML alias, that is not the line of its anchor.
+pub(super) fn line_of_value<T>(spanned: &Spanned<T>) -> Option<u64> {
     // The parser reports an unknown location as line 0.
-    let line = location.line();
+    let line = spanned.referenced.line();
     (line > 0).then_some(line)
 }

@@ -1,5 +1,6 @@
 //! Parses the `cluster` section of a file, and validates it.
 
+use core::str::FromStr;
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,10 +10,10 @@ use serde::de::value::MapDeserializer;
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::Spanned;
 
-use super::error::{ConfigError, check_positive, invalid_value, line_of};
+use super::error::{ConfigError, WHOLE_FILE, check_positive, invalid_value, line_of_value};
 use super::settings::{GossipSettings, Settings};
 use super::{limits, partitioning, paths, quantity, recorder, top_level};
-use crate::base::id::{NodeId, PeerName};
+use crate::base::id::{NameError, NodeId, PeerName};
 use crate::base::redact::{KEY_PLACEHOLDER, find_key, is_base64, redact};
 use crate::node::{Limits, StartOptions};
 use crate::raft::{Timing, TimingError};
@@ -24,7 +25,10 @@ fn section_or_default<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 ) -> Result<T, D::Error> {
     match Option::deserialize(deserializer)? {
         Some(section) => Ok(section),
-        None => T::deserialize(MapDeserializer::new(core::iter::empty::<(&str, &str)>())),
+        None => {
+            let empty_map = MapDeserializer::new(core::iter::empty::<(&str, &str)>());
+            T::deserialize(empty_map)
+        }
     }
 }
 
@@ -35,6 +39,7 @@ fn optional_section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     section_or_default(deserializer).map(Some)
 }
 
+/// Keys of the `cluster` section. `Spanned` keeps the line of a value for error messages.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Cluster {
@@ -60,6 +65,7 @@ pub(super) struct Cluster {
     recorder: recorder::Section,
 }
 
+/// Keys of the `raft` section.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Raft {
@@ -86,6 +92,7 @@ pub(super) struct Raft {
     priority: u8,
 }
 
+/// Keys of the `gossip` section.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Gossip {
@@ -134,19 +141,18 @@ impl Settings {
         let (node_id, bind_address) = required_keys(&cluster)?;
         let timing = read_timing(&cluster.raft)?;
         let memory = limits::memory_budget(cluster.memory_bytes.as_ref())?;
-        let limits = limits::request_limits(
-            &cluster.limits,
-            read_raft_limits(&cluster.raft, memory.limits(Limits::default()))?,
-        )?;
+        let default_limits = memory.limits(Limits::default());
+        let raft_limits = read_raft_limits(&cluster.raft, default_limits)?;
+        let limits = limits::request_limits(&cluster.limits, raft_limits)?;
         let connections = limits::connection_limits(&cluster.limits, memory)?;
-        let metrics_address = cluster.metrics_address.as_ref();
-        let metrics_address = metrics_address
-            .map(|configured| parse_listen_address("cluster.metrics_address", configured))
-            .transpose()?;
-        let partitioning = cluster.partitioning.as_ref();
-        let partitioning = partitioning
-            .map(|configured| partitioning::read(configured, cluster.rack.as_deref(), memory))
-            .transpose()?;
+        let metrics_address = match &cluster.metrics_address {
+            Some(configured) => Some(parse_listen_address("cluster.metrics_address", configured)?),
+            None => None,
+        };
+        let partitioning = match &cluster.partitioning {
+            Some(section) => Some(partitioning::read(section, cluster.rack.as_deref(), memory)?),
+            None => None,
+        };
         let recorder = recorder::read(&cluster.recorder, memory)?;
         let node_id = NodeId::new(node_id.value)
             .ok_or_else(|| invalid_value("cluster.node_id", node_id, "0 is not a node id: use 1 or more"))?;
@@ -156,17 +162,17 @@ impl Settings {
         let peers = read_peers(&cluster.raft, advertise_address.as_ref())?;
         let gossip = read_gossip(&cluster, bind_address)?;
         let tls = cluster.tls.as_ref().map(|tls| tls.read(base_dir)).transpose()?;
-        let data_dir = cluster.data_dir.as_ref();
-        let data_dir =
-            data_dir.map(|configured| paths::read("cluster.data_dir", configured, base_dir)).transpose()?;
-        let rack = cluster.rack;
+        let data_dir = match &cluster.data_dir {
+            Some(configured) => Some(paths::resolve("cluster.data_dir", configured, base_dir)?),
+            None => None,
+        };
         Ok(Settings {
             node_id,
             name,
             bind_address,
             advertise_address,
             data_dir,
-            rack,
+            rack: cluster.rack,
             tls,
             peers,
             timing,
@@ -183,54 +189,66 @@ impl Settings {
 
 /// Parses the YAML. Converts an error of the parser into one that names the key and the line.
 fn parse_yaml(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
-    let mut key_path = None;
+    let mut failed_key_path = None;
     // Templates often quote numbers and booleans, and the application's own keys may have tags.
     let options = serde_saphyr::options! { coerce_quoted_scalars: true, reject_tagged_field_names: false };
     let file = serde_saphyr::with_deserializer_from_str_with_options(text, options, |deserializer| {
         serde_path_to_error::deserialize(deserializer).map_err(|error| {
-            key_path = Some(error.path().to_string());
+            failed_key_path = Some(error.path().to_string());
             error.into_inner()
         })
     });
-    file.map_err(|error| {
-        let error = error.without_snippet();
-        // The path of the root is ".", and `Spanned` appends ".value" to the path of a key.
-        let key_path = key_path.filter(|key_path| key_path != ".");
-        let key =
-            key_path.map_or("the file".to_owned(), |key_path| key_path.trim_end_matches(".value").to_owned());
-        let line = error.location().map(|location| location.line());
-        if !has_cluster_section(text) {
-            return wrong_file_error(text, line);
-        }
-        let source_line = line.and_then(|line_number| line_at(text, line_number));
-        let problem = explain_error(&error.to_string(), source_line);
-        // `redact` cannot recognize one short line of a private key, so this looks for a key in the whole text.
-        let is_part_of_private_key = |source_line: &&str| {
-            !source_line.is_empty() && source_line.chars().all(is_base64) && find_key(text).is_some()
-        };
-        let redact_key = |quoted: &str| match source_line.map(str::trim).filter(is_part_of_private_key) {
-            Some(source_line) => redact(&quoted.replace(source_line, KEY_PLACEHOLDER)),
-            None => redact(quoted),
-        };
-        ConfigError { key: redact_key(&key), line, problem: redact_key(&problem) }
-    })
+    file.map_err(|error| to_config_error(error.without_snippet(), failed_key_path.as_deref(), text))
 }
 
-/// Returns a line of `text`, counted from 1. The parser reports an unknown line as 0.
+/// Converts an error of the parser, which occurred at the YAML key `key_path` of `text`.
+fn to_config_error(error: &serde_saphyr::Error, key_path: Option<&str>, text: &str) -> ConfigError {
+    let line = error.location().map(|location| location.line());
+    if !has_cluster_section(text) {
+        return wrong_file_error(text, line);
+    }
+    let key = match key_path {
+        // "." is the path of the root.
+        None | Some(".") => WHOLE_FILE,
+        // `Spanned` appends ".value" to the path of a key.
+        Some(key_path) => key_path.trim_end_matches(".value"),
+    };
+    let source_line = line.and_then(|line_number| line_at(text, line_number));
+    let problem = explain_error(&error.to_string(), source_line);
+    let redact_secrets = |message: &str| match source_line.map(str::trim) {
+        Some(source_line) if may_be_part_of_private_key(source_line, text) => {
+            redact(&message.replace(source_line, KEY_PLACEHOLDER))
+        }
+        Some(_) | None => redact(message),
+    };
+    ConfigError { key: redact_secrets(key), line, problem: redact_secrets(&problem) }
+}
+
+/// Returns whether a line is base64, and `text` contains a private key. `redact` cannot recognize a short line by itself.
+fn may_be_part_of_private_key(line: &str, text: &str) -> bool {
+    !line.is_empty() && line.chars().all(is_base64) && find_key(text).is_some()
+}
+
+/// Returns a line of `text`, counted from 1.
 fn line_at(text: &str, line_number: u64) -> Option<&str> {
-    let index = usize::try_from(line_number.checked_sub(1)?).ok()?;
-    text.lines().nth(index)
+    // The parser reports an unknown line as 0.
+    if line_number == 0 {
+        return None;
+    }
+    text.lines().nth(usize::try_from(line_number - 1).ok()?)
 }
 
 /// Returns whether a text that may be invalid YAML has the key `cluster`.
 fn has_cluster_section(text: &str) -> bool {
     text.match_indices("cluster").any(|(start, key)| {
-        let is_word = !text[..start].ends_with(is_base64);
-        is_word && text[start + key.len()..].trim_start_matches(['"', '\'', ' ']).starts_with(':')
+        // The base64 characters include all that can occur in a longer name, such as `my_cluster`.
+        let starts_word = !text[..start].ends_with(is_base64);
+        let after_key = text[start + key.len()..].trim_start_matches(['"', '\'', ' ']);
+        starts_word && after_key.starts_with(':')
     })
 }
 
-/// Returns the error for a file of another kind. It quotes nothing, because that file may be a key in any encoding.
+/// Returns the error for a file of another kind. It quotes nothing, because that file may be a private key in any encoding.
 fn wrong_file_error(text: &str, line: Option<u64>) -> ConfigError {
     let problem = if text.trim().is_empty() {
         "it is empty: use the file of a node, with the section `cluster`, or a client's file from `access issue`"
@@ -239,7 +257,7 @@ fn wrong_file_error(text: &str, line: Option<u64>) -> ConfigError {
     } else {
         "it has no section `cluster`: use the YAML file of a node, or begin its settings with the line `cluster:`"
     };
-    ConfigError { key: "the file".to_owned(), line, problem: problem.to_owned() }
+    ConfigError { key: WHOLE_FILE.to_owned(), line, problem: problem.to_owned() }
 }
 
 /// A character that some editors insert instead of a space.
@@ -301,16 +319,15 @@ fn read_timing(raft: &Raft) -> Result<Timing, ConfigError> {
         let min = raft.election_timeout_min_ms.as_ref();
         let max = raft.election_timeout_max_ms.as_ref();
         let heartbeat = raft.heartbeat_interval_ms.as_ref();
-        let (key, configured) = match error {
+        let (key, invalid) = match error {
             TimingError::HeartbeatTooShort(_) => ("cluster.raft.heartbeat_interval_ms", heartbeat),
             TimingError::TooLong(_) => ("cluster.raft.election_timeout_max_ms", max),
             TimingError::EmptyRange(_) | TimingError::TooFewHeartbeats { .. } => {
                 ("cluster.raft.election_timeout_min_ms", min)
             }
         };
-        // The wrong key may be missing from the file and have its default. The error then has the line of a related key.
-        let first_configured = [configured, min, max, heartbeat].into_iter().flatten().next();
-        let line = first_configured.and_then(|value| line_of(value.referenced));
+        // The file may omit the invalid key, which then has its default. The error then has the line of a related key.
+        let line = invalid.or(min).or(max).or(heartbeat).and_then(line_of_value);
         ConfigError { key: key.to_owned(), line, problem: error.to_string() }
     })?;
     Ok(timing)
@@ -319,8 +336,9 @@ fn read_timing(raft: &Raft) -> Result<Timing, ConfigError> {
 fn read_raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
     check_positive("cluster.raft.snapshot_entries", raft.snapshot_entries.as_ref())?;
     check_positive("cluster.raft.snapshot_bytes", raft.snapshot_bytes.as_ref())?;
-    let value_or =
-        |value: &Option<Spanned<u64>>, default| value.as_ref().map_or(default, |value| value.value);
+    let value_or = |configured: &Option<Spanned<u64>>, default| {
+        configured.as_ref().map_or(default, |configured| configured.value)
+    };
     Ok(Limits {
         snapshot_entries: value_or(&raft.snapshot_entries, default.snapshot_entries),
         snapshot_bytes: value_or(&raft.snapshot_bytes, default.snapshot_bytes),
@@ -331,8 +349,9 @@ fn read_raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError>
     })
 }
 
-/// Default port for gossip.
 const DEFAULT_GOSSIP_PORT: u16 = 7946;
+/// Gossip zone of a node without a rack.
+const NO_ZONE: u16 = 0;
 
 fn read_gossip(cluster: &Cluster, bind_address: SocketAddr) -> Result<Option<GossipSettings>, ConfigError> {
     let Some(section) = &cluster.gossip else { return Ok(None) };
@@ -345,29 +364,33 @@ fn read_gossip(cluster: &Cluster, bind_address: SocketAddr) -> Result<Option<Gos
     if bind_port == bind_address.port() {
         let key = "cluster.gossip.bind_port";
         let problem = "this is the port of bind_address: gossip needs another one".to_owned();
-        let line = section.bind_port.as_ref().and_then(|port| line_of(port.referenced));
+        let line = section.bind_port.as_ref().and_then(line_of_value);
         return Err(ConfigError { key: key.to_owned(), line, problem });
     }
-    let zone = cluster.rack.as_deref().map_or(0, zone_of);
-    let known_peers = known_peers(cluster, section, bind_port)?;
+    let zone = cluster.rack.as_deref().map_or(NO_ZONE, zone_of);
+    let known_peers = read_known_peers(cluster, section, bind_port)?;
     let timing = read_gossip_timing(section)?;
     Ok(Some(GossipSettings { bind_port, known_peers, timing, zone }))
 }
 
-/// Returns the gossip seeds. If the file lists none, they are the hosts of the Raft peers, with the gossip `gossip_port`.
-fn known_peers(
+/// Returns the gossip seeds. If the file lists none, they are the hosts of the Raft peers, at `gossip_port`.
+fn read_known_peers(
     cluster: &Cluster,
     gossip: &Gossip,
     gossip_port: u16,
 ) -> Result<BTreeSet<PeerName>, ConfigError> {
-    let key = |index: usize| format!("cluster.gossip.known_peers[{index}]");
-    let configured_peers = gossip.known_peers.iter().enumerate();
-    let mut peers: BTreeSet<PeerName> =
-        configured_peers.map(|(index, peer)| parse_name(&key(index), peer)).collect::<Result<_, _>>()?;
+    let mut peers = BTreeSet::new();
+    for (index, configured) in gossip.known_peers.iter().enumerate() {
+        peers.insert(parse_name(&format!("cluster.gossip.known_peers[{index}]"), configured)?);
+    }
     if peers.is_empty() {
-        let hosts =
-            cluster.raft.peers.iter().filter_map(|peer| peer.value.rsplit_once(':').map(|(host, _)| host));
-        peers.extend(hosts.filter_map(|host| format!("{host}:{gossip_port}").parse().ok()));
+        for raft_peer in &cluster.raft.peers {
+            if let Some((host, _raft_port)) = raft_peer.value.rsplit_once(':')
+                && let Ok(peer) = format!("{host}:{gossip_port}").parse()
+            {
+                peers.insert(peer);
+            }
+        }
     }
     Ok(peers)
 }
@@ -375,8 +398,7 @@ fn known_peers(
 fn read_gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
     let default = swim::Timing::LAN;
     let configured_period = gossip.protocol_period_ms.as_ref();
-    let period = configured_period
-        .map_or(default.period, |configured_period| Duration::from_millis(configured_period.value));
+    let period = configured_period.map_or(default.period, |millis| Duration::from_millis(millis.value));
     let suspect_timeout =
         gossip.suspect_timeout_ms.as_ref().map(|millis| Duration::from_millis(millis.value));
     let timing = swim::Timing {
@@ -388,7 +410,7 @@ fn read_gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
     };
     timing.validate().map_err(|error| ConfigError {
         key: "cluster.gossip.protocol_period_ms".to_owned(),
-        line: configured_period.and_then(|configured_period| line_of(configured_period.referenced)),
+        line: configured_period.and_then(line_of_value),
         problem: error.to_string(),
     })?;
     Ok(timing)
@@ -397,8 +419,8 @@ fn read_gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
 /// Returns the gossip zone of a rack. If two racks hash to the same zone, indirect probes merely treat them as one.
 fn zone_of(rack: &str) -> u16 {
     let hash = xxhash_rust::xxh3::xxh3_64(rack.as_bytes());
-    // Zone 0 means that a node has no rack.
-    u16::try_from(hash % 65_535 + 1).expect("at most 65535")
+    // The zones of racks begin at 1, after `NO_ZONE`.
+    u16::try_from(hash % u64::from(u16::MAX) + 1).expect("at most 65535")
 }
 
 fn parse_listen_address(key: &str, configured: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
@@ -412,7 +434,7 @@ fn parse_listen_address(key: &str, configured: &Spanned<String>) -> Result<Socke
     Ok(address)
 }
 
-/// Returns the advertised address, which defaults to the address `bind_address`. `None` if that is a wildcard.
+/// Returns the advertised address, which defaults to `bind_address`. A wildcard `bind_address` gives no default.
 fn read_advertise_address(
     cluster: &Cluster,
     bind_address: SocketAddr,
@@ -443,17 +465,15 @@ fn read_peers(raft: &Raft, own_address: Option<&PeerName>) -> Result<BTreeSet<Pe
     Ok(peers)
 }
 
-fn parse_name<T: core::str::FromStr<Err = crate::base::id::NameError>>(
+/// Parses the name of a cluster, or the `host:port` of a peer.
+fn parse_name<T: FromStr<Err = NameError>>(
     key: &str,
     configured: &Spanned<String>,
 ) -> Result<T, ConfigError> {
-    configured
-        .value
-        .parse()
-        .map_err(|error: crate::base::id::NameError| invalid_value(key, configured, &error.to_string()))
+    T::from_str(&configured.value).map_err(|error| invalid_value(key, configured, &error.to_string()))
 }
 
-/// Returns the warnings that depend on which keys are written.
+/// Returns the warnings that depend on which keys the file has. [`Settings`] cannot tell an omitted key from its default.
 fn key_warnings(cluster: &Cluster) -> Vec<String> {
     let uses_rack = cluster.gossip.is_some() || cluster.partitioning.is_some();
     let raises_retained_bytes = cluster

@@ -5,11 +5,11 @@ use core::time::Duration;
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
-use super::error::{ConfigError, check_positive, invalid_value, line_of};
+use super::error::{ConfigError, check_positive, invalid_value, line_of_value};
 use crate::node::Partitioning;
-use crate::partition::controller::{Settings, SettingsError};
+use crate::partition::controller::{self, SettingsError};
 use crate::partition::metadata::FEATURE_LEVEL;
-use crate::partition::planner::steps::Limits;
+use crate::partition::planner::steps::Limits as MoveLimits;
 use crate::partition::ring::VIRTUAL_NODES;
 use crate::partition::{replica, replicas};
 use crate::quic::MemoryBudget;
@@ -17,7 +17,7 @@ use crate::quic::MemoryBudget;
 /// The `partitioning` section of a configuration file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PartitioningSettings {
-    /// Settings of this node.
+    /// Settings of this node: its weight, its rack, and those of its controller and its replicas.
     pub node: Partitioning,
     /// Number of points per node on the consistent hash ring of a new cluster.
     pub virtual_nodes: u32,
@@ -27,7 +27,7 @@ pub struct PartitioningSettings {
     pub min_in_sync: Option<u16>,
 }
 
-/// Keys of the section.
+/// Keys of the section. `docs/reference/configuration.md` describes them.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Section {
@@ -59,6 +59,7 @@ const DEFAULT_REPLICATION_FACTOR: u16 = 3;
 /// Default weight of a node on the ring.
 const DEFAULT_WEIGHT: u32 = 1;
 
+/// Validates the section. `memory` determines the sizes of the replicas' caches.
 pub(super) fn read(
     section: &Section,
     rack: Option<&str>,
@@ -93,21 +94,22 @@ fn read_replication_settings(section: &Section) -> Result<replicas::Settings, Co
     let wait_max_ms = read_positive("fetch_wait_max_ms", section.fetch_wait_max_ms.as_ref())?;
     let lag_max = lag_max_ms.map_or(default.replica.lag_max, Duration::from_millis);
     let wait_max = wait_max_ms.map_or(default.wait_max, Duration::from_millis);
-    Ok(replicas::Settings { replica: replica::Settings { lag_max, ..default.replica }, wait_max, ..default })
+    let per_replica = replica::Settings { lag_max, ..default.replica };
+    Ok(replicas::Settings { replica: per_replica, wait_max, ..default })
 }
 
-fn read_controller_settings(section: &Section) -> Result<Settings, ConfigError> {
-    let default = Settings::default();
+fn read_controller_settings(section: &Section) -> Result<controller::Settings, ConfigError> {
+    let default = controller::Settings::default();
     let duration_or = |configured_ms: &Option<Spanned<u64>>, default: Duration| {
         configured_ms.as_ref().map_or(default, |millis| Duration::from_millis(millis.value))
     };
     let replace_after_s = section.replace_after_s.as_ref();
-    let move_limits = Limits {
+    let move_limits = MoveLimits {
         per_node: read_positive("moves_per_node", section.moves_per_node.as_ref())?
             .unwrap_or(default.limits.per_node),
         total: read_positive("moves_total", section.moves_total.as_ref())?.unwrap_or(default.limits.total),
     };
-    let settings = Settings {
+    let settings = controller::Settings {
         fence_delay: duration_or(&section.fence_delay_ms, default.fence_delay),
         silence_max: duration_or(&section.silence_max_ms, default.silence_max),
         unfence_hold: duration_or(&section.unfence_hold_ms, default.unfence_hold),
@@ -126,13 +128,15 @@ fn to_config_error(section: &Section, error: &SettingsError) -> ConfigError {
     let silence_max = section.silence_max_ms.as_ref();
     // The invalid key may be missing from the file and have its default. The error then has the line of the other key.
     let (key, configured) = match error {
+        // `silence_max` is shorter than the fence delay.
         SettingsError::TooStrict { .. } => ("silence_max_ms", silence_max.or(fence_delay)),
-        SettingsError::NoInterval
-        | SettingsError::TooHasty { .. }
+        // The fence delay is shorter than two heartbeat intervals. A file cannot cause the other three errors.
+        SettingsError::TooHasty { .. }
+        | SettingsError::NoInterval
         | SettingsError::Weightless
         | SettingsError::NoMoves => ("fence_delay_ms", fence_delay.or(silence_max)),
     };
-    let line = configured.and_then(|value| line_of(value.referenced));
+    let line = configured.and_then(line_of_value);
     ConfigError { key: format!("cluster.partitioning.{key}"), line, problem: error.to_string() }
 }
 

@@ -1,4 +1,4 @@
-//! Paths in the file. They are used as they are written: nothing expands `~` and `$HOME`, as a shell would.
+//! Resolves the paths in a configuration file. Unlike a shell, it does not expand `~` and `$HOME`.
 
 use std::path::{Path, PathBuf};
 
@@ -28,24 +28,29 @@ impl Tls {
     }
 }
 
-/// Like [`read`], but also rejects a key in any other form, which is safe because the file must exist.
+/// Resolves the path of a PEM file. Rejects a value that looks like a pasted private key in any encoding, unless a file has that name.
+///
+/// [`resolve`] cannot make this check, because its path may not exist yet, and a long name can look like a key.
 fn resolve_pem_path(
     setting_name: &str,
     configured: &Spanned<PathBuf>,
     base_dir: &Path,
 ) -> Result<PathBuf, ConfigError> {
-    if find_key(&configured.value.to_string_lossy()).is_some() && !base_dir.join(&configured.value).exists() {
+    let looks_like_private_key = find_key(&configured.value.to_string_lossy()).is_some();
+    if looks_like_private_key && !base_dir.join(&configured.value).exists() {
         return Err(invalid_value(
             setting_name,
             configured,
             "this is the content of a file: save it as a file, and name its path",
         ));
     }
-    read(setting_name, configured, base_dir)
+    resolve(setting_name, configured, base_dir)
 }
 
-/// Resolves a path against the file's directory. Rejects a path that looks like shell syntax, unless it exists.
-pub(super) fn read(
+/// Resolves a path against `base_dir`, the directory of the configuration file.
+///
+/// Rejects an empty path. Also rejects one that looks like PEM content or shell syntax, unless it exists.
+pub(super) fn resolve(
     setting_name: &str,
     configured: &Spanned<PathBuf>,
     base_dir: &Path,

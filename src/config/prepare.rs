@@ -24,28 +24,33 @@ pub fn prepare(
     credentials: Credentials,
     force_bootstrap: bool,
 ) -> NodeBuilder {
-    let bind = settings.bind_address;
-    let config = config_without_gossip(&settings, &runnable, force_bootstrap);
-    let gossip = settings
+    let bind_address = settings.bind_address;
+    let mut config = config_without_gossip(&settings, &runnable, force_bootstrap);
+    config.gossip = settings
         .gossip
-        .map(|section| gossip_config(section, &runnable.advertise_address, bind.ip(), &credentials));
-    let config = Config { gossip, ..config };
-    let recorder = settings.recorder.map(|section| recorder::Settings {
-        bytes: section.bytes,
-        payloads: section.payloads,
+        .map(|gossip| gossip_config(gossip, &runnable.advertise_address, bind_address.ip(), &credentials));
+    let recorder = settings.recorder.map(|configured| recorder::Settings {
+        bytes: configured.bytes,
+        payloads: configured.payloads,
         ..recorder::Settings::in_folder(runnable.data_dir.join(FLIGHTS_DIR))
     });
-    let data_dir = runnable.data_dir;
-    let limits = settings.connections;
-    NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
+    NodeBuilder {
+        config,
+        bind: bind_address,
+        data_dir: runnable.data_dir,
+        credentials,
+        limits: settings.connections,
+        recorder,
+    }
 }
 
-/// Returns the configuration of the node, without gossip.
+/// Returns the configuration of the node. It omits gossip, which needs the cluster name from the node's certificate.
 pub(super) fn config_without_gossip(
     settings: &Settings,
     runnable: &Runnable,
     force_bootstrap: bool,
 ) -> Config {
+    // With a DNS cache time of zero, a node bootstraps without first connecting to its own address.
     let address_cache_time =
         if force_bootstrap { Duration::ZERO } else { Limits::cache_time_of(&runnable.advertise_address) };
     Config {
@@ -61,21 +66,24 @@ pub(super) fn config_without_gossip(
     }
 }
 
-/// Returns the gossip configuration: the port of the file, on the host that other nodes dial.
+/// Returns the gossip configuration. Gossip uses the node's advertised host, with a port of its own.
 fn gossip_config(
-    section: GossipSettings,
-    address: &PeerName,
+    settings: GossipSettings,
+    advertise_address: &PeerName,
     bind_ip: IpAddr,
     credentials: &Credentials,
 ) -> Gossip {
-    let GossipSettings { bind_port, known_peers, timing, zone } = section;
-    let own_name = address.as_str().rsplit_once(':').map(|(host, _)| format!("{host}:{bind_port}"));
-    let address = SocketAddr::new(advertised_gossip_ip(address.host(), bind_ip), bind_port);
-    let is_own =
-        |peer: &PeerName| own_name.as_deref() == Some(peer.as_str()) || peer.as_str() == address.to_string();
-    let seeds = known_peers.into_iter().filter(|peer| !is_own(peer)).collect();
+    let GossipSettings { bind_port, known_peers, timing, zone } = settings;
+    let gossip_address = SocketAddr::new(advertised_gossip_ip(advertise_address.host(), bind_ip), bind_port);
+    // The seeds may list this node, by its host name or by its IP address.
+    let own_host_and_port =
+        advertise_address.as_str().rsplit_once(':').map(|(host, _)| format!("{host}:{bind_port}"));
+    let is_this_node = |peer: &PeerName| {
+        own_host_and_port.as_deref() == Some(peer.as_str()) || peer.as_str() == gossip_address.to_string()
+    };
+    let seeds = known_peers.into_iter().filter(|peer| !is_this_node(peer)).collect();
     let cluster = credentials.identity().cluster.clone();
-    Gossip { cluster, address, seeds, zone, timing, datagram_max: DATAGRAM_MAX }
+    Gossip { cluster, address: gossip_address, seeds, zone, timing, datagram_max: DATAGRAM_MAX }
 }
 
 /// Returns the IP address at which other members reach this node, or a wildcard if the node must discover it at
@@ -83,12 +91,19 @@ fn gossip_config(
 ///
 /// This does not resolve the host's own name, which may map to a host-local address or not resolve yet.
 fn advertised_gossip_ip(advertised_host: &str, bind_ip: IpAddr) -> IpAddr {
-    let is_reachable_through_bind = |ip: &IpAddr| !ip.is_unspecified() && (bind_ip.is_ipv6() || ip.is_ipv4());
-    match advertised_host.parse::<IpAddr>().ok().filter(is_reachable_through_bind) {
-        Some(ip) => ip,
-        None if bind_ip.is_loopback() => bind_ip,
-        None if bind_ip.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
-        None => Ipv4Addr::UNSPECIFIED.into(),
+    // An IPv6 socket serves both families, but an IPv4 socket serves only IPv4.
+    let socket_can_serve = |ip: IpAddr| bind_ip.is_ipv6() || ip.is_ipv4();
+    if let Ok(advertised_ip) = advertised_host.parse::<IpAddr>()
+        && !advertised_ip.is_unspecified()
+        && socket_can_serve(advertised_ip)
+    {
+        advertised_ip
+    } else if bind_ip.is_loopback() {
+        bind_ip
+    } else if bind_ip.is_ipv6() {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
     }
 }
 

@@ -10,19 +10,19 @@ use serde_saphyr::Spanned;
 const SECOND_MS: u64 = 1000;
 const DAY_MS: u64 = 86_400 * SECOND_MS;
 
-/// The reason why a text is no size or duration. It does not quote the text, which may be a key that was pasted by mistake.
+/// Error for an invalid size or duration. It does not quote the text, which may be a private key that was pasted by mistake.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QuantityError {
-    /// The text is no size.
+    /// The text is not a size.
     #[error("expected a whole number of bytes, or a size such as `500MB` or `1.5GiB`")]
     Size,
-    /// The text is no duration.
+    /// The text is not a duration.
     #[error(
         "expected a whole number, or a time such as `30s`, `1h30m` or `90d`; the units are ms, s, m (minutes), h, d, w and y"
     )]
     Duration,
-    /// The duration is finer than its setting, which counts in this unit.
+    /// The duration is not a whole number of the named unit, in which the setting is stored.
     #[error("the time must be a whole number of {0}")]
     Fraction(&'static str),
     /// The value does not fit into 64 bits.
@@ -34,48 +34,66 @@ pub enum QuantityError {
 ///
 /// # Errors
 ///
-/// Fails if the text is no size, or if the size overflows.
+/// Fails if the text is not a size, or if the size overflows.
 pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
     let (term, rest) = Term::split_first(text.trim()).ok_or(QuantityError::Size)?;
     if !rest.is_empty() {
         return Err(QuantityError::Size);
     }
     let unit = term.unit.to_ascii_lowercase();
-    // The unit consists of a prefix, which selects the power, and a suffix, which selects the base.
-    let mut prefixes_with_powers = ["k", "m", "g", "t", "p"].into_iter().zip(1..);
-    let suffix_and_power = prefixes_with_powers
-        .find_map(|(prefix, power)| unit.strip_prefix(prefix).map(|suffix| (suffix, power)));
-    let factor = match suffix_and_power {
-        Some(("b", power)) => 1000_u64.pow(power),
-        Some(("" | "i" | "ib", power)) => 1024_u64.pow(power),
-        None if matches!(unit.as_str(), "" | "b" | "byte" | "bytes") && term.fraction.is_empty() => 1,
-        Some(_) | None => return Err(QuantityError::Size),
+    let is_bytes = matches!(unit.as_str(), "" | "b" | "byte" | "bytes");
+    let bytes_per_unit = if is_bytes && term.fraction.is_empty() {
+        1
+    } else {
+        bytes_per_prefixed_unit(&unit).ok_or(QuantityError::Size)?
     };
-    Ok(term.multiply(factor)?.value)
+    Ok(term.checked_mul(bytes_per_unit).ok_or(QuantityError::Overflow)?.value)
+}
+
+/// Returns the number of bytes in a lowercase unit with a prefix, such as `kb` or `gib`.
+fn bytes_per_prefixed_unit(unit: &str) -> Option<u64> {
+    let (prefix, suffix) = unit.split_at_checked(1)?;
+    let exponent = match prefix {
+        "k" => 1,
+        "m" => 2,
+        "g" => 3,
+        "t" => 4,
+        "p" => 5,
+        _ => return None,
+    };
+    match suffix {
+        "b" => Some(1000_u64.pow(exponent)),
+        "" | "i" | "ib" => Some(1024_u64.pow(exponent)),
+        _ => None,
+    }
 }
 
 /// Parses a duration. A number without a unit means seconds, and a year has 365 days.
 ///
 /// # Errors
 ///
-/// Fails if the text is no duration, or if its milliseconds overflow.
+/// Fails if the text is not a duration, or if its milliseconds overflow.
 pub fn parse_duration(text: &str) -> Result<Duration, QuantityError> {
     parse_millis(text, SECOND_MS).map(Duration::from_millis)
 }
 
-/// Parses a sum of terms. A number without a unit must stand alone, and counts `default_unit_ms` milliseconds.
+/// Parses a sum of terms, such as `1h30m`. A number without a unit must stand alone, and is multiplied by `default_unit_ms`.
 fn parse_millis(text: &str, default_unit_ms: u64) -> Result<u64, QuantityError> {
     let mut rest = text.trim();
-    let mut total_ms = None::<u64>;
+    if rest.is_empty() {
+        return Err(QuantityError::Duration);
+    }
+    let mut total_ms: u64 = 0;
+    let mut is_first_term = true;
     while !rest.is_empty() {
         let (term, after_term) = Term::split_first(rest).ok_or(QuantityError::Duration)?;
-        let is_only_term = total_ms.is_none() && after_term.is_empty();
-        let factor = match term.unit.to_ascii_lowercase().as_str() {
+        let is_only_term = is_first_term && after_term.is_empty();
+        let unit_ms = match term.unit.to_ascii_lowercase().as_str() {
             // A fraction needs a unit, because the dot in `36.000` may separate thousands.
             "" if is_only_term && term.fraction.is_empty() => default_unit_ms,
             "ms" | "msec" | "millisecond" | "milliseconds" => 1,
             "s" | "sec" | "secs" | "second" | "seconds" => SECOND_MS,
-            // Many programs read `M` as months.
+            // An uppercase `M` is rejected, because many programs read it as months.
             "m" | "min" | "mins" | "minute" | "minutes" if term.unit != "M" => 60 * SECOND_MS,
             "h" | "hr" | "hrs" | "hour" | "hours" => 3600 * SECOND_MS,
             "d" | "day" | "days" => DAY_MS,
@@ -83,15 +101,15 @@ fn parse_millis(text: &str, default_unit_ms: u64) -> Result<u64, QuantityError> 
             "y" | "yr" | "yrs" | "year" | "years" => 365 * DAY_MS,
             _ => return Err(QuantityError::Duration),
         };
-        let millis = term.multiply(factor)?;
-        if !millis.is_exact {
+        let term_ms = term.checked_mul(unit_ms).ok_or(QuantityError::Overflow)?;
+        if !term_ms.is_exact {
             return Err(QuantityError::Fraction("milliseconds"));
         }
-        total_ms =
-            Some(total_ms.unwrap_or_default().checked_add(millis.value).ok_or(QuantityError::Overflow)?);
+        total_ms = total_ms.checked_add(term_ms.value).ok_or(QuantityError::Overflow)?;
         rest = after_term;
+        is_first_term = false;
     }
-    total_ms.ok_or(QuantityError::Duration)
+    Ok(total_ms)
 }
 
 /// A decimal number with its unit.
@@ -111,33 +129,36 @@ struct Product {
 }
 
 impl<'a> Term<'a> {
-    /// Splits a text into its first term and the rest.
+    /// Splits a text into its first term and the rest. Returns `None` unless the text begins with a number.
     fn split_first(text: &'a str) -> Option<(Term<'a>, &'a str)> {
-        let split_while = |text: &'a str, is_part: fn(char) -> bool| {
-            text.split_at(text.find(|character| !is_part(character)).unwrap_or(text.len()))
-        };
-        let (whole, rest) = split_while(text.strip_prefix('+').unwrap_or(text), |character| {
-            character.is_ascii_digit() || character == '_'
-        });
-        let (fraction, rest) =
-            split_while(rest.strip_prefix('.').unwrap_or(rest), |character| character.is_ascii_digit());
-        let (unit, rest) = split_while(rest.trim_start(), char::is_alphabetic);
-        if !whole.starts_with(|character: char| character.is_ascii_digit()) {
+        let unsigned = text.strip_prefix('+').unwrap_or(text);
+        if !unsigned.starts_with(|character: char| character.is_ascii_digit()) {
             return None;
         }
+        let (whole, rest) = split_while(unsigned, |character| character.is_ascii_digit() || character == '_');
+        let after_dot = rest.strip_prefix('.').unwrap_or(rest);
+        let (fraction, rest) = split_while(after_dot, |character| character.is_ascii_digit());
+        let (unit, rest) = split_while(rest.trim_start(), char::is_alphabetic);
         Some((Term { whole, fraction, unit }, rest.trim_start()))
     }
 
-    /// Multiplies the number.
-    fn multiply(&self, factor: u64) -> Result<Product, QuantityError> {
-        let multiply = || {
-            let digits: u128 = (self.whole.replace('_', "") + self.fraction).parse().ok()?;
-            let scale = 10_u128.checked_pow(self.fraction.len().try_into().ok()?)?;
-            let product = digits.checked_mul(factor.into())?;
-            Some(Product { value: (product / scale).try_into().ok()?, is_exact: product % scale == 0 })
-        };
-        multiply().ok_or(QuantityError::Overflow)
+    /// Multiplies the number by `factor` in integer arithmetic. Returns `None` on overflow.
+    fn checked_mul(&self, factor: u64) -> Option<Product> {
+        // The number is `numerator / denominator`: 1.25 is 125 / 100.
+        let numerator: u128 = (self.whole.replace('_', "") + self.fraction).parse().ok()?;
+        let denominator = 10_u128.checked_pow(u32::try_from(self.fraction.len()).ok()?)?;
+        let product = numerator.checked_mul(u128::from(factor))?;
+        Some(Product {
+            value: u64::try_from(product / denominator).ok()?,
+            is_exact: product % denominator == 0,
+        })
     }
+}
+
+/// Splits `text` before its first character that fails `predicate`.
+fn split_while(text: &str, predicate: fn(char) -> bool) -> (&str, &str) {
+    let end = text.find(|character| !predicate(character)).unwrap_or(text.len());
+    text.split_at(end)
 }
 
 /// Reads the value of a key that is a size.
@@ -147,7 +168,8 @@ pub(super) fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option
 
 /// Reads the value of a key that ends with `_ms`.
 pub(super) fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Spanned<u64>>, D::Error> {
-    deserialize_quantity(deserializer, |text| parse_millis(text, 1))
+    let default_unit_ms = 1;
+    deserialize_quantity(deserializer, |text| parse_millis(text, default_unit_ms))
 }
 
 /// Reads the value of a key that ends with `_s`.
@@ -158,18 +180,21 @@ pub(super) fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opti
     })
 }
 
+/// Deserializes an optional value: a number as it is, and a text with `parse`.
 fn deserialize_quantity<'de, D: Deserializer<'de>>(
     deserializer: D,
-    parse: fn(&str) -> Result<u64, QuantityError>,
+    parse: impl FnOnce(&str) -> Result<u64, QuantityError>,
 ) -> Result<Option<Spanned<u64>>, D::Error> {
     let Some(spanned) = Option::<Spanned<Scalar>>::deserialize(deserializer)? else { return Ok(None) };
     let number = match spanned.value {
         Scalar::Number(number) => number,
         Scalar::Text(text) => parse(&text).map_err(D::Error::custom)?,
     };
+    // The number keeps the positions in the file, for error messages.
     Ok(Some(Spanned::new(number, spanned.referenced, spanned.defined)))
 }
 
+/// A YAML value before its unit is parsed.
 enum Scalar {
     Number(u64),
     Text(String),

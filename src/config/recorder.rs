@@ -8,7 +8,7 @@ use crate::base::primitives::to_usize;
 use crate::flight::Payloads;
 use crate::quic::MemoryBudget;
 
-/// Minimum size of the ring buffer in bytes. A smaller one holds barely a second of a busy node's inputs.
+/// Minimum size of the flight recorder's ring buffer. A smaller one holds barely a second of a busy node's inputs.
 const RING_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Settings of the flight recorder.
@@ -31,6 +31,7 @@ pub(super) struct Section {
 }
 
 impl Section {
+    /// Returns whether the section disables the recorder, but also configures it.
     pub(super) fn has_ignored_keys(&self) -> bool {
         self.enabled == Some(false) && (self.memory_bytes.is_some() || self.payloads.is_some())
     }
@@ -38,7 +39,7 @@ impl Section {
 
 /// Returns the settings, or `None` if the recorder is disabled.
 pub(super) fn read(section: &Section, memory: MemoryBudget) -> Result<Option<RecorderSettings>, ConfigError> {
-    let bytes = match &section.memory_bytes {
+    let ring_bytes = match &section.memory_bytes {
         None => memory.recorder_bytes(),
         Some(configured) if configured.value < RING_BYTES_MIN => {
             let problem = format!("too small: use at least {RING_BYTES_MIN} bytes, or `enabled: false`");
@@ -46,7 +47,7 @@ pub(super) fn read(section: &Section, memory: MemoryBudget) -> Result<Option<Rec
         }
         Some(configured) => to_usize(configured.value),
     };
-    let settings = RecorderSettings { bytes, payloads: section.payloads.unwrap_or_default() };
+    let settings = RecorderSettings { bytes: ring_bytes, payloads: section.payloads.unwrap_or_default() };
     let is_enabled = section.enabled.unwrap_or(true);
     Ok(is_enabled.then_some(settings))
 }

@@ -1,13 +1,18 @@
 //! Restores a backup into the directory of a node, together with its configuration file and certificates.
 //!
-//! In an empty directory, the configuration file appears last, so a process that waits for it starts on complete data. Until then
-//! it has another name, which tells a repeated restore that no node has used the data.
+//! In an empty directory, the configuration file is staged under another name and renamed last. A process that waits for
+//! the file therefore starts on complete data, and a repeated restore that finds the staged file knows that no node has
+//! used the data.
 //!
-//! The restored node has the ID of the node that supplied the backup. If the backup has revoked `operator`, the new
-//! operator is named `restored-1.operator`. The node trusts the CAs in its earlier `ca.pem`, or else those in the copy
-//! of the CA, which must therefore have the root beside an intermediate CA.
+//! The restored node has the ID of the node that supplied the backup. If the backup's access policy revokes the principal
+//! `operator`, the new operator certificate is issued to `restored-1.operator`.
+//!
+//! The node trusts the CAs in its existing `ca.pem`. Without a usable one, it trusts those in the `ca.pem` of the issuing
+//! CA. If that is an intermediate CA, its file must therefore contain the root, too.
 //!
 //! # After a failed restore
+//!
+//! A restore first writes the marker `restore.begun` into the empty data directory. No node starts while the marker exists.
 //!
 //! | Failure | The directory afterwards |
 //! |---|---|
@@ -49,7 +54,7 @@ const STAGED_CONFIG_FILE: &str = "node.yaml.restoring";
 pub struct RestoreOptions {
     /// Directory with the `ca.pem` and `ca.key` of the cluster. The default is `authority` in the node's directory.
     pub authority: Option<PathBuf>,
-    /// Address at which other hosts reach the node. The default is that of an existing configuration file, or else of the backup.
+    /// Address at which other hosts reach the node. It defaults to the address in an existing configuration file, or else to the one in the backup.
     ///
     /// An [independent](Backup::independent) cluster never gets the address in the backup by default.
     pub address: Option<PeerName>,
@@ -57,20 +62,20 @@ pub struct RestoreOptions {
     pub node: NodeOptions,
 }
 
-/// What the certificates of a restored node are made from.
+/// The inputs for issuing the certificates of a restored node.
 struct CertificateSources {
-    /// Directory of the CA.
+    /// Directory of the issuing CA.
     authority_dir: PathBuf,
     /// File with the CAs that the node is to trust.
     trust_file: PathBuf,
-    /// Access policy of the backup, which tells the certificates that are revoked.
+    /// Access policy in the backup, which lists the revoked certificates.
     policy: Policy,
 }
 
 impl CertificateSources {
-    /// Returns the principal that a new certificate names.
+    /// Returns the principal to which the new certificate of `caller` is issued.
     ///
-    /// An operator gets one that is not revoked, because it has to add the other nodes.
+    /// The operator gets a principal that is not revoked, because the operator has to add the other nodes.
     fn principal_for(&self, caller: Caller) -> Principal {
         let default_principal = Principal::from(caller);
         let is_usable = |principal: &Principal| {
@@ -83,6 +88,13 @@ impl CertificateSources {
             (1..u32::MAX).filter_map(|number| format!("restored-{number}.operator").parse().ok());
         alternatives.find(is_usable).unwrap_or(default_principal)
     }
+}
+
+/// The credentials with which a restore looks for members that still run.
+struct ProbeCredentials {
+    credentials: Credentials,
+    /// File with the CAs that `credentials` trusts.
+    trust_file: PathBuf,
 }
 
 impl NodeFolder {
@@ -106,44 +118,39 @@ impl NodeFolder {
     ) -> Result<Contents, OfflineError> {
         let _lock = self.lock()?;
         let existing_file = if self.file().exists() { Some(NodeFile::read(&self.file())?) } else { None };
-        let has_authority =
-            || options.authority.is_some() || Authority::exists(&self.path().join(AUTHORITY_DIR));
-        // Without a node and a CA, the restore fails below. The directory then stays unmarked, so that `init` can run in it.
-        if existing_file.is_some() || has_authority() {
+        // Without a node and a CA, the restore fails below. It then leaves no `restore.begun`, so that `init` can still run.
+        if existing_file.is_some()
+            || options.authority.is_some()
+            || Authority::exists(&self.path().join(AUTHORITY_DIR))
+        {
             self.begin_restore()?;
         }
         backup.check_database()?;
+        // The owner is the node that supplied the backup, together with the name of its cluster.
         let owner = backup.owner().clone();
         let authority_dir = self.checked_authority_dir(&owner, options)?;
         let address = self.restored_address(&backup, existing_file.as_ref(), options)?;
-        let config_text = ENROLLED_COMMENT.append_to_text(&self.restored_config_text(
-            &owner,
-            &address,
-            existing_file.as_ref(),
-            options,
-        )?);
-        let data_dir = Settings::parse(&config_text, self.path()).ok().and_then(|settings| settings.data_dir);
-        let data_folder = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join(DATA_DIR)))?;
+        let config_text = self.restored_config_text(&owner, &address, existing_file.as_ref(), options)?;
+        let config_text = ENROLLED_COMMENT.append_to_text(&config_text);
+        let data_folder = SystemFolder::claim(&self.data_dir_in(&config_text))?;
         let was_interrupted = existing_file.is_none() && self.path().join(STAGED_CONFIG_FILE).exists();
         if was_interrupted {
             // No node has used the data of the earlier attempt, so it is discarded.
             discard_store_for_restore(&data_folder)?;
         }
         check_vacant(&data_folder)?;
-        let (credentials, trust_file) =
+        let ProbeCredentials { credentials, trust_file } =
             self.issue_probe_credentials(&owner, &authority_dir, existing_file.as_ref())?;
         check_restore_has_no_conflict(&backup, &credentials, &address)?;
+        // A restore is a forced recovery in which the backup's node is the only survivor.
         let recovery = backup.survivor().map_err(BackupError::from)?;
         let lineage = recovery.lineage(owner.node);
         // A state that cannot be decoded has no known revocations.
         let policy = recovery.policy().unwrap_or_default();
         drop(recovery);
-        self.write_credentials(
-            &owner,
-            &CertificateSources { authority_dir, trust_file, policy },
-            &config_text,
-        )?;
-        // A CA that is mounted read-only stays unmarked.
+        let sources = CertificateSources { authority_dir, trust_file, policy };
+        self.write_credentials(&owner, &sources, &config_text)?;
+        // The comment keeps `init` from reusing the CA. A failure is ignored, because the CA may be mounted read-only.
         let _ = FOUNDED_COMMENT.append_to_file(&self.path().join(AUTHORITY_DIR).join("ca.pem"));
         self.write_config(&config_text, existing_file.is_some()).map_err(|error| self.io_error(error))?;
         let salt = draw_segment_salt().map_err(BackupError::from)?;
@@ -156,23 +163,26 @@ impl NodeFolder {
         }
         drop(data_folder);
         if existing_file.is_none() {
-            let rename_result = fs::rename(self.path().join(STAGED_CONFIG_FILE), self.file())
-                .and_then(|()| sync(self.path()));
-            rename_result.map_err(|error| self.io_error(error))?;
+            self.publish_staged_config().map_err(|error| self.io_error(error))?;
         }
         NodeFile::read(&self.file())?.reset_caches(lineage);
         Ok(contents)
     }
 
-    /// Issues a node certificate in memory, with which the restore looks for members that still run.
-    ///
-    /// Also returns the path of the file with the CAs that the node is to trust.
+    /// Returns the data directory that a configuration file names, or else the default one.
+    fn data_dir_in(&self, config_text: &str) -> PathBuf {
+        let configured_dir =
+            Settings::parse(config_text, self.path()).ok().and_then(|settings| settings.data_dir);
+        configured_dir.unwrap_or_else(|| self.path().join(DATA_DIR))
+    }
+
+    /// Issues a node certificate in memory, and chooses the CAs that the node is to trust.
     fn issue_probe_credentials(
         &self,
         owner: &Owner,
         authority_dir: &Path,
         existing_file: Option<&NodeFile>,
-    ) -> Result<(Credentials, PathBuf), FolderError> {
+    ) -> Result<ProbeCredentials, FolderError> {
         let identity = Identity { caller: Caller::Node(owner.node), cluster: owner.cluster.clone() };
         let credentials = Authority::read(authority_dir)?.issue(identity)?;
         // The node's own file may have the root and other issuing CAs, on which its clients rely.
@@ -181,12 +191,13 @@ impl NodeFolder {
             None => self.path().join("ca.pem"),
         };
         Ok(match credentials.clone().trusted_by_file(&node_trust_file) {
-            Ok(trusted_credentials) => (trusted_credentials, node_trust_file),
-            Err(_) => (credentials, authority_dir.join("ca.pem")),
+            Ok(credentials) => ProbeCredentials { credentials, trust_file: node_trust_file },
+            // The node's file is missing or unusable for the new certificate.
+            Err(_) => ProbeCredentials { credentials, trust_file: authority_dir.join("ca.pem") },
         })
     }
 
-    /// Replaces the configuration file, or stages it if the directory has none.
+    /// Replaces the configuration file, or stages it if the directory has none. Removes the join token that `init` has prepared.
     fn write_config(&self, config_text: &str, has_existing_file: bool) -> io::Result<()> {
         remove_if_present(&self.path().join(FIRST_TOKEN_FILE))?;
         if !has_existing_file {
@@ -196,7 +207,13 @@ impl NodeFolder {
         self.write(CONFIG_FILE, config_text)
     }
 
-    /// Marks the default data directory as `init` and `join` do.
+    /// Gives the staged configuration file its final name.
+    fn publish_staged_config(&self) -> io::Result<()> {
+        fs::rename(self.path().join(STAGED_CONFIG_FILE), self.file())?;
+        sync(self.path())
+    }
+
+    /// Writes the marker `enrolled` into the default data directory, as `init` and `join` do.
     fn write_enrollment_marker(&self) -> io::Result<()> {
         let data_dir = self.path().join(DATA_DIR);
         if data_dir.is_dir() {
@@ -224,7 +241,7 @@ impl NodeFolder {
         }
     }
 
-    /// Returns the address of the restored node: that of the options, of the existing file, or of the backup, in this order.
+    /// Returns the address of the restored node. It comes from the options, the existing file, or the backup, in this order.
     fn restored_address(
         &self,
         backup: &Backup<impl Read>,
@@ -286,7 +303,7 @@ impl NodeFolder {
             })
     }
 
-    /// Copies the CA and issues the certificates, unless the directory has some that the cluster accepts. Keeps each file that is replaced,
+    /// Copies the CA and issues the missing certificates. Archives each file that the restore replaces,
     /// including a configuration file that differs from `config_text`.
     fn write_credentials(
         &self,
@@ -295,14 +312,18 @@ impl NodeFolder {
         config_text: &str,
     ) -> Result<(), FolderError> {
         let authority = Authority::read(&sources.authority_dir)?;
-        let mut archive_candidates =
-            (1..u32::MAX).map(|number| self.path().join(format!("earlier-{number}")));
-        let archive_dir = archive_candidates.find(|path| !path.exists()).unwrap_or_default();
+        let archive_dir = self.unused_archive_dir();
         if fs::read(self.file()).is_ok_and(|existing| existing != config_text.as_bytes()) {
             self.archive(CONFIG_FILE, &archive_dir)?;
         }
         self.copy_ca_files(sources, &archive_dir)?;
         self.issue_missing_certificates(owner, &authority, sources, &archive_dir)
+    }
+
+    /// Returns the first path `earlier-N` that does not exist.
+    fn unused_archive_dir(&self) -> PathBuf {
+        let mut candidates = (1..u32::MAX).map(|number| self.path().join(format!("earlier-{number}")));
+        candidates.find(|path| !path.exists()).unwrap_or_default()
     }
 
     /// Copies the file `name` of this directory into `archive_dir`, if it exists.
@@ -331,9 +352,12 @@ impl NodeFolder {
         for (name, source) in files {
             let path = self.path().join(name);
             let source_bytes = fs::read(&source).map_err(io_error)?;
+            // A certificate file may also contain a private key, which must not be copied with it.
             let content =
                 if name.ends_with(".key") { source_bytes.clone() } else { read_without_keys(&source)? };
-            if fs::read(&path).is_ok_and(|existing| existing == source_bytes || existing == content) {
+            let is_up_to_date =
+                fs::read(&path).is_ok_and(|existing| existing == source_bytes || existing == content);
+            if is_up_to_date {
                 continue;
             }
             self.archive(name, archive_dir)?;

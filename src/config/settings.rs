@@ -35,7 +35,7 @@ pub struct Settings {
     pub rack: Option<String>,
     /// Certificate files of the node.
     pub tls: Option<TlsPaths>,
-    /// Addresses of the other founding nodes or, for a joining node, of running members.
+    /// Addresses of the other initial voters or, for a joining node, of running members.
     pub peers: BTreeSet<PeerName>,
     /// Timing of elections and heartbeats.
     pub timing: Timing,
@@ -45,7 +45,7 @@ pub struct Settings {
     pub connections: ConnectionLimits,
     /// Address that serves metrics, `/health` and `/ready`, if any.
     pub metrics_address: Option<SocketAddr>,
-    /// Whether the node becomes a voter when it joins a cluster.
+    /// Whether the node becomes a voter when it joins a cluster. Otherwise it stays a learner.
     pub votes: bool,
     /// Gossip settings, if gossip is enabled.
     pub gossip: Option<GossipSettings>,
@@ -103,22 +103,23 @@ impl Settings {
             line: None,
             problem: format!("missing: {problem}"),
         };
-        let advertise_address = self.advertise_address.clone().ok_or_else(|| {
+        let Some(advertise_address) = self.advertise_address.clone() else {
             let problem = "bind_address is a wildcard, so specify the host:port that peers connect to";
-            missing_key("cluster.advertise_address", problem)
-        })?;
-        // A node without peers reaches itself even at a wildcard address.
+            return Err(missing_key("cluster.advertise_address", problem));
+        };
+        // Only a node with peers needs an address that other hosts can connect to.
         if !self.peers.is_empty()
             && let Err(problem) = check_address(&advertise_address)
         {
             return Err(ConfigError { key: "cluster.advertise_address".to_owned(), line: None, problem });
         }
-        let data_dir = self.data_dir.clone();
-        let data_dir =
-            data_dir.ok_or_else(|| missing_key("cluster.data_dir", "specify this node's data directory"))?;
-        let tls = self.tls.clone();
-        let problem = "specify the PEM files ca, cert and key; `rivven-cluster certs` creates them";
-        let tls = tls.ok_or_else(|| missing_key("cluster.tls", problem))?;
+        let Some(data_dir) = self.data_dir.clone() else {
+            return Err(missing_key("cluster.data_dir", "specify this node's data directory"));
+        };
+        let Some(tls) = self.tls.clone() else {
+            let problem = "specify the PEM files ca, cert and key; `rivven-cluster certs` creates them";
+            return Err(missing_key("cluster.tls", problem));
+        };
         Ok(Runnable { advertise_address, data_dir, tls })
     }
 }
@@ -127,11 +128,12 @@ impl Settings {
 ///
 /// # Errors
 ///
-/// Says what is wrong with a wildcard, multicast or broadcast address.
+/// Returns a description of the problem for a wildcard, multicast or broadcast address.
 pub fn check_address(address: &PeerName) -> Result<(), String> {
     let kind = match address.host().parse::<IpAddr>().map(|ip| ip.to_canonical()) {
         Ok(ip) if ip.is_unspecified() => "wildcard",
         Ok(ip) if ip.is_multicast() || ip == Ipv4Addr::BROADCAST => "multicast or broadcast",
+        // A unicast address, or a DNS name.
         Ok(_) | Err(_) => return Ok(()),
     };
     Err(format!("peers cannot connect to a {kind} address: use the name or IP address of this host"))

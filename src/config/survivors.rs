@@ -1,6 +1,7 @@
-//! Looks for running nodes before a recovery or a restore, which would stop their cluster or send it commands.
+//! Looks for nodes that still run, before a forced recovery or a restore.
 //!
-//! The search cannot find a first node that ran alone and without partitions, because its backup has no address.
+//! The recovered node would halt the cluster of such a node, or send commands to it. The search cannot find a node that
+//! ran alone and without partitions since its cluster was bootstrapped, because its backup contains no address.
 
 use core::time::Duration;
 
@@ -12,12 +13,13 @@ use crate::base::id::PeerName;
 use crate::node::{LinkState, Status};
 use crate::quic::{Client, ClientConfig, Credentials, Environment};
 
-/// Time for which an address may be silent before it counts as free.
+/// Time to wait for a response. After it, no node is assumed to run at the address.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the first finding that `conflict_in` makes in the answer of a node. A node that rejects the request has no status.
+/// Requests the status of the node at each address, and returns the first conflict that `conflict_in` reports.
 ///
-/// A node with another CA does not count: it can neither be stopped nor take commands.
+/// `conflict_in` receives `None` instead of a status if the node has rejected the request. A node with another CA is
+/// ignored, because the recovered node cannot connect to it.
 pub(super) fn find_conflict<T: Send>(
     credentials: &Credentials,
     addresses: Vec<PeerName>,
@@ -33,11 +35,12 @@ pub(super) fn find_conflict<T: Send>(
         runtime.shutdown_background();
         conflict
     };
-    let conflict = std::thread::scope(|scope| scope.spawn(search).join());
-    conflict.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    // The caller may be inside a runtime, where `block_on` panics, so the search has its own thread.
+    let thread_result = std::thread::scope(|scope| scope.spawn(search).join());
+    thread_result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Checks whether a node is connected to a majority of its voters, including itself.
+/// Returns whether a node is connected to a majority of the voters. It counts as connected to itself.
 pub(super) fn reaches_quorum(status: &Status) -> bool {
     let Some(raft) = &status.raft else { return false };
     let connected_peers = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
@@ -57,16 +60,21 @@ async fn probe_addresses<T>(
     let mut requests = JoinSet::new();
     for address in addresses {
         let client = client.clone();
-        requests.spawn(async move { (timeout(PROBE_TIMEOUT, client.status(&address)).await, address) });
+        requests.spawn(async move {
+            let response = timeout(PROBE_TIMEOUT, client.status(&address)).await;
+            (address, response)
+        });
     }
     let mut conflict = None;
     while conflict.is_none()
-        && let Some(response) = requests.join_next().await
+        && let Some(task_result) = requests.join_next().await
     {
+        // A task that has panicked or timed out has found no node.
+        let Ok((address, Ok(response))) = task_result else { continue };
         conflict = match response {
-            Ok((Ok(Ok(status)), address)) => conflict_in(address, Some(&status)),
-            Ok((Ok(Err(ClientError::Rejected(_))), address)) => conflict_in(address, None),
-            _ => None,
+            Ok(status) => conflict_in(address, Some(&status)),
+            Err(ClientError::Rejected(_)) => conflict_in(address, None),
+            Err(_) => None,
         };
     }
     client.close();

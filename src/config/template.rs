@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use super::edit;
+use super::error::ConfigError;
 use super::parser::ParsedFile;
 use super::settings::{Settings, TlsPaths};
 use crate::base::id::{NodeId, PeerName};
@@ -31,7 +32,7 @@ const DEFAULT_TLS_SECTION: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }
 /// A file with all sections and no optional key.
 const MINIMAL_FILE: &str =
     "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:1\"\n  gossip: {}\n  partitioning: {}\n";
-/// The key of the memory budget, from which other keys take their defaults. A joining node inherits the budget, not those defaults.
+/// The key of the memory budget. The defaults of other keys are derived from it, so a joining node inherits only the budget.
 const MEMORY_BUDGET_KEY: &str = "memory_bytes";
 
 /// Optional settings for the configuration file that [`NodeFolder`](super::NodeFolder) writes.
@@ -56,32 +57,41 @@ pub(super) fn shared_settings(settings: &Settings) -> SharedSettings {
         key_value("lease_reads", &settings.limits.lease_reads),
     ];
     let partitioning = settings.partitioning.as_ref().map(|section| {
-        let required_keys = [
+        let mut keys = vec![
             key_value("replication_factor", &section.replication_factor),
             key_value("virtual_nodes", &section.virtual_nodes),
         ];
-        required_keys
-            .into_iter()
-            .chain(section.min_in_sync.map(|min_in_sync| key_value("min_in_sync", &min_in_sync)))
-            .collect()
+        if let Some(min_in_sync) = section.min_in_sync {
+            keys.push(key_value("min_in_sync", &min_in_sync));
+        }
+        keys
     });
+    SharedSettings {
+        raft,
+        gossips: settings.gossip.is_some(),
+        partitioning,
+        changed: non_default_settings(settings),
+    }
+}
+
+/// Returns the inheritable settings that differ from their defaults, followed by the cluster-wide limits.
+fn non_default_settings(settings: &Settings) -> Vec<Setting> {
     let inheritable = inheritable_settings(settings);
-    let budget_settings: Vec<Setting> =
+    let memory_budget =
         settings_differing_from(MINIMAL_FILE, inheritable.iter().filter(|setting| is_memory_budget(setting)));
-    // This file has the member's budget and no other key, so its values are the defaults that follow from that budget.
-    let defaults_text = apply_settings(MINIMAL_FILE, &budget_settings).unwrap_or_default();
+    // This file sets only the member's memory budget, so its other values are the defaults for that budget.
+    let defaults_text = apply_settings(MINIMAL_FILE, &memory_budget).unwrap_or_default();
+    let non_defaults = settings_differing_from(&defaults_text, inheritable.iter());
     // These limits are passed on even if they have their defaults, because the file of a joining node may have other values.
     let cluster_wide = inheritable
         .iter()
         .filter(|setting| CLUSTER_WIDE_LIMITS.contains(&setting.key.as_str()))
         .cloned()
         .collect();
-    let changed =
-        [budget_settings, settings_differing_from(&defaults_text, inheritable.iter()), cluster_wide].concat();
-    SharedSettings { raft, gossips: settings.gossip.is_some(), partitioning, changed }
+    [memory_budget, non_defaults, cluster_wide].concat()
 }
 
-/// Returns the settings that the members of all releases pass on.
+/// Returns the `raft` and `partitioning` keys of `shared`. A member of any release sends these; newer ones send more.
 pub(super) fn baseline_settings(shared: &SharedSettings) -> Vec<Setting> {
     let raft = shared.raft.iter().map(|(key, value)| setting(Some("raft"), key, value));
     let partitioning =
@@ -92,6 +102,7 @@ pub(super) fn baseline_settings(shared: &SharedSettings) -> Vec<Setting> {
 /// Returns all keys that a joining node would inherit from a node with `settings`, defaults included.
 fn inheritable_settings(settings: &Settings) -> Vec<Setting> {
     let text = settings.effective();
+    // The name of the current section. No section has begun before the first line.
     let mut section = "";
     let mut inheritable = Vec::new();
     for line in text.lines() {
@@ -103,11 +114,12 @@ fn inheritable_settings(settings: &Settings) -> Vec<Setting> {
                 inheritable.push(setting(Some(section), key, value));
             }
         } else {
-            // This line begins a section, or is a key outside of the sections, such as the budget.
-            section = line.trim().trim_end_matches(':');
-            if let Some((MEMORY_BUDGET_KEY, bytes)) = section.split_once(": ") {
+            // This line begins a section, or is a key directly below `cluster`, such as the memory budget.
+            let line = line.trim().trim_end_matches(':');
+            if let Some((MEMORY_BUDGET_KEY, bytes)) = line.split_once(": ") {
                 inheritable.push(setting(None, MEMORY_BUDGET_KEY, bytes));
             }
+            section = line;
         }
     }
     inheritable
@@ -123,11 +135,17 @@ fn is_memory_budget(setting: &Setting) -> bool {
     setting.section.is_none() && setting.key == MEMORY_BUDGET_KEY
 }
 
-/// Returns those of `candidates` that have another value in the file `text`. If that file is invalid, it returns all.
+/// Parses a file, and leaves its relative paths as they are.
+fn parse_text(text: &str) -> Result<ParsedFile, ConfigError> {
+    ParsedFile::read(text, Path::new(""))
+}
+
+/// Returns the `candidates` that have another value in the file `text`, or all of them if the file is invalid.
 fn settings_differing_from<'a>(text: &str, candidates: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
-    let present_settings = Settings::parse(text, Path::new(""))
-        .map(|file_settings| inheritable_settings(&file_settings))
-        .unwrap_or_default();
+    let present_settings = match parse_text(text) {
+        Ok(file) => inheritable_settings(&file.settings),
+        Err(_) => Vec::new(),
+    };
     candidates.filter(|setting| !present_settings.contains(setting)).cloned().collect()
 }
 
@@ -136,11 +154,12 @@ pub(super) fn setting(section: Option<&str>, key: &str, value: &(impl ToString +
     Setting { section: section.map(str::to_owned), key: key.to_owned(), value: value.to_string() }
 }
 
-/// Returns the address on which a node listens. A name may have addresses of either family, now or later.
+/// Returns the address on which a node listens, given the `address` that it advertises.
 pub(super) fn bind_address(address: &PeerName) -> SocketAddr {
     let ip = match address.host().parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => ip,
         Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
+        // A DNS name may resolve to either family, now or later, and the IPv6 wildcard serves both.
         Ok(IpAddr::V6(_)) | Err(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     SocketAddr::new(ip, address.port())
@@ -151,6 +170,7 @@ fn gossip_port(address: &PeerName) -> u16 {
     address.port().checked_add(GOSSIP_PORT_OFFSET).unwrap_or_else(|| address.port() - GOSSIP_PORT_OFFSET)
 }
 
+/// Formats addresses as a YAML list, whose syntax equals the `Debug` output of a list of strings.
 fn yaml_list(peers: &[PeerName]) -> String {
     format!("{:?}", peers.iter().map(PeerName::as_str).collect::<Vec<_>>())
 }
@@ -173,7 +193,9 @@ pub(super) fn render(
         "  data_dir: data".to_owned(),
         format!("  tls: {DEFAULT_TLS_SECTION}"),
     ];
-    lines.extend(options.metrics_address.map(|address| format!("  metrics_address: \"{address}\"")));
+    if let Some(metrics_address) = options.metrics_address {
+        lines.push(format!("  metrics_address: \"{metrics_address}\""));
+    }
     lines.extend(["  raft:".to_owned(), format!("    peers: {}", yaml_list(peers))]);
     lines.extend(shared.raft.iter().map(key_line));
     if shared.gossips {
@@ -190,7 +212,9 @@ pub(super) fn render(
 pub(super) fn placement_settings(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
     let mut changes = Vec::new();
     if let Some(rack) = rack {
-        changes.push(setting(None, "rack", &serde_json::Value::from(rack)));
+        // A JSON string is valid YAML, whatever characters the rack has.
+        let quoted_rack = serde_json::Value::from(rack);
+        changes.push(setting(None, "rack", &quoted_rack));
     }
     if is_learner {
         changes.push(setting(Some("raft"), "learner", &true));
@@ -198,7 +222,7 @@ pub(super) fn placement_settings(rack: Option<&str>, is_learner: bool) -> Vec<Se
     changes
 }
 
-/// Returns the settings that turn the file of a former node into that of its successor.
+/// Returns the changes that adapt the file of the `former` node in a directory to the `node` that replaces it.
 pub(super) fn successor_settings(
     former: &Settings,
     tls: &TlsPaths,
@@ -207,12 +231,12 @@ pub(super) fn successor_settings(
     peers: &[PeerName],
     options: &NodeOptions,
 ) -> Vec<Setting> {
-    let quoted = |key, value: &dyn ToString| setting(None, key, &format!("{:?}", value.to_string()));
+    let quoted_setting = |key, value: &dyn ToString| setting(None, key, &format!("{:?}", value.to_string()));
     let mut changes =
         vec![setting(None, "node_id", &node), setting(Some("raft"), "peers", &yaml_list(peers))];
     if former.advertise_address.as_ref() != Some(address) {
-        changes
-            .extend([quoted("advertise_address", address), quoted("bind_address", &bind_address(address))]);
+        changes.push(quoted_setting("advertise_address", address));
+        changes.push(quoted_setting("bind_address", &bind_address(address)));
         if former.gossip.is_some() && former.bind_address.port() != address.port() {
             changes.push(setting(Some("gossip"), "bind_port", &gossip_port(address)));
         }
@@ -220,7 +244,9 @@ pub(super) fn successor_settings(
     if former.tls.as_ref() != Some(tls) {
         changes.push(setting(None, "tls", DEFAULT_TLS_SECTION));
     }
-    changes.extend(options.metrics_address.map(|address| quoted("metrics_address", &address)));
+    if let Some(metrics_address) = options.metrics_address {
+        changes.push(quoted_setting("metrics_address", &metrics_address));
+    }
     changes
 }
 
@@ -230,52 +256,52 @@ pub(super) fn apply_settings(text: &str, changes: &[Setting]) -> Option<String> 
     for Setting { section, key, value } in changes {
         text = edit::set_key(&text, section.as_deref(), key, value)?;
     }
-    Settings::parse(&text, Path::new("")).is_ok().then_some(text)
+    parse_text(&text).is_ok().then_some(text)
 }
 
 /// Returns an equivalent file in which every key has a line of its own.
 pub(super) fn regenerate(text: &str) -> Option<String> {
-    let ParsedFile { settings, options, .. } = ParsedFile::read(text, Path::new("")).ok()?;
+    let ParsedFile { settings, options, .. } = parse_text(text).ok()?;
     Some(settings.effective_with(&options))
 }
 
-/// Returns whether the file has a line for this key, so that setting it adds none.
+/// Returns whether the file has a line for the key of `setting`: applying the setting then adds no line.
 fn has_line_for(text: &str, setting: &Setting) -> bool {
     apply_settings(text, core::slice::from_ref(setting))
         .is_some_and(|changed_text| changed_text.lines().count() == text.lines().count())
 }
 
-/// Applies the settings of a member. Warns of those that replace a value, and of those that this release or the layout of the file
-/// does not allow.
-pub(super) fn apply_inherited_settings(text: &str, member_settings: &[Setting]) -> String {
-    // The budget is applied first, because it changes the defaults with which the other settings are compared.
-    let budget_settings = member_settings
+/// Returns whether a setting from a member is one that a node inherits, and whether it can be written without quoting.
+fn is_safe_to_inherit(setting: &Setting) -> bool {
+    let Setting { section, key, value } = setting;
+    let is_word =
+        |text: &str| text.chars().all(|character| character.is_ascii_alphanumeric() || character == '_');
+    is_word(key) && is_word(value) && section.as_deref().is_some_and(|section| is_inherited_key(section, key))
+}
+
+/// Applies the settings of a member to the file of a joining node.
+///
+/// Logs a warning for each value that is replaced, and for each that this release or the layout of the file does not allow.
+pub(super) fn apply_inherited_settings(original_text: &str, member_settings: &[Setting]) -> String {
+    // The memory budget is applied first, because it changes the defaults with which the other settings are compared.
+    let memory_budget = member_settings
         .iter()
         .filter(|setting| is_memory_budget(setting) && setting.value.parse::<u64>().is_ok());
-    let text = &apply_settings(text, &settings_differing_from(text, budget_settings))
-        .unwrap_or_else(|| text.to_owned());
-    let is_inherited = |setting: &&Setting| {
-        let Setting { section, key, value } = setting;
-        let is_plain = key
-            .chars()
-            .chain(value.chars())
-            .all(|character| character.is_ascii_alphanumeric() || character == '_');
-        is_plain && section.as_deref().is_some_and(|section| is_inherited_key(section, key))
-    };
-    let differing_settings = settings_differing_from(text, member_settings.iter().filter(is_inherited));
-    for Setting { section, key, value } in
-        differing_settings.iter().filter(|setting| has_line_for(text, setting))
-    {
+    let budget_change = settings_differing_from(original_text, memory_budget);
+    let mut text = apply_settings(original_text, &budget_change).unwrap_or_else(|| original_text.to_owned());
+    let safe_settings = member_settings.iter().filter(|setting| is_safe_to_inherit(setting));
+    let differing_settings = settings_differing_from(&text, safe_settings);
+    let replacements = differing_settings.iter().filter(|setting| has_line_for(&text, setting));
+    for Setting { section, key, value } in replacements {
         tracing::warn!(
             "`{}.{key}` becomes {value}, as in the cluster",
             section.as_deref().unwrap_or_default()
         );
     }
     // Some keys are valid only together, so all are tried at once. If that fails, each is tried by itself.
-    if let Some(changed_text) = apply_settings(text, &differing_settings) {
+    if let Some(changed_text) = apply_settings(&text, &differing_settings) {
         return changed_text;
     }
-    let mut text = text.clone();
     for setting in &differing_settings {
         if let Some(changed_text) = apply_settings(&text, core::slice::from_ref(setting)) {
             text = changed_text;

@@ -25,6 +25,7 @@ const CLUSTER_KEYS: [&str; 15] = [
     "recorder",
 ];
 
+/// A configuration file, of which only the `cluster` section is kept, as a `T`.
 pub(super) struct File<T> {
     pub(super) cluster: T,
 }
@@ -57,6 +58,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for FileVisitor<T> {
     }
 }
 
+/// A key at the top level. Deserializing it rejects misplaced keys, so that the error has the line of the key.
 struct TopLevelKey {
     is_cluster: bool,
 }
@@ -64,7 +66,7 @@ struct TopLevelKey {
 impl<'de> Deserialize<'de> for TopLevelKey {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<TopLevelKey, D::Error> {
         let key = String::deserialize(deserializer)?;
-        // White space that YAML does not know, such as a no-break space, was meant as indentation.
+        // YAML treats a no-break space as part of the key, but the author meant it as indentation.
         if key.starts_with(char::is_whitespace) {
             return Err(Error::unknown_field(&key, &["cluster"]));
         }

@@ -8,10 +8,10 @@ use super::settings::Settings;
 use crate::base::primitives::to_u64;
 use crate::quic::ignored;
 
-/// Largest size whose unit is probably missing.
+/// A size up to this one suggests that the operator has forgotten its unit.
 const SUSPICIOUS_BYTES_MAX: u64 = 1024;
 
-/// Shortest time that was probably meant as milliseconds.
+/// A duration below this one suggests that the operator has written seconds into a key that takes milliseconds.
 const PLAUSIBLE_DURATION_MIN: Duration = Duration::from_millis(100);
 
 impl NodeFile {
@@ -20,30 +20,25 @@ impl NodeFile {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.file_specific_warnings();
         let config = config_without_gossip(&self.settings, &self.runnable, self.founds);
-        warnings.extend(ignored::warnings(&config, self.settings.gossip.is_some()));
+        let has_gossip = self.settings.gossip.is_some();
+        warnings.extend(ignored::warnings(&config, has_gossip));
         warnings
     }
 
-    /// Returns the warnings that only a configuration file can cause. Every node checks for the others when it starts.
+    /// Returns the warnings that only a configuration file can cause. Every node logs [`ignored::warnings`] itself when it starts.
     pub(super) fn file_specific_warnings(&self) -> Vec<String> {
         let mut warnings = self.missing_comment_warnings();
-        warnings.extend(
-            self.key_warnings
-                .iter()
-                .cloned()
-                .chain(self.tiny_size_warnings())
-                .chain(tiny_duration_warnings(&self.settings)),
-        );
-        if self
-            .settings
-            .partitioning
-            .as_ref()
-            .is_some_and(|section| section.virtual_nodes > VIRTUAL_NODES_MAX)
+        warnings.extend_from_slice(&self.key_warnings);
+        warnings.extend(self.tiny_size_warnings());
+        warnings.extend(tiny_duration_warnings(&self.settings));
+        if let Some(partitioning) = &self.settings.partitioning
+            && partitioning.virtual_nodes > VIRTUAL_NODES_MAX
         {
             warnings.push(format!(
                 "partitioning.virtual_nodes is ignored, because it exceeds {VIRTUAL_NODES_MAX}"
             ));
         }
+        // `founds` is the flag `--found`, which forces a node to bootstrap a cluster.
         if self.founds && !self.settings.peers.is_empty() {
             warnings.push(
                 "a node with peers founds no cluster alone, so `--found` only lets it join any cluster"
@@ -64,15 +59,20 @@ impl NodeFile {
             ("limits.snapshot_state_bytes_max", limits.snapshot_state_bytes_max),
             ("partitioning.scrub_bytes_per_s", self.scrub_rate.unwrap_or_default()),
         ];
-        let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=SUSPICIOUS_BYTES_MAX).contains(bytes));
-        tiny.map(|(key, bytes)| {
-            format!("{key} is only {bytes} bytes; write `{bytes}KiB` or `{bytes}MiB` if you mean that")
-        })
-        .collect()
+        let mut warnings = Vec::new();
+        for (key, bytes) in sizes {
+            // 0 needs no unit. It also stands for a scrub rate that the file omits.
+            if bytes > 0 && bytes <= SUSPICIOUS_BYTES_MAX {
+                warnings.push(format!(
+                    "{key} is only {bytes} bytes; write `{bytes}KiB` or `{bytes}MiB` if you mean that"
+                ));
+            }
+        }
+        warnings
     }
 }
 
-/// Describes the times in milliseconds that were probably meant as seconds.
+/// Describes the durations in milliseconds that were probably meant as seconds.
 fn tiny_duration_warnings(settings: &Settings) -> Vec<String> {
     let durations = [
         ("limits.frame_timeout_ms", Some(settings.connections.frame_timeout)),

@@ -1,15 +1,18 @@
 //! Replaces the payloads in a flight recording with hashes, without changing the behavior of the replayed node.
 //!
-//! A payload of `n` bytes is replaced by its SipHash-1-3 (Aumasson and Bernstein 2012), repeated up to `n` bytes.
-//! Equal payloads remain equal in all places, and a guess cannot be tested without the key. The structure around
+//! This module has the two implementations of [`Disguise`], the redactor trait. Their methods return a [`Cover`], which is
+//! the replacement for a payload. [`HashRedactor`] writes recordings, and [`DigestRedactor`] computes the digests of outputs.
+//!
+//! In a recording, a payload of `n` bytes is replaced by its SipHash-1-3 (Aumasson and Bernstein 2012), repeated up to `n`
+//! bytes. Equal payloads remain equal in all places, and a guess cannot be tested without the key. The structure around
 //! payloads remains:
 //!
-//! * an *entry* keeps the envelope of its session; a malformed one remains malformed;
+//! * a log *entry* keeps the envelope of its session; a malformed one remains malformed;
 //! * *records* keep the lengths of keys and values, and get a new checksum;
-//! * a *snapshot* keeps the [`ClusterState`], in which the remembered answers of sessions are hashed;
-//! * a *part* of a snapshot can begin anywhere, so it has no structure to keep. It becomes zeros, and the expected
-//!   checksum of the whole becomes 0. The two are never compared, because a flight does not continue after the
-//!   arrival of a whole snapshot (see `ring`);
+//! * a *snapshot* keeps the [`ClusterState`], in which the cached responses of sessions are hashed;
+//! * a *part* (a chunk of a snapshot) can begin anywhere, so it has no structure to keep. It becomes zeros, and the
+//!   expected checksum of the whole snapshot becomes 0. The replay never verifies that checksum, because a recording
+//!   starts anew once a whole snapshot has arrived (see `ring`);
 //! * a *text* of the state machine, such as the reason why it rejects a snapshot, is omitted.
 
 use core::hash::Hasher as _;
@@ -26,12 +29,21 @@ use crate::cluster_state::session;
 use crate::node::compat::redaction;
 use crate::partition::records;
 
-/// Maximum size in bytes of records whose content is part of a digest. Longer ones count only with their length.
+/// Maximum size of a batch of records that is hashed for a digest. Of a longer batch, the digest covers only the length.
 /// Otherwise consumers that read everything would keep the node's task busy with hashing.
 const HASHED_RECORDS_BYTES_MAX: usize = 4096;
 
 /// Length of the checksum at the start of packed records.
 const CHECKSUM_BYTES: usize = 8;
+
+/// Length of the hash of a payload.
+const HASH_BYTES: usize = 8;
+
+/// Length of the encoded length of a payload in a digest.
+const LENGTH_BYTES: usize = 8;
+
+/// Replacement for the checksum of a snapshot.
+const REDACTED_CHECKSUM: u64 = 0;
 
 /// The key for hashing payloads.
 ///
@@ -45,7 +57,7 @@ impl Key {
         Key([stream.draw(), stream.draw()])
     }
 
-    fn hash(self, bytes: &[u8]) -> [u8; 8] {
+    fn hash(self, bytes: &[u8]) -> [u8; HASH_BYTES] {
         let Key([key0, key1]) = self;
         let mut hasher = SipHasher13::new_with_keys(key0, key1);
         hasher.write(bytes);
@@ -63,6 +75,7 @@ impl HashRedactor {
         HashRedactor { key }
     }
 
+    /// Returns the hash of `bytes`, repeated or truncated to their length.
     fn repeated_hash(&self, bytes: &[u8]) -> Bytes {
         let hash = self.key.hash(bytes);
         hash.iter().copied().cycle().take(bytes.len()).collect()
@@ -71,8 +84,9 @@ impl HashRedactor {
     /// Replaces a malformed entry with another malformed one.
     fn redact_malformed_entry(&self, bytes: &[u8]) -> Bytes {
         let mut malformed = BytesMut::from(&self.repeated_hash(bytes)[..]);
-        if let Some(first) = malformed.first_mut() {
-            *first = session::NO_RECORD;
+        if let Some(tag) = malformed.first_mut() {
+            // No valid entry begins with this tag.
+            *tag = session::NO_RECORD;
         }
         malformed.freeze()
     }
@@ -80,9 +94,11 @@ impl HashRedactor {
     /// Replaces invalid records with other invalid ones. If their checksum is correct and only a length is wrong, the
     /// replacement has a correct checksum and a wrong length, too.
     fn redact_invalid_records(&self, bytes: &[u8]) -> Bytes {
-        if records::is_sound(bytes) {
-            // A length that is read from these bytes exceeds the records.
-            let content = vec![u8::MAX - 1; bytes.len() - CHECKSUM_BYTES];
+        let has_valid_checksum = records::is_sound(bytes);
+        if has_valid_checksum {
+            // Any length field that consists of this byte points far beyond the end of the records.
+            const OVERLONG_LENGTH_BYTE: u8 = 0xfe;
+            let content = vec![OVERLONG_LENGTH_BYTE; bytes.len() - CHECKSUM_BYTES];
             return [&records::checksum(&content).to_le_bytes()[..], &content].concat().into();
         }
         let content = self.repeated_hash(bytes.get(CHECKSUM_BYTES..).unwrap_or_default());
@@ -90,6 +106,7 @@ impl HashRedactor {
         // The inverted checksum never matches.
         damaged.put_u64_le(!records::checksum(&content));
         damaged.put_slice(&content);
+        // The original may be shorter than a checksum.
         damaged.truncate(bytes.len());
         damaged.freeze()
     }
@@ -101,19 +118,22 @@ impl Disguise for HashRedactor {
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
+        // An entry carries either an extension message, or a command that `reseal` replaces inside its envelope.
         let redacted =
             redaction::entry(bytes).or_else(|| session::reseal(bytes, |command| self.repeated_hash(command)));
         Cover::Long(redacted.unwrap_or_else(|| self.redact_malformed_entry(bytes)))
     }
 
     fn records(&self, bytes: &[u8]) -> Cover {
-        let redacted = records::rewrite(bytes, |part| self.repeated_hash(part));
+        let redacted = records::rewrite(bytes, |key_or_value| self.repeated_hash(key_or_value));
         Cover::Long(redacted.unwrap_or_else(|| self.redact_invalid_records(bytes)))
     }
 
     fn snapshot(&self, bytes: &[u8]) -> Cover {
         Cover::Long(match ClusterState::restore(bytes) {
-            Ok((cluster_state, state)) => cluster_state.snapshot(&self.repeated_hash(state)),
+            Ok((cluster_state, application_state)) => {
+                cluster_state.snapshot(&self.repeated_hash(application_state))
+            }
             Err(_) => self.repeated_hash(bytes),
         })
     }
@@ -123,7 +143,7 @@ impl Disguise for HashRedactor {
     }
 
     fn checksum(&self, _checksum: u64) -> u64 {
-        0
+        REDACTED_CHECKSUM
     }
 }
 
@@ -139,67 +159,83 @@ pub(super) enum DigestRedactor {
     AlreadyHashed,
 }
 
+/// The first bytes of a hash. It is never longer than its payload, because [`HashRedactor`] keeps no more of it.
+#[derive(Default)]
+struct TruncatedHash {
+    buffer: [u8; HASH_BYTES],
+    length: usize,
+}
+
+impl TruncatedHash {
+    fn as_slice(&self) -> &[u8] {
+        &self.buffer[..self.length]
+    }
+}
+
 impl DigestRedactor {
-    /// Returns the hash of a payload, and how many of its bytes count: no more than the payload has.
-    fn hash(&self, bytes: &[u8]) -> ([u8; 8], usize) {
-        let mut hash = [0; 8];
-        let hash_length = bytes.len().min(8);
+    /// Returns the hash of a payload. It is empty for [`DigestRedactor::Lengths`].
+    fn hash(&self, payload: &[u8]) -> TruncatedHash {
+        let length = payload.len().min(HASH_BYTES);
         match self {
-            DigestRedactor::Lengths => return (hash, 0),
-            DigestRedactor::Hashed(key) => hash = key.hash(bytes),
-            DigestRedactor::AlreadyHashed => hash[..hash_length].copy_from_slice(&bytes[..hash_length]),
+            DigestRedactor::Lengths => TruncatedHash::default(),
+            DigestRedactor::Hashed(key) => TruncatedHash { buffer: key.hash(payload), length },
+            DigestRedactor::AlreadyHashed => {
+                let mut buffer = [0; HASH_BYTES];
+                buffer[..length].copy_from_slice(&payload[..length]);
+                TruncatedHash { buffer, length }
+            }
         }
-        (hash, hash_length)
     }
 
     /// Returns the length of `payload`, without a hash.
     fn length_only(&self, payload: &[u8]) -> Cover {
-        self.length_and_hash(payload, &[])
+        let nothing_to_hash = &[];
+        self.length_and_hash(payload, nothing_to_hash)
     }
 
-    /// Returns the length of `payload` in 8 bytes, followed by up to 8 bytes of the hash of `hashed_part`.
-    fn length_and_hash(&self, payload: &[u8], hashed_part: &[u8]) -> Cover {
-        let (hash, hash_length) = self.hash(hashed_part);
-        let mut digest = [0; 16];
-        digest[..8].copy_from_slice(&encoded_length(payload));
-        digest[8..8 + hash_length].copy_from_slice(&hash[..hash_length]);
-        Cover::Short(digest, 8 + hash_length)
+    /// Returns the length of `payload`, followed by the hash of `bytes_to_hash`.
+    fn length_and_hash(&self, payload: &[u8], bytes_to_hash: &[u8]) -> Cover {
+        let hash = self.hash(bytes_to_hash);
+        let used_bytes = LENGTH_BYTES + hash.length;
+        let mut buffer = [0; LENGTH_BYTES + HASH_BYTES];
+        buffer[..LENGTH_BYTES].copy_from_slice(&encoded_length(payload));
+        buffer[LENGTH_BYTES..used_bytes].copy_from_slice(hash.as_slice());
+        Cover::Short(buffer, used_bytes)
     }
 }
 
-fn encoded_length(bytes: &[u8]) -> [u8; 8] {
+fn encoded_length(bytes: &[u8]) -> [u8; LENGTH_BYTES] {
     to_u64(bytes.len()).to_le_bytes()
 }
 
 impl Disguise for DigestRedactor {
     fn plain(&self, bytes: &[u8]) -> Cover {
-        // If redaction keeps the first bytes of a payload, a replay sees those instead of a hash. The digest must use them, too.
-        let is_head_unredacted = matches!(self, DigestRedactor::Hashed(_)) && redaction::keeps_head(bytes);
-        if is_head_unredacted {
-            DigestRedactor::AlreadyHashed.length_and_hash(bytes, bytes)
-        } else {
-            self.length_and_hash(bytes, bytes)
-        }
+        // `HashRedactor` keeps the header of an envelope, so a replay finds that header where it expects a hash. The
+        // recorder must put the same bytes into the digest.
+        let keeps_header = matches!(self, DigestRedactor::Hashed(_)) && redaction::keeps_head(bytes);
+        let redactor = if keeps_header { &DigestRedactor::AlreadyHashed } else { self };
+        redactor.length_and_hash(bytes, bytes)
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
-        let command = match self {
-            DigestRedactor::Lengths => None,
-            DigestRedactor::Hashed(_) | DigestRedactor::AlreadyHashed => session::command_in(bytes),
-        };
-        self.length_and_hash(bytes, command.map_or(&[], |(_, command)| command))
+        if !matches!(self, DigestRedactor::Lengths)
+            && let Some((_ticket, command)) = session::command_in(bytes)
+        {
+            self.length_and_hash(bytes, command)
+        } else {
+            self.length_only(bytes)
+        }
     }
 
     fn records(&self, bytes: &[u8]) -> Cover {
         if matches!(self, DigestRedactor::Lengths) || bytes.len() > HASHED_RECORDS_BYTES_MAX {
             return self.length_only(bytes);
         }
-        let mut digest = BytesMut::from(&encoded_length(bytes)[..]);
-        for part in records::parts(bytes).unwrap_or_default() {
-            let (hash, hash_length) = self.hash(part);
-            digest.extend_from_slice(&hash[..hash_length]);
+        let mut replacement = BytesMut::from(&encoded_length(bytes)[..]);
+        for key_or_value in records::parts(bytes).unwrap_or_default() {
+            replacement.extend_from_slice(self.hash(key_or_value).as_slice());
         }
-        Cover::Long(digest.freeze())
+        Cover::Long(replacement.freeze())
     }
 
     fn snapshot(&self, bytes: &[u8]) -> Cover {
@@ -211,7 +247,7 @@ impl Disguise for DigestRedactor {
     }
 
     fn checksum(&self, _checksum: u64) -> u64 {
-        0
+        REDACTED_CHECKSUM
     }
 }
 

@@ -1,13 +1,13 @@
 //! The file format of a flight recording. Numbers are sizes in bytes:
 //!
 //! ```text
-//!   "RVFLIGHT" 8 │ format 4 │ program version: length 1, text │ head │ rows of steps … │ empty row
-//!   head and each row: length 8 │ XXH3-64 of the content 8 │ content
+//!   file:  "RVFLIGHT" 8 │ format 4 │ version length 1 │ version │ initial frame │ frames of steps … │ empty frame
+//!   frame: length 8 │ XXH3-64 of the content 8 │ content
 //! ```
 //!
-//! The head contains everything except the steps. Each row contains about 256 KiB of steps, so that a writer needs
-//! memory for only a few of them: decoded steps take many times the memory that they take in the ring. An empty row
-//! marks the end.
+//! The initial frame contains everything except the steps. Each further frame contains a batch of about 256 KiB of
+//! steps, so that a writer needs memory for only a few of them: decoded steps take many times the memory that they take
+//! in the ring. An empty frame marks the end.
 //!
 //! A recording contains the internal state of a node, so only the release that wrote it can read it.
 
@@ -29,10 +29,10 @@ pub const FLIGHT_FORMAT: u32 = 16;
 
 const MAGIC: &[u8; 8] = b"RVFLIGHT";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Size of the length and the checksum before the head and before each row.
+/// Size of the length and the checksum of a frame.
 const FRAME_HEADER_BYTES: usize = 16;
 
-/// Size in bytes at which a row of steps ends.
+/// Size at which a batch of steps is complete.
 const BATCH_BYTES: usize = 256 * 1024;
 
 /// The reason why a flight recording cannot be decoded.
@@ -73,13 +73,14 @@ impl Flight {
     /// # Errors
     ///
     /// Fails unless the bytes are an intact recording from this release.
-    // Only programs that read recordings compile the decoders of a whole node.
+    // With `inline`, only programs that call this function compile the decoders for the whole state of a node.
     #[inline]
     pub fn decode(bytes: &[u8]) -> Result<Flight, FlightError> {
         let rest = bytes.strip_prefix(MAGIC).ok_or(FlightError::NoFlight)?;
         let (format, rest) = rest.split_first_chunk().ok_or(FlightError::Damaged)?;
-        let (length, rest) = rest.split_first().ok_or(FlightError::Damaged)?;
-        let (version, mut rest) = rest.split_at_checked(usize::from(*length)).ok_or(FlightError::Damaged)?;
+        let (version_length, rest) = rest.split_first().ok_or(FlightError::Damaged)?;
+        let (version, mut rest) =
+            rest.split_at_checked(usize::from(*version_length)).ok_or(FlightError::Damaged)?;
         let format = u32::from_le_bytes(*format);
         let version = String::from_utf8_lossy(version).into_owned();
         if format != FLIGHT_FORMAT || version != VERSION {
@@ -95,9 +96,9 @@ impl Flight {
                 break;
             }
             while !batch.is_empty() {
-                let (step, length) = codec::decode_prefix(batch).map_err(malformed)?;
+                let (step, step_bytes) = codec::decode_prefix(batch).map_err(malformed)?;
                 flight.steps.push(step);
-                batch = &batch[length..];
+                batch = &batch[step_bytes..];
             }
         }
         if rest.is_empty() { Ok(flight) } else { Err(FlightError::Damaged) }
@@ -106,12 +107,13 @@ impl Flight {
 
 /// An iterator that encodes a flight recording incrementally. Its chunks, concatenated, form the file.
 pub struct Chunks<I> {
-    /// First chunk, until it is returned.
+    /// The start of the file, up to and including the initial frame. `None` once it was returned.
     first_chunk: Option<Vec<u8>>,
     steps: I,
     /// Replaces the payloads with hashes; `None` writes them unchanged.
     redactor: Option<Arc<HashRedactor>>,
     step_count: usize,
+    /// Whether the empty frame that ends the file was returned.
     is_finished: bool,
 }
 
@@ -124,7 +126,8 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
         steps: I,
     ) -> Chunks<I> {
         // A file with hashed payloads must not contain the key.
-        let (redactor, key) = match payloads {
+        let (redactor, stored_key) = match payloads {
+            // Without a key, the recording was read from a file, and its payloads are hashed already.
             Payloads::Hashed => (key.map(|key| Arc::new(HashRedactor::new(key))), None),
             Payloads::Whole => (None, key),
         };
@@ -135,7 +138,7 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
         first_chunk.push(version_length);
         first_chunk.extend_from_slice(VERSION.as_bytes());
         let initial_frame =
-            with_redaction(redactor.as_ref(), || codec::encode(&(reason, payloads, key, image)));
+            with_redaction(redactor.as_ref(), || codec::encode(&(reason, payloads, stored_key, image)));
         write_frame(&initial_frame, &mut first_chunk);
         Chunks { first_chunk: Some(first_chunk), steps, redactor, step_count: 0, is_finished: false }
     }
@@ -146,6 +149,7 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
         self.step_count
     }
 
+    /// Encodes the next steps. The batch is empty if none are left.
     fn encode_batch(&mut self) -> Vec<u8> {
         let mut batch = Vec::new();
         while batch.len() < BATCH_BYTES

@@ -8,8 +8,9 @@
 //! # The idea
 //!
 //! A [`Node`](crate::node::Node) is [deterministic](crate::machine), and its random number generators are part of its
-//! state. An [`Image`](crate::node::Image) of the node and all inputs since then therefore reproduce its behavior. The
-//! recorder keeps them in a bounded ring buffer with two halves:
+//! state. An [`Image`](crate::node::Image), which is a checkpoint of the node's state, and all later inputs therefore
+//! reproduce its behavior. Each input, timeout and output is one [`Step`]. The recorder keeps images and steps in a
+//! bounded [`Ring`] buffer with two halves, and writes them as a [`Flight`], which is one recording:
 //!
 //! ```text
 //!   driver ── input, timeout, output ──► Recorder     older half              newer half
@@ -17,20 +18,23 @@
 //!                                                  └─────────────────┘   └─────────────────┘
 //!     panic, halt, alarm, SIGUSR1, `record` ──────────► both halves, written as one file: a Flight
 //!
-//!   Flight ── restore ──► a bare node around a StandIn ── the same steps ──► the same outputs, or a bug
+//!   Flight ── restore ──► node with a stub state machine ── the same steps ──► the same outputs, or a bug
 //! ```
 //!
 //! When the newer half is full, the recorder drops the older one and takes a new image, so a recording normally covers
-//! between half of the ring and all of it. It is shorter in three cases: another recording was written recently, the
-//! node has recently replaced a snapshot that is larger than the ring, or payloads are hashed and a snapshot has
-//! recently arrived from the leader. The recorder keeps only a digest of each output, because the replay reproduces the
-//! outputs.
+//! between half of the ring and all of it. It is shorter in three cases:
+//!
+//! * another recording was written recently;
+//! * the node has recently replaced a snapshot that is larger than the ring;
+//! * payloads are hashed, and a snapshot has recently arrived from the leader.
+//!
+//! The recorder keeps only a digest of each output, because the replay reproduces the outputs.
 //!
 //! # The state machine
 //!
 //! The state machine belongs to the application and may be large, so the image excludes it. The recorder captures its
-//! return values instead, and a [`StandIn`] returns them during the replay. You can therefore replay a recording
-//! without the application that produced it.
+//! return values instead, and a stub, the [`StandIn`], returns them during the replay. You can therefore replay a
+//! recording without the application that produced it.
 //!
 //! # Payloads
 //!

@@ -17,7 +17,7 @@ pub enum Reason {
     Asked,
     /// A peer sent a message that shows a safety violation: see [`Event::Alarm`](crate::node::Event::Alarm).
     Alarm(String),
-    /// The node halted.
+    /// The node halted, for this reason.
     Halted(String),
     /// The node panicked while it handled the last input or timeout, or while it produced its next output.
     ///
@@ -31,7 +31,7 @@ impl core::fmt::Display for Reason {
             Reason::Asked => f.write_str("on request"),
             Reason::Alarm(description) => write!(f, "an alarm: {description}"),
             Reason::Halted(cause) => write!(f, "the node halted: {cause}"),
-            Reason::Panicked(text) => write!(f, "the node panicked: {text}"),
+            Reason::Panicked(message) => write!(f, "the node panicked: {message}"),
         }
     }
 }
@@ -47,7 +47,7 @@ pub enum Payloads {
     Whole,
 }
 
-/// A flight recording: an image of a node, and the steps that followed it.
+/// A flight recording: an image (a checkpoint) of a node, and the steps that followed it.
 #[derive(Clone, Debug)]
 #[doc(alias = "FlightRecording")]
 pub struct Flight {
@@ -78,12 +78,15 @@ impl Flight {
             Step::Input(now, _) | Step::Timeout(now) => Some(*now),
             Step::Output(_) | Step::Settled | Step::Said(_) => None,
         };
-        (started_at, self.steps.iter().rev().find_map(time_of).unwrap_or(started_at))
+        let ended_at = self.steps.iter().rev().find_map(time_of).unwrap_or(started_at);
+        (started_at, ended_at)
     }
 
-    /// Creates a player whose node is restored from the image, with a [`StandIn`] as its state machine.
+    /// Creates a player whose node is restored from the image, with a stub as its state machine.
     #[must_use]
     pub fn player(&self) -> Player<StandIn> {
-        Player::new(self.image.as_ref().clone().restore(StandIn::of(&self.steps)), self.key)
+        let image = Image::clone(&self.image);
+        let node = image.restore(StandIn::of(&self.steps));
+        Player::new(node, self.key)
     }
 }

@@ -17,7 +17,7 @@ use crate::raft;
 /// Replays a flight recording step by step, and compares the node's outputs with the recorded ones.
 pub struct Player<S> {
     node: Node<S>,
-    /// Whether the last step was an output. Then the node must have no further output before the next input.
+    /// Whether outputs were replayed since the last check that the node has none left.
     is_draining: bool,
     digester: Digester,
 }
@@ -31,9 +31,16 @@ pub struct Difference {
     pub found: Option<Box<Output>>,
 }
 
+impl Difference {
+    fn new(recorded: &Step, found: Option<Output>) -> Difference {
+        Difference { recorded: Box::new(recorded.clone()), found: found.map(Box::new) }
+    }
+}
+
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let recorded = match *self.recorded {
+            // The recording has only the digest of the output.
             Step::Output(_) => "something else",
             Step::Input(..) | Step::Timeout(_) | Step::Settled | Step::Said(_) => "nothing",
         };
@@ -85,42 +92,53 @@ impl<S: StateMachine> Player<S> {
     ///
     /// Panics if the node panics, which reproduces a panic of the recorded node.
     pub fn step(&mut self, step: &Step) -> Result<Option<Output>, Difference> {
-        let difference = |output: Option<Output>| Difference {
-            recorded: Box::new(step.clone()),
-            found: output.map(Box::new),
-        };
-        if let Step::Output(recorded_digest) = step {
-            self.is_draining = true;
-            return match self.node.poll() {
-                Some(output) if self.digester.digest(&output) == *recorded_digest => {
-                    // Discard the snapshot job, because its result is among the recorded inputs.
-                    let _ = self.node.take_snapshot_job();
-                    Ok(Some(output))
-                }
-                output => Err(difference(output)),
-            };
-        }
-        if let Step::Said(_) = step {
-            return Ok(None);
-        }
-        if self.is_draining || *step == Step::Settled {
-            if let Some(output) = self.node.poll() {
-                return Err(difference(Some(output)));
-            }
-            self.is_draining = false;
-            self.node.discard_jobs();
-        }
         match step {
-            Step::Input(now, input) => self.node.handle(*now, input.clone()),
-            Step::Timeout(now) => self.node.handle_timeout(*now),
-            Step::Output(_) | Step::Settled | Step::Said(_) => {}
+            Step::Output(recorded_digest) => {
+                self.is_draining = true;
+                match self.node.poll() {
+                    Some(output) if self.digester.digest(&output) == *recorded_digest => {
+                        // Discard the snapshot job, because its result is among the recorded inputs.
+                        let _ = self.node.take_snapshot_job();
+                        return Ok(Some(output));
+                    }
+                    output => return Err(Difference::new(step, output)),
+                }
+            }
+            // This is a return value of the state machine, which the stub has had from the start.
+            Step::Said(_) => {}
+            // The recorded driver has taken all outputs here.
+            Step::Settled => self.finish_drain(step)?,
+            Step::Input(now, input) => {
+                if self.is_draining {
+                    self.finish_drain(step)?;
+                }
+                self.node.handle(*now, input.clone());
+            }
+            Step::Timeout(now) => {
+                if self.is_draining {
+                    self.finish_drain(step)?;
+                }
+                self.node.handle_timeout(*now);
+            }
         }
         Ok(None)
     }
+
+    /// Checks that the node has no output left at `step`, and drops its background jobs, whose results are recorded inputs.
+    fn finish_drain(&mut self, step: &Step) -> Result<(), Difference> {
+        if let Some(output) = self.node.poll() {
+            return Err(Difference::new(step, Some(output)));
+        }
+        self.is_draining = false;
+        self.node.discard_jobs();
+        Ok(())
+    }
 }
 
-/// Computes the digests of outputs. Replies count with the content of their payloads. All other outputs only repeat
-/// data from inputs, so their payloads count with their lengths.
+/// Computes the digests of outputs.
+///
+/// The digest of a reply covers the content of its payloads. All other outputs only repeat data from inputs, so their
+/// digests cover only the lengths of their payloads.
 pub(super) struct Digester {
     reply_redactor: Arc<DigestRedactor>,
     length_redactor: Arc<DigestRedactor>,
@@ -131,9 +149,12 @@ impl Digester {
     /// Creates a digester. With a `key`, payloads are expected unchanged; without one, they are expected to be hashed
     /// already.
     pub(super) fn new(key: Option<Key>) -> Digester {
-        let content_redactor = Arc::new(key.map_or(DigestRedactor::AlreadyHashed, DigestRedactor::Hashed));
+        let reply_redactor = match key {
+            Some(key) => DigestRedactor::Hashed(key),
+            None => DigestRedactor::AlreadyHashed,
+        };
         Digester {
-            reply_redactor: content_redactor,
+            reply_redactor: Arc::new(reply_redactor),
             length_redactor: Arc::new(DigestRedactor::Lengths),
             buffer: Vec::new(),
         }
@@ -144,14 +165,15 @@ impl Digester {
         if let Output::Send { to: peer, message: Message::Raft(raft::Message { to, term, body }) } = output
             && let raft::Body::Append { previous, commit, entries } = body
         {
-            // The entries are left out: the output that wrote them to disk has covered them, and the position of the last
-            // one identifies all before it (Raft §5.3).
-            let last = entries.last().map(|last| last.at);
-            codec::encode_into(&(peer, to, term, previous, commit, last), &mut self.buffer);
+            // The entries are left out: they are in the digest of the output that wrote them to disk, and the index and
+            // term of the last entry identify all before it (Raft §5.3).
+            let last_position = entries.last().map(|entry| entry.at);
+            codec::encode_into(&(peer, to, term, previous, commit, last_position), &mut self.buffer);
             return Digest(xxh3_64(&self.buffer));
         }
         let is_reply = matches!(output, Output::Reply { .. });
         let redactor = Arc::clone(if is_reply { &self.reply_redactor } else { &self.length_redactor });
+        // `disguised` applies the redactor to each payload that the closure encodes.
         disguised(redactor, || codec::encode_into(output, &mut self.buffer));
         Digest(xxh3_64(&self.buffer))
     }

@@ -9,23 +9,24 @@ use crate::application::state_machine::{Frozen, Hashes, QueryContext, Replay, Re
 use crate::base::id::LogIndex;
 use crate::node::compat::said::Playback;
 
-/// A stub state machine that returns the recorded answers in order, and empty answers after the last one.
+/// A stub state machine that returns the recorded values in order, and empty answers after the last one.
+// Each call on the `Playback` consumes the next recorded value.
 #[derive(Debug, Default)]
 #[doc(alias = "Stub")]
 pub struct StandIn(Playback);
 
 impl StandIn {
-    /// Creates a state machine from the answers in these steps.
+    /// Creates a stub from the state machine's return values in these steps.
     #[must_use]
     pub fn of(steps: &[Step]) -> StandIn {
-        let said = steps.iter().filter_map(|step| match step {
-            Step::Said(said) => Some(said.clone()),
+        let return_values = steps.iter().filter_map(|step| match step {
+            Step::Said(return_value) => Some(return_value.clone()),
             Step::Input(..) | Step::Timeout(_) | Step::Output(_) | Step::Settled => None,
         });
-        StandIn(Playback::new(said.collect()))
+        StandIn(Playback::new(return_values.collect()))
     }
 
-    /// Returns the number of calls for which the recording had no answer.
+    /// Returns the number of calls for which the recording had no return value.
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.0.missed()
@@ -37,6 +38,7 @@ impl StateMachine for StandIn {
         self.0.answer()
     }
 
+    /// Returns whether the recorded command made the state larger.
     fn grows(&self, _command: &[u8]) -> bool {
         self.0.grows()
     }
@@ -45,7 +47,8 @@ impl StateMachine for StandIn {
         self.0.answer()
     }
 
-    /// Returns an empty answer for a query that was frozen, because the replay receives the recorded one as an input.
+    /// Returns an empty job if the recorded query ran in the background, on a frozen copy of the state. The replay receives
+    /// the real answer as an input.
     fn freeze_query(&self, _context: &QueryContext, _query: &[u8]) -> Option<Frozen> {
         self.0.is_frozen_query().then(|| self.freeze())
     }
@@ -54,28 +57,33 @@ impl StateMachine for StandIn {
         self.0.deadline()
     }
 
-    /// Returns an empty prefix, because the recording says which queries a change has released.
+    /// Returns an empty key prefix if the recorded query waited for a change. The real prefix is not needed, because the
+    /// recording lists the queries that each change has woken.
     fn waits_for(&self, _query: &[u8]) -> Option<Bytes> {
         self.0.is_waiting_query().then(Bytes::new)
     }
 
+    /// Returns the initial state of the recorded state machine.
     fn snapshot(&self) -> Bytes {
         self.0.initial_state()
     }
 
-    /// Returns an empty state, because the replay receives the recorded snapshot as an input.
+    /// Returns a job that builds an empty snapshot, because the replay receives the recorded snapshot as an input.
     fn freeze(&self) -> Frozen {
         Frozen::new(Bytes::new)
     }
 
+    /// Returns the result of the recorded restore.
     fn restore(&mut self, _snapshot: &[u8]) -> Result<(), RestoreError> {
         self.0.restored()
     }
 
+    /// Returns the source of the recorded results that no other method of this trait returns.
     fn replay(&self) -> Option<&dyn Replay> {
         Some(&self.0)
     }
 
+    /// Returns the state hashes of the recorded divergence check.
     fn recorded_hashes(&self) -> Option<Hashes> {
         Some(self.0.hashes())
     }

@@ -1,16 +1,19 @@
-//! Tracks the outstanding requests on streams, and dispatches their responses.
+//! Tracks the open calls to other members, and dispatches questions and answers.
+//!
+//! A *call* is an RPC on a stream: its request is a [`Question`], and its response is an [`Answer`]. A *card* in either is
+//! the record of a member, with its metadata if that is small.
 
 use super::state::{Call, Calls, Purpose};
 use super::table::BUCKETS;
 use super::{Answer, CallId, Output, Question, Swim, Target};
 use crate::base::id::NodeId;
 
-/// Maximum number of open requests. When it is reached, no further ones are sent.
+/// Maximum number of open calls. When it is reached, no further ones are started.
 const OPEN_CALLS_MAX: usize = 64;
-/// Number of periods after which a request counts as failed, even if the driver has not reported a failure.
+/// Number of periods after which a call counts as failed, even if the driver has not reported a failure.
 const CALL_TIMEOUT_PERIODS: u32 = 10;
 
-/// Approximate number of records, IDs or accusations that fill one datagram.
+/// Approximate number of cards, IDs or bucket hashes that fill one datagram.
 const ITEMS_PER_DATAGRAM: usize = 16;
 
 impl Calls {
@@ -28,12 +31,12 @@ impl Calls {
 }
 
 impl Swim {
-    /// Checks whether a join request to this member is open.
+    /// Returns whether a join call to the member `id` is open.
     pub(super) fn has_open_join_call(&self, id: NodeId) -> bool {
         self.calls.open.values().any(|call| call.purpose == Purpose::Join && call.to.id == Some(id))
     }
 
-    /// Sends a request to a member. Returns whether it was sent.
+    /// Sends a question to a member. Returns `false`, and sends nothing, if too many calls are open.
     pub(super) fn start_call(&mut self, to: Target, purpose: Purpose, question: Question) -> bool {
         if self.calls.open.len() >= OPEN_CALLS_MAX {
             return false;
@@ -45,48 +48,56 @@ impl Swim {
         true
     }
 
-    /// Answers a request from another member. Every request is answered immediately.
+    /// Answers a question from another member immediately.
     pub(super) fn handle_question(&mut self, call_id: CallId, from: NodeId, question: Question) {
         // Only a ping may come with this member's own ID: it is how two processes detect that they share one.
-        let uses_own_id = from == self.config.id && question != Question::Ping;
+        let is_forged = from == self.config.id && question != Question::Ping;
         let exceeds_rate_limit = !self.rate_limit.try_spend(from, rate_limit_cost(&question));
-        if uses_own_id {
+        if is_forged {
             self.stats.forged += 1;
         }
         if exceeds_rate_limit {
             self.stats.flooding += 1;
         }
-        let answer = match question {
-            _ if uses_own_id || exceeds_rate_limit => Answer::Refused,
-            Question::Ping => Answer::Pong,
-            Question::Metadata => self.answer_metadata_request(),
-            Question::Join(card) => self.answer_join(from, &card),
-            Question::Digest(buckets) => self.answer_digest(&buckets),
-            Question::Exchange { wanted, cards, accused } => {
-                self.answer_exchange(&wanted, cards, accused, from)
-            }
-        };
+        let answer =
+            if is_forged || exceeds_rate_limit { Answer::Refused } else { self.answer_to(from, question) };
         self.outputs.push(Output::Answer { call: call_id, answer });
     }
 
-    /// Processes the answer to one of this member's requests. An answer of the wrong type counts as a failure.
-    pub(super) fn handle_answer(&mut self, call: CallId, from: NodeId, answer: Answer) {
-        let Some(call) = self.calls.open.remove(&call) else { return };
-        if call.to.id.is_some_and(|id| id != from) {
+    fn answer_to(&mut self, from: NodeId, question: Question) -> Answer {
+        match question {
+            Question::Ping => Answer::Pong,
+            Question::Metadata => self.answer_metadata_request(),
+            Question::Join(card) => self.answer_join(from, &card),
+            Question::Digest(bucket_hashes) => self.answer_digest(&bucket_hashes),
+            Question::Exchange { wanted, cards, accused } => {
+                self.answer_exchange(&wanted, cards, accused, from)
+            }
+        }
+    }
+
+    /// Processes the answer to one of this member's calls. A refusal, or an answer of the wrong type, fails the call.
+    pub(super) fn handle_answer(&mut self, call_id: CallId, from: NodeId, answer: Answer) {
+        let Some(call) = self.calls.open.remove(&call_id) else { return };
+        // A call to a seed may have only an address, and then any member may answer it.
+        if call.to.id.is_some_and(|expected_id| expected_id != from) {
             self.stats.misdirected += 1;
             self.on_call_failed(call.purpose, call.to);
             return;
         }
-        let to = Target { id: Some(from), address: call.to.address };
+        let responder = Target { id: Some(from), address: call.to.address };
         match (call.purpose, answer) {
-            (Purpose::Join, Answer::Welcome { cards, known }) => self.handle_welcome(to, from, cards, known),
+            (Purpose::Join, Answer::Welcome { cards, known: previous_epoch_and_boot }) => {
+                self.handle_welcome(responder, from, cards, previous_epoch_and_boot)
+            }
             (Purpose::Ping { sequence }, Answer::Pong) => self.handle_pong(from, sequence),
-            (Purpose::Digest, Answer::Differences { buckets, known }) => {
-                self.handle_differences(to, buckets, known)
+            (Purpose::Digest, Answer::Differences { buckets, known: remote_entries }) => {
+                self.handle_differences(responder, buckets, remote_entries)
             }
             (Purpose::Exchange, Answer::Exchanged { cards, accused }) => {
-                self.handle_exchanged(to, cards, accused)
+                self.handle_exchanged(responder, cards, accused)
             }
+            // Another process with this member's ID has answered the ping.
             (Purpose::DuplicateProcess { epoch, boot }, Answer::Pong) => self.handle_id_conflict(epoch, boot),
             (Purpose::Metadata(fetch), Answer::Metadata { version, bytes }) => {
                 self.handle_metadata(fetch, version, bytes);
@@ -95,8 +106,9 @@ impl Swim {
         }
     }
 
-    pub(super) fn handle_call_failure(&mut self, call: CallId) {
-        if let Some(call) = self.calls.open.remove(&call) {
+    /// Processes the driver's report that a call got no answer.
+    pub(super) fn handle_call_failure(&mut self, call_id: CallId) {
+        if let Some(call) = self.calls.open.remove(&call_id) {
             self.on_call_failed(call.purpose, call.to);
         }
     }
@@ -109,9 +121,10 @@ impl Swim {
         }
     }
 
-    /// Expires requests for which the driver has reported neither an answer nor a failure.
+    /// Expires the calls for which the driver has reported neither an answer nor a failure.
     pub(super) fn expire_calls(&mut self) {
         let timeout = self.period().saturating_mul(CALL_TIMEOUT_PERIODS);
+        // Call IDs increase, so the first open call is the oldest.
         while let Some((_, call)) = self.calls.open.pop_first_if(|_, call| call.sent_at + timeout <= self.now)
         {
             self.on_call_failed(call.purpose, call.to);
@@ -119,7 +132,7 @@ impl Swim {
     }
 }
 
-/// Returns the cost of a request for the rate limit: roughly the number of datagrams that it would fill.
+/// Returns the cost of a question for the rate limit: roughly the number of datagrams that it would fill.
 fn rate_limit_cost(question: &Question) -> u16 {
     let item_count = match question {
         Question::Join(_) | Question::Ping | Question::Metadata => 0,

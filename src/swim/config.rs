@@ -14,6 +14,9 @@ use crate::base::primitives::{saturating_u32, saturating_u64, to_u64, to_usize};
 /// Valid values of [`Config::datagram_max`].
 const DATAGRAM_BYTES_RANGE: RangeInclusive<usize> = 512..=65_000;
 
+/// Default of [`Config::datagram_max`].
+const DEFAULT_DATAGRAM_BYTES_MAX: usize = 1160;
+
 /// Minimum protocol period.
 const PERIOD_MIN: Duration = Duration::from_millis(10);
 /// Maximum of the counts and factors in [`Timing`].
@@ -24,6 +27,9 @@ const TRANSMISSIONS_MAX: u32 = 60;
 
 /// Maximum number of confirmations that can shorten a suspicion.
 pub(super) const CONFIRMATIONS_MAX: usize = 4;
+
+/// Largest cluster in which [`Timing::sync_interval`] applies unscaled.
+const UNSCALED_SYNC_MEMBERS_MAX: usize = 32;
 
 /// Configuration of a SWIM member.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -40,8 +46,8 @@ pub struct Config {
     pub zone: u16,
     /// Application metadata to publish, at most 64 KiB. The other members are notified when it changes.
     pub metadata: Vec<u8>,
-    /// Seeds to join through. Unlike dead members, they never expire: the member keeps contacting each of their
-    /// addresses at which it knows no live member.
+    /// Seeds to join through. Unlike dead members, seeds never expire: the member keeps contacting a seed for as long as it
+    /// knows no live member at the seed's address.
     pub seeds: Vec<PeerName>,
     /// Timeouts, intervals and gossip parameters.
     pub timing: Timing,
@@ -57,7 +63,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Creates a configuration with [`Timing::LAN`], all safeguards enabled, and no seeds.
+    /// Creates a configuration with [`Timing::LAN`], all safeguards enabled, no failure domain, and no seeds.
     #[must_use]
     pub fn new(id: NodeId, cluster: ClusterName, address: SocketAddr, boot: u32) -> Config {
         Config {
@@ -71,7 +77,7 @@ impl Config {
             timing: Timing::LAN,
             caution: Caution::ALL,
             id_conflict: IdConflictPolicy::KeepNewest,
-            datagram_max: 1160,
+            datagram_max: DEFAULT_DATAGRAM_BYTES_MAX,
             members_max: 1_000_000,
         }
     }
@@ -156,7 +162,7 @@ pub struct Timing {
     /// A round takes place only if recent datagrams carried a different membership hash. The effective interval grows
     /// with the size of the cluster.
     pub sync_interval: Duration,
-    /// Interval between attempts to reach a dead member or a lost seed.
+    /// Interval between attempts to reach a dead member or a lost seed, which heal a network partition.
     pub heal_interval: Duration,
     /// How long dead members stay in the table.
     pub retention: Duration,
@@ -247,15 +253,17 @@ impl Timing {
         })
     }
 
-    /// Returns the longest suspicion timeout in a cluster of `member_count` members. It applies while no other member
-    /// confirms it.
+    /// Returns the longest suspicion timeout in a cluster of `member_count` members. It applies until another member
+    /// confirms the suspicion.
     pub(super) fn max_suspicion_timeout(&self, member_count: usize) -> Duration {
         self.min_suspicion_timeout(member_count).saturating_mul(self.suspicion_beta.max(1))
     }
 
     /// Returns the number of independent confirmations that reduce a suspicion to the shortest timeout.
-    pub(super) fn confirmations(&self, member_count: usize) -> usize {
-        // As in memberlist, k is α - 2.
+    ///
+    /// Returns 0, so that the shortest timeout applies at once, if the cluster has too few members to provide them.
+    pub(super) fn required_confirmations(&self, member_count: usize) -> usize {
+        // As in HashiCorp's memberlist, the number is α - 2.
         let confirmations_wanted = to_usize(self.suspicion_alpha.saturating_sub(2)).min(CONFIRMATIONS_MAX);
         // Neither this member nor the suspect can confirm.
         let confirmer_count = member_count.saturating_sub(2);
@@ -268,16 +276,12 @@ impl Timing {
         u8::try_from(transmissions.clamp(1, TRANSMISSIONS_MAX)).expect("it is at most 60")
     }
 
-    /// Returns the interval between table comparisons in a cluster of `member_count` members. It grows with the cluster.
+    /// Returns the interval between anti-entropy rounds in a cluster of `member_count` members.
+    ///
+    /// It grows by one `sync_interval` each time that the cluster doubles beyond [`UNSCALED_SYNC_MEMBERS_MAX`].
     pub(super) fn scaled_sync_interval(&self, member_count: usize) -> Duration {
-        // factor = max(1, ceil(log2(n)) - 4): it is 1 up to 32 members, and grows by 1 each time that the cluster doubles.
-        let log2_ceiling = if member_count <= 32 {
-            0
-        } else {
-            logarithm::log2(to_u64(member_count) - 1) / FIXED_POINT_ONE + 1
-        };
-        let factor = log2_ceiling.saturating_sub(4).max(1);
-        self.sync_interval.saturating_mul(u32::try_from(factor).unwrap_or(1))
+        let doublings = member_count.div_ceil(UNSCALED_SYNC_MEMBERS_MAX).next_power_of_two().ilog2();
+        self.sync_interval.saturating_mul(1 + doublings)
     }
 }
 
@@ -286,12 +290,12 @@ impl Timing {
 /// Keep all of them enabled in production. They can be disabled individually to measure their effects.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Caution {
-    /// Probe less often when the local health score is poor (Lifeguard §4.1), and ping all members to find out whether
-    /// a mass failure is the cause.
+    /// Local health awareness: probe less often when this member's health score is poor (Lifeguard §4.1), and ping all
+    /// members to find out whether a mass failure is the cause.
     pub awareness: bool,
     /// Begin with a long suspicion timeout, and shorten it with each confirmation (Lifeguard §4.2).
     pub confirmation: bool,
-    /// Include a suspicion in every datagram to the suspect itself (Lifeguard §4.3).
+    /// Buddy system: include a suspicion in every datagram to the suspect itself (Lifeguard §4.3).
     pub buddy: bool,
     /// After a pause of this process, discard the probe in progress and extend all suspicions.
     pub stall: bool,
@@ -325,9 +329,9 @@ impl Caution {
 /// Policy that resolves a conflict between two processes with the same ID.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum IdConflictPolicy {
-    /// Keep the process that started later, and fence the other.
+    /// Keep the process that started later. The other one is fenced: it stops gossiping.
     KeepNewest,
-    /// Keep the process that started earlier, and fence the other.
+    /// Keep the process that started earlier. The other one is fenced: it stops gossiping.
     KeepOldest,
     /// Only report [`Event::IdConflict`](super::Event::IdConflict). Both processes continue, and keep overriding each
     /// other's records until the application stops one of them.
@@ -366,6 +370,9 @@ mod tests {
         let syncs = [32, 33, 100, 1000, 10_000]
             .map(|member_count| Timing::LAN.scaled_sync_interval(member_count).as_secs() / 30);
         assert_eq!(syncs, [1, 2, 3, 6, 10]);
-        assert_eq!([3, 4, 100].map(|member_count| Timing::LAN.confirmations(member_count)), [0, 2, 2]);
+        assert_eq!(
+            [3, 4, 100].map(|member_count| Timing::LAN.required_confirmations(member_count)),
+            [0, 2, 2]
+        );
     }
 }

@@ -1,4 +1,7 @@
-//! Epochs: the version numbers with which a member refutes claims about itself.
+//! Epochs: the version numbers with which a member refutes accusations.
+//!
+//! An *accusation* is another member's claim that a member is suspect or dead. The member that an epoch belongs to is its
+//! *owner*.
 //!
 //! The paper's incarnation number has two weaknesses. A member that restarts without its disk starts at zero again,
 //! below the number with which it was declared dead. And a counter that has reached its maximum cannot refute anything.
@@ -6,8 +9,8 @@
 //! is the paper's incarnation number. Epochs are compared and incremented as one number, so an overflow of the lower
 //! half carries into the upper half.
 //!
-//! Only a member itself may increment its epoch (SWIM §4.2). Other members cannot verify that, so a malicious member
-//! could claim `u64::MAX`, which the victim could never exceed. The [plausibility check](Epoch::is_plausible) drops
+//! Only the owner may increment its epoch (SWIM §4.2). Other members cannot verify that, so a malicious member could
+//! accuse the owner at `u64::MAX`, which the owner could never exceed. The [plausibility check](Epoch::is_plausible) drops
 //! such claims. Its upper limit advances with the wall clock, and leaves room for an honest refutation. A member whose
 //! epoch is at the limit can still be suspected.
 
@@ -19,10 +22,14 @@ use crate::base::time::WallSeconds;
 
 /// Maximum time in seconds by which the generation of an accusation may be ahead of the local clock.
 const CLOCK_LEAD_SECONDS_MAX: u32 = 24 * 60 * 60;
-/// Additional limit in seconds for claims by the owner, so that it can refute any accusation that was accepted.
+/// Additional lead that the owner's own epochs may have, so that it can refute any accusation that was accepted.
 const REFUTATION_MARGIN_SECONDS: u32 = 60 * 60;
-/// Maximum difference between the incarnation in an accusation and the known one.
+/// Maximum amount by which the incarnation in an accusation may exceed the one that this member knows.
 const INCARNATION_LEAP_MAX: u32 = 1 << 20;
+
+/// Number of low bits of an epoch that hold the incarnation number.
+const INCARNATION_BITS: u32 = 32;
+const INCARNATION_MASK: u64 = (1 << INCARNATION_BITS) - 1;
 
 /// Version of a member's record, which extends the incarnation number of the SWIM paper.
 ///
@@ -38,11 +45,16 @@ impl Epoch {
         Epoch(value)
     }
 
-    /// Returns the first epoch of a member that starts at `wall_clock`. It is higher than `remembered`, if that is given.
+    /// Returns the first epoch of a member that starts at `wall_clock`. It is higher than `remembered`, the last epoch
+    /// that the member stored before it restarted.
     #[must_use]
     pub fn at_start(wall_clock: WallSeconds, remembered: Option<Epoch>) -> Epoch {
-        let from_clock = Epoch(u64::from(wall_clock.0) << 32);
-        remembered.map_or(from_clock, |last_epoch| last_epoch.next().max(from_clock))
+        let WallSeconds(generation) = wall_clock;
+        let from_clock = Epoch(u64::from(generation) << INCARNATION_BITS);
+        match remembered {
+            Some(last_epoch) => last_epoch.next().max(from_clock),
+            None => from_clock,
+        }
     }
 
     /// Returns the epoch as a number.
@@ -54,13 +66,13 @@ impl Epoch {
     /// Returns the generation, which is normally the member's start time in seconds.
     #[must_use]
     pub fn generation(self) -> u32 {
-        u32::try_from(self.0 >> 32).expect("the upper half fits")
+        u32::try_from(self.0 >> INCARNATION_BITS).expect("the upper half fits")
     }
 
     /// Returns the incarnation number within the generation.
     #[must_use]
     pub fn incarnation(self) -> u32 {
-        u32::try_from(self.0 & u64::from(u32::MAX)).expect("the lower half fits")
+        u32::try_from(self.0 & INCARNATION_MASK).expect("the lower half fits")
     }
 
     /// Returns the next epoch. It saturates at the maximum, which no accepted epoch comes near.
@@ -71,10 +83,11 @@ impl Epoch {
 
     /// Returns the first epoch of the next generation.
     pub(super) const fn next_generation(self) -> Epoch {
-        Epoch(self.0 | 0xffff_ffff).next()
+        let last_in_generation = Epoch(self.0 | INCARNATION_MASK);
+        last_in_generation.next()
     }
 
-    /// Returns whether a claim by another member than the owner may carry this epoch.
+    /// Returns whether an accusation may carry this epoch.
     pub(super) fn is_plausible_accusation(self, known_epoch: Option<Epoch>, wall_clock: WallSeconds) -> bool {
         let is_accusation = true;
         self.is_plausible(is_accusation, known_epoch, wall_clock)
@@ -83,10 +96,11 @@ impl Epoch {
     /// Returns whether the owner may have published this epoch.
     pub(super) fn is_plausible_from_owner(self, wall_clock: WallSeconds) -> bool {
         let is_accusation = false;
-        self.is_plausible(is_accusation, None, wall_clock)
+        let known_epoch = None;
+        self.is_plausible(is_accusation, known_epoch, wall_clock)
     }
 
-    /// Returns whether a claim may carry this epoch, given the member's `known_epoch` epoch and the wall-clock time.
+    /// Returns whether a claim may carry this epoch, given the owner's `known_epoch` in the local table.
     ///
     /// The known epoch is always plausible. Otherwise the generation may be at most 25 hours ahead of `wall_clock`.
     /// `is_accusation` marks a claim made by another member, for which the limit is 24 hours, and whose incarnation
@@ -101,19 +115,24 @@ impl Epoch {
         if known_epoch == Some(self) {
             return true;
         }
-        let ahead_seconds_max = if is_accusation {
+        let lead_seconds_max = if is_accusation {
             CLOCK_LEAD_SECONDS_MAX
         } else {
             CLOCK_LEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS
         };
-        if self.generation() > wall_clock.0.saturating_add(ahead_seconds_max) {
+        let WallSeconds(now_seconds) = wall_clock;
+        if self.generation() > now_seconds.saturating_add(lead_seconds_max) {
             return false;
         }
-        let known_in_generation =
-            known_epoch.filter(|known_epoch| known_epoch.generation() == self.generation());
-        let incarnation_max =
-            known_in_generation.map_or(0, Epoch::incarnation).saturating_add(INCARNATION_LEAP_MAX);
-        !is_accusation || self.incarnation() <= incarnation_max
+        if !is_accusation {
+            return true;
+        }
+        let known_incarnation = match known_epoch {
+            Some(known_epoch) if known_epoch.generation() == self.generation() => known_epoch.incarnation(),
+            // A generation begins with incarnation 0.
+            Some(_) | None => 0,
+        };
+        self.incarnation() <= known_incarnation.saturating_add(INCARNATION_LEAP_MAX)
     }
 }
 

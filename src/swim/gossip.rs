@@ -1,16 +1,16 @@
 //! Gossip queue: which updates are sent, how often, and in which order (SWIM §4.1).
 //!
-//! The queue does not store updates. It holds *members*, in lists by the number of times that the update about each was
-//! sent, and reads the content of an update from the table when it sends it. An outdated update is therefore never
-//! sent, a member that changes twice needs one update, and the queue is never longer than the table. An empty queue
-//! uses no memory per member.
+//! The queue does not store updates. It holds *members*, in doubly linked lists: one for each priority class and number
+//! of transmissions. The content of an update is read from the table when it is sent. An outdated update is therefore
+//! never sent, a member that changes twice needs one update, and the queue is never longer than the table. An empty
+//! queue uses no memory per member.
 //!
 //! ```text
-//!   bad news   sent 0 ─► a ─► b      sent 1 ─► c    …     a datagram takes what fits, from left to right;
-//!   good news  sent 0 ─► d           sent 3 ─► e    …     each update taken moves to the next list
+//!   failure class  sent 0 ─► a ─► b      sent 1 ─► c    …     a datagram takes what fits, from left to right;
+//!   alive class    sent 0 ─► d           sent 3 ─► e    …     each update taken moves to the next list
 //! ```
 //!
-//! Bad news (Suspect, Dead, Left) has priority, because a suspicion that reaches the suspect one period earlier can
+//! Failures (Suspect, Dead, Left) have priority, because a suspicion that reaches the suspect one period earlier can
 //! prevent a false positive. Within a class, the update with the fewest transmissions goes first, then the newest.
 //! After `λ · ceil(log10(n + 1))` transmissions, an update has reached all members with high probability and leaves the
 //! queue. Any remaining members learn it through [anti-entropy](super::sync).
@@ -21,7 +21,13 @@ use super::member::State;
 use super::table::{MemberIndex, Table};
 use crate::base::primitives::to_usize;
 
-/// Number of lists per class. The maximum number of transmissions of an update is below it.
+/// Priority class of Suspect, Dead and Left updates, which are sent first.
+const FAILURE_CLASS: usize = 0;
+/// Priority class of Alive updates.
+const ALIVE_CLASS: usize = 1;
+const CLASS_COUNT: usize = 2;
+
+/// Number of lists per class, which is one for each bit of a `u64`. It limits the transmissions of an update.
 const LISTS_PER_CLASS: usize = 64;
 /// Number of updates that may be skipped because they do not fit, before a datagram counts as full.
 const SKIPPED_MAX: usize = 4;
@@ -29,12 +35,12 @@ const SKIPPED_MAX: usize = 4;
 /// Queue of updates to send.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct BroadcastQueue {
-    /// Lists of each class, by the number of transmissions.
-    lists: [Vec<List>; 2],
+    /// The lists, indexed by class and then by the number of transmissions.
+    lists: [Vec<List>; CLASS_COUNT],
     /// Links by member index. Members beyond the end are not queued.
     links: Vec<Link>,
     /// For each class, bit `n` is set if its list for `n` transmissions is not empty.
-    non_empty_lists: [u64; 2],
+    non_empty_lists: [u64; CLASS_COUNT],
     /// Number of queued updates.
     length: usize,
 }
@@ -45,7 +51,26 @@ struct List {
     tail: Option<MemberIndex>,
 }
 
-#[derive(Clone, Copy, Eq, PartialEq)]
+/// Identifies the list for the updates of one class that were sent `transmissions` times.
+#[derive(Clone, Copy)]
+struct ListId {
+    class: usize,
+    transmissions: usize,
+}
+
+impl ListId {
+    /// Packs the ID into one byte, to keep a [`Link`] small.
+    fn pack(self) -> u8 {
+        u8::try_from(self.class * LISTS_PER_CLASS + self.transmissions).expect("there are 128 lists")
+    }
+
+    fn unpack(packed: u8) -> ListId {
+        let packed = usize::from(packed);
+        ListId { class: packed / LISTS_PER_CLASS, transmissions: packed % LISTS_PER_CLASS }
+    }
+}
+
+#[derive(Clone, Copy)]
 enum ListEnd {
     Front,
     Back,
@@ -56,7 +81,7 @@ enum ListEnd {
 struct Link {
     previous: Option<MemberIndex>,
     next: Option<MemberIndex>,
-    /// Number of its list, as [`list_number_of`] returns it. [`NOT_QUEUED`] if no update about the member is queued.
+    /// The packed [`ListId`] of its list, or [`NOT_QUEUED`] if no update about the member is queued.
     list: u8,
 }
 
@@ -72,23 +97,23 @@ impl BroadcastQueue {
     }
 
     pub(super) fn is_queued(&self, member: MemberIndex) -> bool {
-        self.queue_position(member).is_some()
+        self.list_of(member).is_some()
     }
 
-    /// Returns the class of a queued update and the number of its transmissions.
-    fn queue_position(&self, member: MemberIndex) -> Option<(usize, usize)> {
+    /// Returns the list that holds the update about a member, if one is queued.
+    fn list_of(&self, member: MemberIndex) -> Option<ListId> {
         let link = self.links.get(member.as_usize())?;
-        (link.list != NOT_QUEUED).then(|| class_and_transmissions(link.list))
+        if link.list == NOT_QUEUED { None } else { Some(ListId::unpack(link.list)) }
     }
 
-    /// Queues an update about a member, in front of all others of its class.
+    /// Queues an update about a member, in front of all others of its class. It replaces an earlier one about the member.
     pub(super) fn enqueue(&mut self, table: &Table, member: MemberIndex) {
         self.unlink(member);
         if self.links.len() <= member.as_usize() {
             self.links.resize(table.index_bound(), Link::NONE);
         }
-        let transmissions = 0;
-        self.link(member, class_of(table.entry(member).state), transmissions, ListEnd::Front);
+        let list_id = ListId { class: class_of(table.entry(member).state), transmissions: 0 };
+        self.link(member, list_id, ListEnd::Front);
     }
 
     /// Removes the update about a member from the queue.
@@ -99,16 +124,17 @@ impl BroadcastQueue {
 
     /// Counts one transmission of an update, and removes the update after `transmissions_max` of them.
     pub(super) fn count_transmission(&mut self, member: MemberIndex, transmissions_max: u8) {
-        let Some((class, transmissions)) = self.queue_position(member) else { return };
+        let Some(list_id) = self.list_of(member) else { return };
         self.unlink(member);
-        if transmissions + 1 < usize::from(transmissions_max).min(LISTS_PER_CLASS) {
-            self.link(member, class, transmissions + 1, ListEnd::Back);
+        let transmissions = list_id.transmissions + 1;
+        if transmissions < usize::from(transmissions_max).min(LISTS_PER_CLASS) {
+            self.link(member, ListId { transmissions, ..list_id }, ListEnd::Back);
         }
         self.free_links_if_empty();
     }
 
-    /// Offers updates in order, and adds those that `try_add` takes to `selected`. Stops after too many were
-    /// declined.
+    /// Selects the updates for a datagram: calls `try_add` for each in order of priority, and appends those for which it
+    /// returns `true` to `selected`. Stops once more than [`SKIPPED_MAX`] have not fit.
     pub(super) fn select_updates(
         &self,
         selected: &mut Vec<MemberIndex>,
@@ -116,11 +142,11 @@ impl BroadcastQueue {
     ) {
         let mut skipped_count = 0;
         for class in [FAILURE_CLASS, ALIVE_CLASS] {
-            let mut remaining_lists = self.non_empty_lists[class];
-            while remaining_lists != 0 {
-                let transmissions = to_usize(remaining_lists.trailing_zeros());
-                // This clears the lowest bit that is set.
-                remaining_lists &= remaining_lists - 1;
+            // This visits the non-empty lists, from the lowest bit to the highest.
+            let mut unvisited_bits = self.non_empty_lists[class];
+            while unvisited_bits != 0 {
+                let transmissions = to_usize(unvisited_bits.trailing_zeros());
+                unvisited_bits &= !(1 << transmissions);
                 let mut cursor = self.lists[class][transmissions].head;
                 while let Some(member) = cursor {
                     if try_add(member) {
@@ -144,36 +170,44 @@ impl BroadcastQueue {
     /// If that is not the case, which is a bug in this crate.
     pub(super) fn assert_invariants(&self, table: &Table) {
         let mut queued = Vec::new();
-        self.select_updates(&mut queued, |member| table.find(table.entry(member).id()) == Some(member));
+        let is_in_table = |member| table.find(table.entry(member).id()) == Some(member);
+        self.select_updates(&mut queued, is_in_table);
         assert_eq!(queued.len(), self.length, "each piece of news is about a member");
     }
 
-    fn link(&mut self, member: MemberIndex, class: usize, transmissions: usize, end: ListEnd) {
+    /// Inserts a member that is not queued at one end of a list.
+    fn link(&mut self, member: MemberIndex, list_id: ListId, end: ListEnd) {
+        let ListId { class, transmissions } = list_id;
         let lists = &mut self.lists[class];
         if lists.len() <= transmissions {
             lists.resize(transmissions + 1, List::default());
         }
         let list = &mut lists[transmissions];
-        let list_number = list_number_of(class, transmissions);
-        if end == ListEnd::Front {
-            self.links[member.as_usize()] = Link { previous: None, next: list.head, list: list_number };
-            match list.head.replace(member) {
-                Some(old_head) => self.links[old_head.as_usize()].previous = Some(member),
-                None => list.tail = Some(member),
+        match end {
+            ListEnd::Front => {
+                self.links[member.as_usize()] =
+                    Link { previous: None, next: list.head, list: list_id.pack() };
+                match list.head.replace(member) {
+                    Some(old_head) => self.links[old_head.as_usize()].previous = Some(member),
+                    None => list.tail = Some(member),
+                }
             }
-        } else {
-            self.links[member.as_usize()] = Link { previous: list.tail, next: None, list: list_number };
-            match list.tail.replace(member) {
-                Some(old_tail) => self.links[old_tail.as_usize()].next = Some(member),
-                None => list.head = Some(member),
+            ListEnd::Back => {
+                self.links[member.as_usize()] =
+                    Link { previous: list.tail, next: None, list: list_id.pack() };
+                match list.tail.replace(member) {
+                    Some(old_tail) => self.links[old_tail.as_usize()].next = Some(member),
+                    None => list.head = Some(member),
+                }
             }
         }
         self.non_empty_lists[class] |= 1 << transmissions;
         self.length += 1;
     }
 
+    /// Removes a member from its list, if it is queued.
     fn unlink(&mut self, member: MemberIndex) {
-        let Some((class, transmissions)) = self.queue_position(member) else { return };
+        let Some(ListId { class, transmissions }) = self.list_of(member) else { return };
         let Link { previous, next, .. } = core::mem::replace(&mut self.links[member.as_usize()], Link::NONE);
         let list = &mut self.lists[class][transmissions];
         match previous {
@@ -190,7 +224,7 @@ impl BroadcastQueue {
         self.length -= 1;
     }
 
-    /// Releases the links when the queue is empty, which it is most of the time.
+    /// Frees the links when the queue is empty, which it is most of the time.
     fn free_links_if_empty(&mut self) {
         if self.length == 0 {
             self.links = Vec::new();
@@ -198,26 +232,11 @@ impl BroadcastQueue {
     }
 }
 
-/// Class of Suspect, Dead and Left updates, which are sent first.
-const FAILURE_CLASS: usize = 0;
-/// Class of Alive updates.
-const ALIVE_CLASS: usize = 1;
-
 fn class_of(state: State) -> usize {
     match state {
         State::Alive => ALIVE_CLASS,
         State::Suspect | State::Dead | State::Left => FAILURE_CLASS,
     }
-}
-
-/// Returns the number of the list for a class and a number of transmissions.
-fn list_number_of(class: usize, transmissions: usize) -> u8 {
-    u8::try_from(class * LISTS_PER_CLASS + transmissions).expect("there are 128 lists")
-}
-
-/// Returns the class and the number of transmissions of a list.
-fn class_and_transmissions(list: u8) -> (usize, usize) {
-    (usize::from(list) / LISTS_PER_CLASS, usize::from(list) % LISTS_PER_CLASS)
 }
 
 #[cfg(test)]

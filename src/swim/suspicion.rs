@@ -400,7 +400,11 @@ mod tests {
 
     fn timeout_range(n: usize) -> TimeoutRange {
         let timeout_min = Timing::LAN.min_suspicion_timeout(n);
-        TimeoutRange::new(timeout_min, timeout_min * Timing::LAN.suspicion_beta, Timing::LAN.confirmations(n))
+        TimeoutRange::new(
+            timeout_min,
+            timeout_min * Timing::LAN.suspicion_beta,
+            Timing::LAN.required_confirmations(n),
+        )
     }
 
     #[test]

@@ -205,7 +205,7 @@ impl Swim {
         let timeout_min = timing.min_suspicion_timeout(member_count);
         let timeout_max = timing.max_suspicion_timeout(member_count);
         let has_fixed_timeout = cause != Cause::Silence || !self.config.caution.confirmation;
-        let confirmations = if has_fixed_timeout { 0 } else { timing.confirmations(member_count) };
+        let confirmations = if has_fixed_timeout { 0 } else { timing.required_confirmations(member_count) };
         TimeoutRange::new(timeout_min, timeout_max, confirmations)
     }
 

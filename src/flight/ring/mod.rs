@@ -1,12 +1,15 @@
 //! The ring buffer that records a running node, in two halves.
 //!
+//! Each half consists of an *image*, which is a checkpoint of the node, and the steps that followed it. An image can be
+//! taken only when the node has *settled*: the driver has drained all its outputs.
+//!
 //! An image shares its large buffers with the node, so it costs only a few small copies. Steps are encoded immediately
 //! into reusable blocks, which costs one copy of each payload and makes dropping them free. When the newer half is
-//! full, the ring drops the older one, takes a new image, and reuses the blocks.
+//! full, the ring *rotates*: it drops the older half, takes a new image, and reuses the blocks.
 //!
-//! A snapshot costs no extra memory while the node also holds it. Once the node releases it, it counts toward the newer
-//! half. One such snapshot may overfill a half, which is then dropped as soon as both halves together exceed the ring's
-//! size. If the state is larger than the ring, a recording therefore starts after the last snapshot.
+//! A snapshot costs no extra memory while the node also holds it. Once the node *releases* (drops) it, its size counts
+//! toward the newer half. One such snapshot may overfill a half, which is then dropped as soon as both halves together
+//! exceed the ring's capacity. If the state is larger than the ring, a recording therefore starts after the last snapshot.
 //!
 //! With hashed payloads, a recording starts after the last snapshot that arrived from a leader, because its chunks
 //! cannot be hashed in a way that lets the replay reassemble them.
@@ -34,17 +37,22 @@ enum StoredStep<'a> {
     Input(Instant, Cow<'a, Input>),
     Timeout(Instant),
     Output(Digest),
+    /// The driver has drained all outputs.
     Settled,
     /// A value that the state machine has returned.
     Said(Said),
-    /// A snapshot was built. Its state is stored outside of the steps.
+    /// The input `SnapshotBuilt`. Its state is kept in [`Half::built_snapshots`], so that it is not copied.
     Built(Instant),
 }
 
-/// Length from which on a block takes no more steps, in bytes.
+/// Length at which a block is full.
 const BLOCK_BYTES: usize = 256 * 1024;
+/// Capacity of a new block. It has room to spare, because the last step of a block ends beyond [`BLOCK_BYTES`].
+const BLOCK_CAPACITY: usize = BLOCK_BYTES * 5 / 4;
+/// Maximum capacity of a block that is reused. A block that a very long step has grown beyond it is freed.
+const REUSED_CAPACITY_MAX: usize = BLOCK_BYTES * 2;
 
-/// Encoded steps, each of them in one block.
+/// Encoded steps, in a list of blocks. No step spans two blocks.
 ///
 /// A single buffer would have to grow while the node runs, and copying megabytes would stall the node.
 #[derive(Debug, Default)]
@@ -61,8 +69,7 @@ struct Blocks {
 impl Blocks {
     fn push(&mut self, step: &StoredStep<'_>) {
         if self.current.len() >= BLOCK_BYTES {
-            // The last step of a block exceeds `BLOCK_BYTES`, so the block gets a quarter more capacity.
-            let next_block = self.spare.pop().unwrap_or_else(|| Vec::with_capacity(BLOCK_BYTES * 5 / 4));
+            let next_block = self.spare.pop().unwrap_or_else(|| Vec::with_capacity(BLOCK_CAPACITY));
             self.sealed.push(core::mem::replace(&mut self.current, next_block));
         }
         let start = self.current.len();
@@ -70,12 +77,12 @@ impl Blocks {
         self.total_bytes += self.current.len() - start;
     }
 
-    /// Removes the steps, and keeps the memory except that of very long steps.
+    /// Removes the steps, and keeps the blocks for reuse.
     fn into_recycled(self) -> Blocks {
         let Blocks { mut sealed, current, mut spare, .. } = self;
         sealed.push(current);
-        sealed.retain(|block| block.capacity() <= BLOCK_BYTES * 2);
-        for block in sealed.iter_mut() {
+        sealed.retain(|block| block.capacity() <= REUSED_CAPACITY_MAX);
+        for block in &mut sealed {
             block.clear();
         }
         spare.append(&mut sealed);
@@ -92,7 +99,7 @@ impl Blocks {
 /// An image of the node, and the steps that followed.
 #[derive(Debug)]
 struct Half {
-    /// State of the node when this half began. It is boxed, because it has kilobytes and halves are moved often.
+    /// State of the node when this half began. It is boxed, because it is several kilobytes large and halves are moved often.
     image: Box<Image>,
     steps: Blocks,
     /// States of the snapshots that the node built, in order.
@@ -102,17 +109,17 @@ struct Half {
 }
 
 impl Half {
-    /// Returns the number of bytes that count towards the size of the ring.
-    fn bytes(&self) -> usize {
+    /// Returns the number of bytes that count toward the capacity of the ring.
+    fn used_bytes(&self) -> usize {
         self.steps.total_bytes.saturating_add(self.released_bytes)
     }
 }
 
 /// A bounded ring buffer that records a node. The driver must report every input, timeout and output, in order.
 pub struct Ring {
-    /// Number of bytes for the steps and the released snapshots of both halves. Steps between two calls of
-    /// [`Ring::settled`] and the rest of the images come on top.
-    bytes: usize,
+    /// Limit on the steps and the released snapshots of both halves. It is enforced only in [`Ring::settled`], and excludes
+    /// the images.
+    capacity_bytes: usize,
     payloads: Payloads,
     key: Key,
     digester: Digester,
@@ -126,9 +133,9 @@ pub struct Ring {
     snapshots_held_by_node: Vec<Bytes>,
     /// Bytes of an incomplete snapshot that the node held when it last settled.
     received_chunk_bytes: u64,
-    /// Whether a snapshot has arrived while payloads are hashed. Nothing before its arrival can be replayed then.
+    /// Whether the halves include the arrival of a snapshot while payloads are hashed. Both must then be dropped.
     is_unreplayable: bool,
-    /// Whether a part of a snapshot has arrived since the last snapshot was saved.
+    /// Whether a chunk of a snapshot has arrived since the last snapshot was saved.
     has_received_chunk: bool,
     /// Halves that are no longer needed, until [`Ring::take_discarded`] or the next rotation removes them.
     discarded_halves: Vec<Half>,
@@ -141,7 +148,7 @@ pub struct Tape {
     payloads: Payloads,
     key: Key,
     image: Box<Image>,
-    /// Steps after the image.
+    /// Steps of the half that begins with `image`.
     steps: Blocks,
     /// Steps of the newer half, if there are two.
     newer_steps: Option<Blocks>,
@@ -149,13 +156,13 @@ pub struct Tape {
 }
 
 impl Ring {
-    /// Creates an empty ring that holds about `bytes` bytes of steps and released snapshots.
+    /// Creates an empty ring that holds about `capacity_bytes` of steps and released snapshots.
     ///
     /// Payloads are hashed with `key`, which must be unpredictable.
     #[must_use]
-    pub fn new(bytes: usize, payloads: Payloads, key: Key) -> Ring {
+    pub fn new(capacity_bytes: usize, payloads: Payloads, key: Key) -> Ring {
         Ring {
-            bytes,
+            capacity_bytes,
             payloads,
             key,
             digester: Digester::new(Some(key)),
@@ -178,7 +185,8 @@ impl Ring {
             self.has_received_chunk = true;
         }
         let Input::SnapshotBuilt(state) = input else {
-            return self.push(&StoredStep::Input(now, Cow::Borrowed(input)));
+            self.push(&StoredStep::Input(now, Cow::Borrowed(input)));
+            return;
         };
         self.snapshots_held_by_node.push(state.clone());
         self.push(&StoredStep::Built(now));
@@ -195,13 +203,12 @@ impl Ring {
     /// Records an output of the node.
     pub fn output(&mut self, output: &Output) {
         if let Output::SaveSnapshot(snapshot) = output {
-            // A snapshot that the node built itself shares its memory with the recorded state.
-            let is_built_locally =
+            // A snapshot that the node built itself shares its memory with a state that the ring knows. So may a large
+            // snapshot that the node has assembled from the leader's chunks, which only the received chunks reveal.
+            let is_known_state =
                 self.snapshots_held_by_node.iter().any(|state| shares_memory(state, &snapshot.state));
-            // A large snapshot that the node has assembled from chunks can share that memory, too. So a received chunk
-            // counts as well: earlier images would keep all of them.
             let has_received_chunk = core::mem::take(&mut self.has_received_chunk);
-            let is_from_leader = !is_built_locally || has_received_chunk;
+            let is_from_leader = !is_known_state || has_received_chunk;
             if is_from_leader && self.payloads == Payloads::Hashed {
                 self.is_unreplayable = true;
             }
@@ -212,7 +219,7 @@ impl Ring {
         }
     }
 
-    /// Records the end of a drain, and starts a new half if the current one is full.
+    /// Records that the driver has drained all outputs, and starts a new half if the newer one is full.
     pub fn settled<S: StateMachine>(&mut self, node: &Node<S>) {
         self.said(node);
         let released_bytes = self.detect_released_snapshots(node);
@@ -228,26 +235,33 @@ impl Ring {
         }
         newer.released_bytes = newer.released_bytes.saturating_add(released_bytes);
         let step_bytes = newer.steps.total_bytes;
-        if self.is_unreplayable || newer.bytes() >= self.bytes / 2 {
+        let is_newer_full = newer.used_bytes() >= self.capacity_bytes / 2;
+        if self.is_unreplayable || is_newer_full {
             let has_rotated = self.rotate(node);
-            if !has_rotated && step_bytes > self.bytes && node.halted().is_none() {
+            // A halted node has no image either, but its recording must be kept.
+            if !has_rotated && step_bytes > self.capacity_bytes && node.halted().is_none() {
                 // No image could be taken for a long time, so drop the recording instead of letting it grow.
                 self.older = None;
                 self.newer = None;
             }
         }
-        // An older half that holds a released snapshot is dropped early, once both halves exceed the size of the ring.
-        let capacity_left = self.bytes.saturating_sub(self.newer.as_ref().map_or(0, Half::bytes));
-        let is_overfull = |older: &mut Half| older.released_bytes > 0 && older.bytes() > capacity_left;
+        self.discard_older_if_overfull();
+    }
+
+    /// Discards the older half early if it holds a released snapshot, and both halves together exceed the capacity.
+    fn discard_older_if_overfull(&mut self) {
+        let newer_bytes = self.newer.as_ref().map_or(0, Half::used_bytes);
+        let capacity_left = self.capacity_bytes.saturating_sub(newer_bytes);
+        let is_overfull = |older: &mut Half| older.released_bytes > 0 && older.used_bytes() > capacity_left;
         if let Some(older) = self.older.take_if(is_overfull) {
             self.discarded_halves.push(older);
         }
     }
 
-    /// Records the state machine's return values. Unlike [`Ring::settled`], this may be called during a drain.
+    /// Records the state machine's return values. Unlike [`Ring::settled`], this may be called while outputs are pending.
     pub fn said<S>(&mut self, node: &Node<S>) {
-        for said in node.take_said() {
-            self.push(&StoredStep::Said(said));
+        for return_value in node.take_said() {
+            self.push(&StoredStep::Said(return_value));
         }
     }
 
@@ -261,9 +275,10 @@ impl Ring {
             self.is_unreplayable = false;
             return None;
         }
-        let (first, second) = match older {
-            Some(older) => (older, newer),
-            None => (newer?, None),
+        let (first, second) = match (older, newer) {
+            (Some(older), newer) => (older, newer),
+            (None, Some(newer)) => (newer, None),
+            (None, None) => return None,
         };
         let Half { image, steps, mut built_snapshots, .. } = first;
         let mut newer_steps = None;
@@ -288,11 +303,12 @@ impl Ring {
         (!discarded.is_empty()).then_some(discarded)
     }
 
-    /// Returns the number of bytes of snapshots that the node has released since it last settled.
+    /// Notes which snapshots and chunks the node holds now. Returns the size in bytes of those that it has released since it
+    /// last settled.
     fn detect_released_snapshots<S: StateMachine>(&mut self, node: &Node<S>) -> usize {
         let is_released =
             |state: &mut Bytes| !node.snapshot_states().any(|held_state| shares_memory(held_state, state));
-        let state_bytes: usize =
+        let released_state_bytes: usize =
             self.snapshots_held_by_node.extract_if(.., is_released).map(|state| state.len()).sum();
         for held_state in node.snapshot_states() {
             if !self.snapshots_held_by_node.iter().any(|state| shares_memory(state, held_state)) {
@@ -304,10 +320,10 @@ impl Ring {
         // If the count has fallen, the node has released the chunks of the snapshot that it was receiving.
         let released_chunk_bytes =
             if self.received_chunk_bytes < previous_chunk_bytes { previous_chunk_bytes } else { 0 };
-        state_bytes.saturating_add(to_usize(released_chunk_bytes))
+        released_state_bytes.saturating_add(to_usize(released_chunk_bytes))
     }
 
-    /// Starts a new half, in the memory of the older one. Returns `false` if no image of the node can be taken now.
+    /// Starts a new half, which reuses the blocks of the older one. Returns `false` if no image of the node can be taken now.
     fn rotate<S>(&mut self, node: &Node<S>) -> bool {
         let Some(mut new_half) = start_half(node) else { return false };
         self.discarded_halves.clear();
@@ -316,8 +332,10 @@ impl Ring {
             self.discarded_halves.push(older);
         }
         self.older = self.newer.replace(new_half);
-        if self.is_unreplayable {
-            self.discarded_halves.extend(self.older.take());
+        if self.is_unreplayable
+            && let Some(unreplayable) = self.older.take()
+        {
+            self.discarded_halves.push(unreplayable);
         }
         self.is_unreplayable = false;
         true
@@ -339,7 +357,7 @@ fn start_half<S>(node: &Node<S>) -> Option<Half> {
     Some(Half { image, steps: Blocks::default(), built_snapshots: Vec::new(), released_bytes: 0 })
 }
 
-/// Returns whether two states share their memory.
+/// Returns whether two snapshot states are the same allocation.
 fn shares_memory(left: &Bytes, right: &Bytes) -> bool {
     left.as_ptr() == right.as_ptr()
 }
@@ -370,10 +388,11 @@ impl Tape {
 
 /// Iterator over the steps of a [`Tape`].
 pub struct Steps {
-    /// Blocks that follow.
+    /// Blocks after the current one.
     blocks: core::iter::Chain<std::vec::IntoIter<Vec<u8>>, std::vec::IntoIter<Vec<u8>>>,
+    /// Block that is being decoded.
     block: Vec<u8>,
-    /// Number of bytes of the block that were decoded so far.
+    /// Offset of the next step in `block`.
     offset: usize,
     built_snapshots: std::vec::IntoIter<Bytes>,
 }
