@@ -28,7 +28,8 @@ impl Tls {
     }
 }
 
-/// Resolves the path of a PEM file. Rejects a value that looks like a pasted private key in any encoding, unless a file has that name.
+/// Resolves the path of a PEM file. Rejects a value that looks like a pasted private key in any encoding, unless
+/// a file has that name.
 ///
 /// [`resolve`] cannot make this check, because its path may not exist yet, and a long name can look like a key.
 fn resolve_pem_path(

@@ -54,7 +54,8 @@ const STAGED_CONFIG_FILE: &str = "node.yaml.restoring";
 pub struct RestoreOptions {
     /// Directory with the `ca.pem` and `ca.key` of the cluster. The default is `authority` in the node's directory.
     pub authority: Option<PathBuf>,
-    /// Address at which other hosts reach the node. It defaults to the address in an existing configuration file, or else to the one in the backup.
+    /// Address at which other hosts reach the node. It defaults to the address in an existing configuration file, or
+    /// else to the one in the backup.
     ///
     /// An [independent](Backup::independent) cluster never gets the address in the backup by default.
     pub address: Option<PeerName>,

@@ -25,7 +25,9 @@ impl NodeFile {
         warnings
     }
 
-    /// Returns the warnings that only a configuration file can cause. Every node logs [`ignored::warnings`] itself when it starts.
+    /// Returns the warnings that only a configuration file can cause.
+    ///
+    /// Every node logs [`ignored::warnings`] itself when it starts.
     pub(super) fn file_specific_warnings(&self) -> Vec<String> {
         let mut warnings = self.missing_comment_warnings();
         warnings.extend_from_slice(&self.key_warnings);
