@@ -1,4 +1,5 @@
-//! The requests that callers send to a node, and the replies that the released [`Reply`](crate::node::Reply) has no variant for.
+//! The node's internal form of the requests that callers send to it, and of the replies that have no variant in the public
+//! [`Reply`](crate::node::Reply).
 
 use std::sync::Arc;
 
@@ -17,13 +18,16 @@ use crate::partition::replicas::exchange::{Exchange, Exchanged};
 use crate::partition::replicas::io::PartitionRequest;
 use crate::raft::Step;
 
-/// A request of a client, an operator or another node. [`Request`](crate::node::Request) documents the variants that it shares.
+/// A request of a client, an operator or another node.
+///
+/// The public [`Request`](crate::node::Request) has the full contract of the variants that both types have.
 #[derive(Debug, PartialEq)]
 pub(crate) enum RemoteRequest {
     Propose(Proposal),
     Query(Bytes),
     QueryStale(Bytes),
     Status,
+    /// Return at most `limit` committed entries, beginning at the index `from`.
     Entries {
         from: LogIndex,
         limit: u32,
@@ -32,13 +36,16 @@ pub(crate) enum RemoteRequest {
     AddMember {
         node: NodeId,
         address: PeerName,
+        /// Whether the node is to become a voter, instead of staying a learner.
         votes: bool,
     },
     ChangeMembers(Vec<Step>),
+    /// Transfer the leadership. If `to` is `None`, the leader chooses its successor.
     HandOver {
         to: Option<NodeId>,
     },
     Metadata,
+    /// Long-poll for the metadata commands after an index.
     FollowMetadata {
         after: LogIndex,
     },
@@ -48,11 +55,13 @@ pub(crate) enum RemoteRequest {
         epoch: Option<LeaderEpoch>,
         request: PartitionRequest,
     },
-    /// Requests for any number of partitions.
+    /// A batch of requests for any number of partitions, and a long poll for their answers.
     Exchange(Direction, Exchange),
+    /// Explain the partition controller's decisions about a node.
     Explain {
         node: NodeId,
     },
+    /// Write the flight recording to a file.
     WriteFlight,
     Node(NodeRequest),
     /// A request of a later release.
@@ -61,14 +70,14 @@ pub(crate) enum RemoteRequest {
     Illegal,
 }
 
-/// The direction in which a request moves records.
+/// Whether an exchange writes (produces) or reads (consumes) records.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Direction {
     Write,
     Read,
 }
 
-/// What a request is for, as far as a driver measures it.
+/// The class of a request in the driver's metrics.
 #[cfg(feature = "driver-core")]
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Purpose {
@@ -98,13 +107,13 @@ pub(crate) enum NodeRequest {
     Export(u64, ExportRequest),
     /// Limit the scrub to this many bytes per second.
     ScrubRate(u64),
-    /// Set the preference for this node as the leader.
+    /// Set this node's priority in the choice of a leader.
     Priority(u8),
     /// Return the access policy, with a linearizable read.
     Policy,
     /// Change the access policy. The reply is [`Reply::Done`](crate::node::Reply::Done), or [`NodeReply::PolicyError`].
     ChangePolicy(access::Change),
-    /// End sessions. The reply is that of a change of the policy.
+    /// End sessions. The replies are the same as for `ChangePolicy`.
     EndSessions(Termination),
     Access(AccessQuery),
     /// Return the partition reassignments of the controller.
@@ -115,12 +124,13 @@ pub(crate) enum NodeRequest {
     VirtualNodes,
 }
 
-/// A request about callers and their access. New variants come last.
+/// A request about callers and their access. The order of the variants is part of the wire format.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum AccessQuery {
     /// The grants of the sender, with a linearizable read.
     OwnGrants,
-    /// A page of the selected sessions, beginning at this session ID. It is a linearizable read at the leader, because only the leader knows the current cluster time.
+    /// A page of the selected sessions, beginning at this session ID. Only the leader answers it, with a linearizable read,
+    /// because only the leader knows the current cluster time.
     Sessions(SessionSelector, LogIndex),
     /// Whether this node has seen a caller with the name or the certificate that this revocation names.
     HasSeen(access::Revocation),
@@ -138,6 +148,7 @@ pub(crate) enum AccessAnswer {
     Sessions(SessionPage),
     HasSeen(bool),
     TopicNames(Vec<(TopicId, String)>),
+    /// The ID of each join token, with the hash of the CA that it pins.
     TokenAuthorities(Vec<(String, AuthorityHash)>),
 }
 
@@ -165,16 +176,18 @@ pub(crate) enum NodeReply<'a> {
     Exchanged(&'a Exchanged),
 }
 
-/// A proposal on its way to the log.
+/// A proposal that is not in the log yet, with its sender.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Submitted {
-    /// The caller. It is `None` if a follower forwarded the proposal before that follower knew that access control is in use.
+    /// `None` if the proposal was forwarded by a follower that did not know yet that access control is in use.
     pub(crate) sender: Option<Arc<Sender>>,
     pub(crate) proposal: Proposal,
 }
 
 impl RemoteRequest {
-    /// Checks whether this changes the cluster. Proposals do not count, because their leader checks them.
+    /// Returns whether this request changes the cluster's state, so that a node must first check that it accepts changes.
+    ///
+    /// Returns `false` for a proposal, because the leader makes that check when it admits the proposal.
     pub(crate) fn changes_cluster(&self) -> bool {
         match self {
             RemoteRequest::AddMember { .. } | RemoteRequest::ChangeMembers(_) => true,

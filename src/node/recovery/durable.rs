@@ -30,13 +30,15 @@ pub struct Durable {
 }
 
 impl Durable {
-    /// Returns the batch that writes the founding record into an empty store: `node` pledges to bootstrap a cluster alone.
+    /// Returns the batch that writes the founding record into an empty store. It makes `node` the only initial voter of a new
+    /// cluster.
     ///
     /// Write it only when you set up a new cluster, never at a start, and then open the store again. See
     /// [`StartOptions::founding`](crate::node::StartOptions::founding).
     #[must_use]
     pub fn founding_record(node: NodeId) -> WriteBatch {
-        let formation_state = formation::VoterSet::new([node].into()).map(formation::FormationState::Pledged);
+        let initial_voters = formation::VoterSet::new([node].into());
+        let formation_state = initial_voters.map(formation::FormationState::Pledged);
         WriteBatch { id: WriteId::new(1), standing: formation_state, ..WriteBatch::default() }
     }
 
@@ -46,10 +48,13 @@ impl Durable {
     /// order. The records of partitions are not retained: the driver must store them itself to serve
     /// [`Output::Read`](crate::node::Output::Read).
     pub fn apply(&mut self, batch: &WriteBatch) {
-        self.boot = batch.boot.unwrap_or(self.boot);
+        if let Some(boot) = batch.boot {
+            self.boot = boot;
+        }
         if let Some(formation_state) = &batch.standing {
             self.standing = formation_state.clone();
         }
+        // `batch.snapshot` replaces the whole log, and `batch.compact` only the entries that it covers.
         if let Some(snapshot) = &batch.snapshot {
             self.snapshot = Some(snapshot.clone());
             self.entries.clear();
@@ -63,8 +68,11 @@ impl Durable {
             self.entries.truncate(kept_count);
             self.entries.extend(batch.entries.iter().cloned());
         }
-        self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
+        if let Some(hard_state) = batch.hard_state {
+            self.hard_state = hard_state;
+        }
         for change in &batch.logs {
+            // This applies the change without keeping its records.
             self.logs.note(change);
         }
     }
@@ -92,14 +100,14 @@ impl Durable {
         Some(listing.address.clone())
     }
 
-    /// Returns the addresses of all members that have one.
+    /// Returns the addresses of `members`, skipping those whose address is unknown.
     #[cfg(feature = "config-base")]
     pub(crate) fn addresses_of(
         &self,
         members: &crate::raft::Membership,
     ) -> Result<Vec<PeerName>, StartError> {
         let cluster_state = self.cluster_state()?;
-        // An initial member that is still alone is not in the directory yet.
+        // An initial member that is still alone is not in the member directory yet, but may be registered in the metadata.
         let address_of = |node| {
             let listed_address = cluster_state.directory().find(node).map(|listing| &listing.address);
             let registered_address = || cluster_state.metadata().node(node).map(|record| &record.address);
@@ -120,32 +128,35 @@ impl Durable {
         marks::decode_superseded(&self.entries)
     }
 
-    /// Returns the batch that lets such a node start again, or `None` if it was not stopped.
+    /// Returns the batch that lets a [superseded](Self::superseded) node start again, or `None` if the node is not superseded.
     ///
-    /// The node stops again when it meets that generation, so stop all nodes of that one first.
+    /// The node stops again when it meets the later generation, so stop all nodes of the later generation first.
     ///
-    /// The cluster continues below the indexes and the fencing tokens of that generation. If it has served clients, use
-    /// [`survive_at`](Self::survive_at) instead, which continues above them.
+    /// The cluster continues below the indexes and the fencing tokens of the later generation. If that generation has served
+    /// clients, use [`survive_at`](Self::survive_at) instead, which continues above them.
     #[must_use]
     pub fn resume(&self) -> Option<WriteBatch> {
-        self.superseded()?;
-        // The mark of the stop is the last entry. A batch removes it only by rewriting the entry or the snapshot before it.
+        let is_superseded = self.superseded().is_some();
+        if !is_superseded {
+            return None;
+        }
+        // The last entry marks the node as superseded. A batch can truncate it only by rewriting the entry or the snapshot
+        // before it.
         let previous_entry = self.entries.iter().nth_back(1).cloned();
         let snapshot = if previous_entry.is_none() { self.snapshot.clone() } else { None };
         Some(WriteBatch {
             id: WriteId::new(1),
             snapshot,
-            entries: Vec::from_iter(previous_entry),
+            entries: previous_entry.into_iter().collect(),
             ..WriteBatch::default()
         })
     }
 
-    /// Returns whether the snapshot only refers to a [state on disk](crate::state_machine::Stored), which is not part of this.
+    /// Returns whether the snapshot only refers to a [state on disk](crate::state_machine::Stored), instead of containing the state.
     #[must_use]
     pub fn refers_to_database(&self) -> bool {
-        let machine_state =
-            self.snapshot.as_ref().and_then(|snapshot| ClusterState::machine_state_in(&snapshot.state).ok());
-        machine_state.is_some_and(crate::application::kv::refers_to_database)
+        let Some(snapshot) = &self.snapshot else { return false };
+        ClusterState::machine_state_in(&snapshot.state).is_ok_and(crate::application::kv::refers_to_database)
     }
 
     /// Restores the snapshot into a state machine. Returns the last index of the log.
@@ -154,7 +165,8 @@ impl Durable {
         let snapshot = self.snapshot.as_ref().ok_or(StartError::NoMember)?;
         let (cluster_state, machine_state) = ClusterState::restore(&snapshot.state)?;
         machine.restore_as(cluster_state.version(), machine_state)?;
-        Ok(self.entries.last().map_or(snapshot.at, |entry| entry.at).index)
+        let last_position = self.entries.last().map_or(snapshot.at, |entry| entry.at);
+        Ok(last_position.index)
     }
 
     /// Checks that the state is consistent, that is, that a correct node with this ID could have written it.

@@ -1,6 +1,7 @@
-//! Loads a backup into the state machine of the binary that restores it, before anything is written.
+//! Loads a backup into a state machine, so that a restore finds an incompatible backup before it writes anything.
 
 use super::{ForcedRecovery, apply_all, restore_machine};
+use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{DatabaseError, StateMachine};
 use crate::base::id::LogIndex;
 use crate::node::executor::calls;
@@ -12,7 +13,8 @@ use crate::raft::{Recovered, Snapshot};
 impl Durable {
     /// Checks that a state machine can continue from the snapshot and all entries.
     ///
-    /// If the state is in memory and the state machine has a database, this also applies the entries, and returns the snapshot after them.
+    /// `is_backup_in_memory` says that the backup was taken from a state machine without a database. If `machine` has one, the
+    /// state is *imported* into it: this applies all entries, and returns the snapshot after them. Otherwise it returns `None`.
     pub(crate) fn load_into(
         &self,
         machine: &mut dyn StateMachine,
@@ -27,24 +29,11 @@ impl Durable {
         if let Some(database) = &database {
             database.check_directory()?;
         }
-        let database = match database {
-            Some(database) if is_backup_in_memory => database,
-            Some(_) | None => {
-                restore_machine(&recovered_log.snapshot, machine)?;
-                return Ok(None);
-            }
-        };
-        database.begin_import();
-        let mut cluster_state = restore_machine(&recovered_log.snapshot, machine)?;
-        apply_all(&mut cluster_state, &recovered_log.entries, machine)?;
-        let last_position =
-            recovered_log.entries.last().map_or(recovered_log.snapshot.at, |last_entry| last_entry.at);
-        database
-            .assign_import_revision(last_position.index, cluster_state.version())
-            .map_err(DatabaseError::from)?;
-        let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(machine));
-        let state = encode_snapshot()?;
-        Ok(Some(Snapshot { at: last_position, state, ..recovered_log.snapshot }))
+        if is_backup_in_memory && let Some(database) = &database {
+            return import(recovered_log, machine, database).map(Some);
+        }
+        restore_machine(&recovered_log.snapshot, machine)?;
+        Ok(None)
     }
 
     /// Returns the version of the state machine that is active after the entries up to an index.
@@ -57,14 +46,33 @@ impl Durable {
 }
 
 impl ForcedRecovery {
-    /// Replaces the entries before the recovery's own by the snapshot of [`Durable::load_into`].
+    /// Replaces the plan's snapshot, and the entries before its marks, by the snapshot that [`Durable::load_into`] has returned.
     pub(crate) fn with_import(mut self, imported_snapshot: &Snapshot) -> ForcedRecovery {
         self.batch.entries.retain(|entry| entry.at.index > imported_snapshot.at.index);
         let snapshot = self.batch.snapshot.as_mut().expect("a new plan has a snapshot");
         snapshot.at = imported_snapshot.at;
         snapshot.state = imported_snapshot.state.clone();
-        self.batch.hard_state.as_mut().expect("a new plan has a hard state").commit =
-            imported_snapshot.at.index;
+        let hard_state = self.batch.hard_state.as_mut().expect("a new plan has a hard state");
+        hard_state.commit = imported_snapshot.at.index;
         self
     }
+}
+
+/// Imports an in-memory state and all entries after it into the database of `machine`. Returns the snapshot after the entries.
+fn import(
+    recovered_log: Recovered,
+    machine: &mut dyn StateMachine,
+    database: &DatabaseHandle,
+) -> Result<Snapshot, StartError> {
+    let Recovered { snapshot, entries, .. } = recovered_log;
+    database.begin_import();
+    let mut cluster_state = restore_machine(&snapshot, machine)?;
+    apply_all(&mut cluster_state, &entries, machine)?;
+    let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
+    database
+        .assign_import_revision(last_position.index, cluster_state.version())
+        .map_err(DatabaseError::from)?;
+    let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(machine));
+    let state = encode_snapshot()?;
+    Ok(Snapshot { at: last_position, state, ..snapshot })
 }

@@ -1,6 +1,8 @@
-//! The marks that end the log of a stopped node. They are local: no other node ever receives one.
+//! *Marks*: entries at the end of a stopped node's log that carry instructions for its next start. No other node ever
+//! receives one.
 //!
-//! A mark is an entry that no release applies. A prefix names its kind, and a release ignores the kinds that it does not know.
+//! A mark consists of the byte [`NO_RECORD`], which keeps every release from applying it, a prefix that names its kind, and a
+//! payload. A release ignores the kinds that it does not know.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -12,20 +14,20 @@ use crate::cluster_state::lineage::{Succession, Superseded};
 use crate::cluster_state::session::NO_RECORD;
 use crate::raft::Entry;
 
-/// The last entry of a forced recovery, with the index at which the log continues.
+/// The *resume mark* is the last entry of a forced recovery. Its payload is the index at which the log continues.
 const RESUME_PREFIX: &[u8] = b"goes on at";
-/// Precedes the resumption mark, with the replicas that the metadata does not name.
+/// This mark precedes the resume mark. Its payload says which partitions a node has restored from the backup of a cluster.
 pub(super) const COPIES_PREFIX: &[u8] = b"has copies";
-/// Precedes the resumption mark, with a [`Succession`].
+/// This mark precedes the resume mark. Its payload is a [`Succession`], which describes the cluster's next generation.
 pub(super) const SUCCESSION_PREFIX: &[u8] = b"succeeds";
-/// The last entry of a node that a later generation has stopped.
+/// This mark is the last entry of a node that a later generation has stopped. Its payload is a [`Superseded`].
 const SUPERSEDED_PREFIX: &[u8] = b"is superseded";
 
 pub(super) fn encode(prefix: &[u8], value: &impl Serialize) -> Bytes {
     [&[NO_RECORD], prefix, &codec::encode(value)].concat().into()
 }
 
-/// Returns the values of the marks with this prefix.
+/// Returns the payloads of the marks with this prefix, skipping those that cannot be decoded.
 pub(super) fn decode_all<'a, T: DeserializeOwned>(
     entries: &'a [Entry],
     prefix: &'a [u8],
@@ -34,11 +36,12 @@ pub(super) fn decode_all<'a, T: DeserializeOwned>(
     payloads.filter_map(|payload| codec::decode(payload).ok())
 }
 
+/// Encodes the resume mark. Unlike the other payloads, its index has a fixed width.
 pub(super) fn encode_resume_index(index: LogIndex) -> Bytes {
     [&[NO_RECORD], RESUME_PREFIX, &index.value().to_le_bytes()].concat().into()
 }
 
-/// Returns the index at which the log continues, if it ends with the mark of a forced recovery.
+/// Returns the index at which the log continues, if the last entry is a resume mark.
 pub(super) fn decode_resume_index(entries: &[Entry]) -> Option<LogIndex> {
     let payload = payload_of(entries.last()?, RESUME_PREFIX)?;
     let bytes = payload.try_into().ok()?;
@@ -59,9 +62,10 @@ pub(in crate::node) fn encode_superseded(superseded: &Superseded) -> Bytes {
     encode(SUPERSEDED_PREFIX, superseded)
 }
 
-/// Returns the reason for the stop, if the log ends with such a mark.
+/// Returns why a later generation has stopped the node, if the last entry is the mark for that.
 pub(super) fn decode_superseded(entries: &[Entry]) -> Option<Superseded> {
-    codec::decode(payload_of(entries.last()?, SUPERSEDED_PREFIX)?).ok()
+    let payload = payload_of(entries.last()?, SUPERSEDED_PREFIX)?;
+    codec::decode(payload).ok()
 }
 
 /// Combines the successions of all recoveries that have been planned since the last start.
@@ -69,6 +73,7 @@ pub(super) fn combined_succession(entries: &[Entry]) -> Option<Succession> {
     decode_all(entries, SUCCESSION_PREFIX).reduce(Succession::followed_by)
 }
 
+/// Returns the payload of an entry, if it is a mark with this prefix.
 fn payload_of<'a>(entry: &'a Entry, prefix: &[u8]) -> Option<&'a [u8]> {
     entry.command()?.strip_prefix(&[NO_RECORD])?.strip_prefix(prefix)
 }

@@ -21,8 +21,8 @@
 //! snapshot of the whole log, which only the binary that contains the state machine can build:
 //!
 //! ```text
-//!   survive   (without the state machine)   snapshot │ entries │ mark: "goes on at 7340032"
-//!   start     (with it)                     applies all of them ─► snapshot at 7340032 │
+//!   plan    (without the state machine)   snapshot │ entries │ mark: resume at index 7340032
+//!   start   (with it)                     applies all of them ─► snapshot at 7340032 │
 //! ```
 //!
 //! The first write after startup replaces the first form with the second. If the process crashes before that, the next
@@ -45,9 +45,9 @@ use super::snapshots::read_back::verified_snapshot;
 use super::upgrades::versions::check_log_versions;
 use super::{Event, StartError, StateMachineFailure, WriteBatch};
 use crate::application::access::Policy;
-use crate::application::state_machine::CallError;
+use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{
-    self, DatabaseError, RestoreError, Rules, RulesInForce, StateMachine, catch_panic,
+    self, CallError, DatabaseError, RestoreError, Rules, RulesInForce, StateMachine, catch_panic,
 };
 use crate::base::id::{BootId, ClusterId, LogIndex, NodeId, Term, WriteId};
 use crate::base::primitives::saturating_u32;
@@ -126,13 +126,15 @@ impl Durable {
     /// Fails if the state is inconsistent or does not belong to a cluster member.
     #[doc(alias("force_recovery", "force_new_cluster"))]
     pub fn survive_at(&self, node: NodeId, wall_clock: WallSeconds) -> Result<ForcedRecovery, StartError> {
-        self.survive_from(node, node, wall_clock, (Origin::Recovery, None))
+        let new_id = None;
+        self.survive_from(node, node, wall_clock, (Origin::Recovery, new_id))
     }
 
     /// Plans a forced recovery like [`survive_at`](Durable::survive_at), which turns a copy of a node into an independent
     /// cluster, as for a test.
     ///
-    /// Its ID is drawn from `seed`, which must be random. So it never stops the cluster of the original, and is no peer of it.
+    /// The new cluster ID is drawn from `seed`, which must be random. The new cluster therefore never supersedes the original
+    /// one, and their nodes are not peers.
     ///
     /// # Errors
     ///
@@ -143,10 +145,12 @@ impl Durable {
         wall_clock: WallSeconds,
         seed: Seed,
     ) -> Result<ForcedRecovery, StartError> {
-        self.survive_from(node, node, wall_clock, (Origin::Restore, Some(random_cluster_id(seed))))
+        let new_id = Some(random_cluster_id(seed));
+        self.survive_from(node, node, wall_clock, (Origin::Restore, new_id))
     }
 
-    /// Plans a forced recovery of `node` from the state of `source`, whose snapshot may be older than the membership of `node`.
+    /// Plans a forced recovery that makes `node` the only voter. This state was written by `source`, which differs from `node` if
+    /// a backup of another member is restored.
     ///
     /// `origin_and_new_id` has the origin of the new generation, and a new cluster ID if the result is an independent cluster.
     pub(crate) fn survive_from(
@@ -164,50 +168,28 @@ impl Durable {
         self.check(source)?;
         let mut snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
         let boot = self.replacement_boot_id(node, &snapshot, wall_clock)?;
-        let mut logged_membership = snapshot.membership.clone();
-        let mut survivor_membership = logged_membership.of_survivor(node);
-        let superseded_by = self.superseded();
+        let superseded = self.superseded();
         // If a later generation has stopped this node, the last entry is the mark that says so. It is dropped.
-        let unmarked_log =
-            if superseded_by.is_some() { &self.entries[..self.entries.len() - 1] } else { &self.entries[..] };
-        let new_mark_count = 2;
-        let mut entries = Vec::with_capacity(unmarked_log.len() + new_mark_count);
-        for Entry { at, content } in unmarked_log.iter().cloned() {
-            let content = match content {
-                Content::Change(change) => {
-                    // An invalid change has no effect.
-                    logged_membership =
-                        logged_membership.after(&change, at.term).unwrap_or(logged_membership);
-                    survivor_membership =
-                        survivor_membership.with_removed(&logged_membership.of_survivor(node));
-                    // The change concerns only members that are gone, so an empty entry takes its place.
-                    Content::Command(Bytes::new())
-                }
-                command @ Content::Command(_) => command,
-            };
-            entries.push(Entry { at, content });
-        }
-        snapshot.membership = survivor_membership;
+        let kept_count = if superseded.is_some() { self.entries.len() - 1 } else { self.entries.len() };
+        let mut entries = self.entries[..kept_count].to_vec();
+        let old_membership = remove_other_members(&mut snapshot, &mut entries, node);
         let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
         let superseding_generation =
-            superseded_by.map(|superseded_by| superseded_by.by.generation()).unwrap_or_default();
+            superseded.map(|superseded| superseded.by.generation()).unwrap_or_default();
         // The generation that has stopped this node may have leapt by a clock that was ahead of this one.
         let leap_past = |last_used: u64, per_second: u64| {
-            leap(
-                last_used.max(superseding_generation.seconds().saturating_mul(per_second)),
-                wall_clock,
-                per_second,
-            )
+            let superseding_start = superseding_generation.seconds().saturating_mul(per_second);
+            leap(last_used.max(superseding_start), wall_clock, per_second)
         };
         let term = Term::new(leap_past(self.hard_state.term.value(), TERMS_PER_SECOND));
         let resume_index = LogIndex::new(leap_past(last_position.index.next().value(), INDEXES_PER_SECOND));
-        let known_members = logged_membership.members().chain(logged_membership.suspended().keys().copied());
+        let known_members = old_membership.members().chain(old_membership.suspended().keys().copied());
         let succession =
             Succession { origin, new_id, after: superseding_generation, members: known_members.collect() };
+        let succession_mark = marks::encode(marks::SUCCESSION_PREFIX, &succession);
+        let resume_mark = marks::encode_resume_index(resume_index);
         let mut index = last_position.index;
-        for mark in
-            [marks::encode(marks::SUCCESSION_PREFIX, &succession), marks::encode_resume_index(resume_index)]
-        {
+        for mark in [succession_mark, resume_mark] {
             index = index.next();
             entries.push(Entry::of_command(Position { index, term }, mark));
         }
@@ -221,23 +203,24 @@ impl Durable {
         };
         Ok(ForcedRecovery {
             batch,
-            members: logged_membership,
+            members: old_membership,
             last: last_position.index,
             last_term: last_position.term,
             commit: self.hard_state.commit,
         })
     }
 
-    /// Returns a new boot number for a node that has lost its own, such as one that is restored from a backup.
+    /// Returns a new boot number for a node that has lost its own, as in a restore from a backup. `None` if it still has one.
     ///
-    /// It is higher than those of all earlier processes of the node, one of which may be registered.
+    /// The number is higher than those of all earlier processes of the node, one of which may be registered in the metadata.
     fn replacement_boot_id(
         &self,
         node: NodeId,
         snapshot: &Snapshot,
         wall_clock: WallSeconds,
     ) -> Result<Option<BootId>, RestoreError> {
-        if self.boot != BootId::default() {
+        let has_boot_id = self.boot != BootId::default();
+        if has_boot_id {
             return Ok(None);
         }
         let cluster_state = replay(snapshot, &self.entries)?;
@@ -248,16 +231,14 @@ impl Durable {
 }
 
 impl ForcedRecovery {
-    /// Records that the node has copies of all partitions, whichever replicas the metadata names.
+    /// Records which partitions the node has restored from a backup, whether or not the metadata names it as their replica.
     #[cfg(feature = "storage")]
     pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
         let resume_mark = self.batch.entries.pop().expect("a new plan ends with its marks");
-        // The mark of the copies takes the position of the resumption mark, which must stay the last entry.
-        let copies_mark = marks::encode(marks::COPIES_PREFIX, copies);
-        let at = Position { index: resume_mark.at.index.next(), ..resume_mark.at };
-        self.batch
-            .entries
-            .extend([Entry::of_command(resume_mark.at, copies_mark), Entry { at, ..resume_mark }]);
+        // The new mark takes the position of the resume mark, which must stay the last entry.
+        let copies_mark = Entry::of_command(resume_mark.at, marks::encode(marks::COPIES_PREFIX, copies));
+        let next_position = Position { index: resume_mark.at.index.next(), ..resume_mark.at };
+        self.batch.entries.extend([copies_mark, Entry { at: next_position, ..resume_mark }]);
         self
     }
 
@@ -319,19 +300,20 @@ pub(super) fn complete(
     recovered_log: Recovered,
 ) -> Result<Recovered, StartError> {
     let own_id = cx.config.id;
-    let resumption = marks::decode_resume_index(&recovered_log.entries);
+    let resume_index = marks::decode_resume_index(&recovered_log.entries);
     // A recovery also applies entries that are not known to be committed.
-    check_log_versions(rules, &recovered_log, resumption.is_some())?;
+    let includes_uncommitted = resume_index.is_some();
+    check_log_versions(rules, &recovered_log, includes_uncommitted)?;
     let is_only_member = recovered_log.snapshot.membership.members().eq([own_id]);
     if !is_only_member {
         return Ok(recovered_log);
     }
-    let Some(resume_index) = resumption else { return Ok(recovered_log) };
+    let Some(resume_index) = resume_index else { return Ok(recovered_log) };
     recovered_log.clone().check(own_id)?;
     let Recovered { snapshot, hard_state, entries } = recovered_log;
     let mut cluster_state = restore_machine(&snapshot, machine)?;
     let database = cx.jobs.database.clone();
-    let last_position = entries.last().map_or(snapshot.at, |last_unmarked_index| last_unmarked_index.at);
+    let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
     let last_unmarked_index = marks::last_unmarked_index(&entries).unwrap_or(snapshot.at.index);
     if let Some(database) = &database
         && let Some(gap) =
@@ -341,32 +323,16 @@ pub(super) fn complete(
     }
     apply_all(&mut cluster_state, &entries, machine)?;
     if let Some(database) = &database {
-        // Rows that are newer than the log may have the schema of a later version.
-        if let Some(name) = rules.name()
-            && database.version() > cluster_state.version()
-        {
-            let later_rules = RulesInForce::new(name, database.version());
-            rules.check(&later_rules)?;
-            let entry = Entry::of_command(
-                last_position,
-                ControlEntry::InForce(later_rules).seal(cluster_state.time()),
-            );
-            apply_all(&mut cluster_state, &[entry], machine)?;
-        }
-        // Such rows have also seen a later cluster time, which must stay monotonic.
-        cluster_state.advance_to(ClusterTime::at_or_after(database.time()));
-        let context = state_machine::Context {
-            time: cluster_state.time().elapsed(),
-            version: cluster_state.version(),
-            ..state_machine::Context::new(resume_index, cluster_state.metadata().feature_level())
-        };
-        if let Some(rows_index) = database.adopt_rows(&context).map_err(DatabaseError::from)? {
-            cx.emit_event(Event::DatabaseAdopted { rows: rows_index, snapshot: snapshot.at.index });
+        let adopted_index =
+            adopt_database_rows(database, &mut cluster_state, machine, rules, last_position, resume_index)?;
+        if let Some(adopted_index) = adopted_index {
+            cx.emit_event(Event::DatabaseAdopted { rows: adopted_index, snapshot: snapshot.at.index });
         }
     }
     adopt_copies(&mut cluster_state, &entries);
     if let Some(succession) = marks::combined_succession(&entries) {
-        let nonce = saturating_u32(cx.seed.stream("generation", 0).draw() >> u32::BITS);
+        let random_bits = cx.seed.stream("generation", 0).draw();
+        let nonce = saturating_u32(random_bits >> u32::BITS);
         cluster_state.begin_generation(resume_index, own_id, &succession, nonce);
     }
     let removal_result =
@@ -385,10 +351,59 @@ pub(super) fn complete(
     Ok(new_log)
 }
 
+/// Makes `survivor` the only member in `snapshot`, and blanks the membership changes in `entries`.
+///
+/// Returns the membership that the log had at its end.
+fn remove_other_members(snapshot: &mut Snapshot, entries: &mut [Entry], survivor: NodeId) -> Membership {
+    let mut old_membership = snapshot.membership.clone();
+    let mut new_membership = old_membership.of_survivor(survivor);
+    for entry in entries {
+        let Content::Change(change) = &entry.content else { continue };
+        // An invalid change has no effect.
+        old_membership = old_membership.after(change, entry.at.term).unwrap_or(old_membership);
+        new_membership = new_membership.with_removed(&old_membership.of_survivor(survivor));
+        // The change concerns only members that are gone, so an empty entry takes its place.
+        entry.content = Content::Command(Bytes::new());
+    }
+    snapshot.membership = new_membership;
+    old_membership
+}
+
+/// Continues with the rows of a database that replaying the log, up to `last_position`, has not reproduced.
+///
+/// Returns the index up to which those rows are current, or `None` if the replay has reached them.
+fn adopt_database_rows(
+    database: &DatabaseHandle,
+    cluster_state: &mut ClusterState,
+    machine: &mut dyn StateMachine,
+    rules: &Rules,
+    last_position: Position,
+    resume_index: LogIndex,
+) -> Result<Option<LogIndex>, StartError> {
+    // Rows that are newer than the log may have the schema of a later version. An extra entry activates that version.
+    if let Some(name) = rules.name()
+        && database.version() > cluster_state.version()
+    {
+        let later_rules = RulesInForce::new(name, database.version());
+        rules.check(&later_rules)?;
+        let command = ControlEntry::InForce(later_rules).seal(cluster_state.time());
+        apply_all(cluster_state, &[Entry::of_command(last_position, command)], machine)?;
+    }
+    // Such rows have also seen a later cluster time, which must stay monotonic.
+    cluster_state.advance_to(ClusterTime::at_or_after(database.time()));
+    let context = state_machine::Context {
+        time: cluster_state.time().elapsed(),
+        version: cluster_state.version(),
+        ..state_machine::Context::new(resume_index, cluster_state.metadata().feature_level())
+    };
+    Ok(database.adopt_rows(&context).map_err(DatabaseError::from)?)
+}
+
 /// Restores a snapshot into the state machine, and returns the cluster state in it.
 fn restore_machine(snapshot: &Snapshot, machine: &mut dyn StateMachine) -> Result<ClusterState, StartError> {
     let (cluster_state, machine_state) = ClusterState::restore(&snapshot.state)?;
-    match calls::restore(machine, cluster_state.version(), machine_state, snapshot.at == BIRTH) {
+    let is_initial_snapshot = snapshot.at == BIRTH;
+    match calls::restore(machine, cluster_state.version(), machine_state, is_initial_snapshot) {
         Ok(()) => Ok(cluster_state),
         Err(RestoreFailure::Error(error)) => Err(StartError::Snapshot(error)),
         Err(RestoreFailure::Panic(panic)) => {
@@ -414,9 +429,11 @@ fn apply_failure(index: LogIndex, version: u16, error: CallError) -> StateMachin
     StateMachineFailure { index, version, is_restoring: false, message: error.message }
 }
 
-/// Returns a number that the cluster has not assigned before, if it assigns fewer than `per_second`: see the [module](self).
+/// Returns a number above `last_used` that the cluster has never assigned, provided that it assigns fewer than `per_second`
+/// numbers a second. See the [module](self).
 fn leap(last_used: u64, wall_clock: WallSeconds, per_second: u64) -> u64 {
-    let clock_based_value = u64::from(wall_clock.0).saturating_mul(per_second);
+    let WallSeconds(seconds) = wall_clock;
+    let clock_based_value = u64::from(seconds).saturating_mul(per_second);
     if clock_based_value > last_used {
         clock_based_value
     } else {

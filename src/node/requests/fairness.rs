@@ -1,8 +1,8 @@
-//! Keeps a leader without a free slot from rejecting the same proposal for ever.
+//! Prevents the starvation of a proposal at an overloaded leader.
 //!
-//! A free slot goes to whichever proposal arrives next, and a caller that was just answered is back sooner than one that pauses
-//! between its retries. So the leader remembers the proposals that it has rejected, and keeps its last free slot for the one
-//! that has been retried for longest.
+//! A leader has `limits.proposals_max` *slots* for pending proposals. A free slot goes to whichever proposal arrives next, and a
+//! caller that was just answered is back sooner than one that backs off between its retries. So the leader remembers the
+//! proposals that it has rejected, and reserves its last free slot for the one that has been retried for longest.
 
 use core::time::Duration;
 
@@ -15,17 +15,17 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::cluster_state::session::Proposal;
 
-/// Time without a retry after which a proposal loses its turn. A client pauses for at most 60 ms.
+/// Time without a retry after which a rejected proposal is forgotten. A client backs off for at most 60 ms.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(500);
-/// Time for which a proposal must have been retried before a slot is kept for it.
+/// Time for which a proposal must have been retried before a slot is reserved for it.
 const STARVATION_THRESHOLD: Duration = Duration::from_millis(250);
-/// Maximum number of proposals that are remembered. The others get a place when these have had their turns.
+/// Maximum number of rejected proposals that are remembered. Further ones are not tracked until there is room.
 const WAITING_MAX: usize = 64;
 
 /// The proposals that were rejected for lack of a free slot.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Fairness {
-    /// By the [key](retry_key) of the proposal.
+    /// The proposals whose retries are expected, by their [`retry_key`].
     waiting: SortedMap<u64, Rejections>,
 }
 
@@ -37,7 +37,7 @@ struct Rejections {
 }
 
 impl Fairness {
-    /// Returns whether a proposal may take one of the `free_slot_count` slots.
+    /// Returns whether a proposal may take one of the free slots. If it may not, records the rejection.
     pub(in crate::node) fn admit(
         &mut self,
         now: Instant,
@@ -49,14 +49,7 @@ impl Fairness {
         }
         self.waiting.retain(|_, rejections| now < rejections.last_at + RETRY_INTERVAL_MAX);
         let key = retry_key(proposal);
-        let starving_proposals = self
-            .waiting
-            .iter()
-            .filter(|(_, rejections)| rejections.first_at + STARVATION_THRESHOLD <= rejections.last_at);
-        let longest_starving_key =
-            starving_proposals.min_by_key(|(_, rejections)| rejections.first_at).map(|(key, _)| *key);
-        let may_take_last_slot =
-            longest_starving_key.is_none_or(|longest_starving_key| longest_starving_key == key);
+        let may_take_last_slot = self.longest_starving_key().is_none_or(|starving_key| starving_key == key);
         if free_slot_count > 1 || (free_slot_count == 1 && may_take_last_slot) {
             self.waiting.remove(&key);
             return true;
@@ -67,13 +60,27 @@ impl Fairness {
         }
         false
     }
+
+    /// Returns the key of the proposal for which the last slot is reserved, if any proposal starves.
+    fn longest_starving_key(&self) -> Option<u64> {
+        let starving = self.waiting.iter().filter(|(_, rejections)| rejections.is_starving());
+        let (key, _) = starving.min_by_key(|(_, rejections)| rejections.first_at)?;
+        Some(*key)
+    }
+}
+
+impl Rejections {
+    fn is_starving(&self) -> bool {
+        self.first_at + STARVATION_THRESHOLD <= self.last_at
+    }
 }
 
 /// Returns a number that all retries of a proposal share.
 fn retry_key(proposal: &Proposal) -> u64 {
     match proposal {
         Proposal::Once { ticket, .. } => xxh3_64(&codec::encode(&(ticket.session, ticket.number))),
-        // A flight recording keeps only the length of a command. Those without a session share their turns.
+        // A replay must compute the same key, and a flight recording may keep only the length of a command. So commands without
+        // a session count as one proposal if their lengths are equal.
         Proposal::Command(command) => to_u64(command.len()),
         Proposal::Open { lifetime } => xxh3_64(&codec::encode(lifetime)),
         Proposal::Metadata(command) => xxh3_64(&codec::encode(command)),

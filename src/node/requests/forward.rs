@@ -8,7 +8,8 @@
 //! term. Only that leader replies *rejected*, and only to the first copy. Any other node that the proposal reaches
 //! cannot know the outcome of another copy, and replies that the outcome is unknown.
 //!
-//! With access control, the leader must know each caller, so each proposal of a batch has its sender.
+//! Each forwarded proposal is a *call*, identified by the follower's boot number and a sequence number. With access control, it
+//! also carries its sender, because the leader checks the permissions.
 
 use std::collections::BTreeSet;
 
@@ -26,9 +27,9 @@ use crate::node::upgrades::features::supports_batched_forwards;
 use crate::node::{CallId, Reply};
 use crate::raft::SoftState;
 
-/// Factor of the longest election timeout after which a forwarded proposal expires.
+/// Time after which a forwarded proposal expires, in multiples of the longest election timeout.
 const EXPIRY_ELECTION_TIMEOUTS: u32 = 4;
-/// Maximum number of forwarded proposals that are remembered for each node. Older ones are dropped without an answer.
+/// Maximum number of calls that a leader remembers for each node. It treats an older call as a duplicate.
 const RECEIVED_CALLS_MAX: usize = 16_384;
 /// Maximum number of proposal bytes in one message, unless a single proposal is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
@@ -61,7 +62,7 @@ struct PendingForward {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 struct StoreId {
     node: NodeId,
-    /// The upper half of its boot numbers.
+    /// The upper 32 bits of the boot number, which all processes on one store share.
     boot_prefix: u64,
 }
 
@@ -72,6 +73,28 @@ struct ReceivedCalls {
     numbers: BTreeSet<u64>,
 }
 
+impl ReceivedCalls {
+    /// Records a call. Returns `false` if it is a duplicate, or so old that it may be one.
+    fn insert(&mut self, call: CallId) -> bool {
+        if call.boot < self.boot {
+            return false;
+        }
+        if call.boot > self.boot {
+            *self = ReceivedCalls { boot: call.boot, numbers: BTreeSet::new() };
+        }
+        let is_full = self.numbers.len() >= RECEIVED_CALLS_MAX;
+        let is_before_oldest = self.numbers.first().is_some_and(|oldest_number| call.number < *oldest_number);
+        if is_full && is_before_oldest {
+            return false;
+        }
+        let is_first_copy = self.numbers.insert(call.number);
+        if is_first_copy && is_full {
+            self.numbers.pop_first();
+        }
+        is_first_copy
+    }
+}
+
 impl Forwards {
     /// Records a forwarded proposal of this term. Returns whether it is the first copy.
     pub(in crate::node) fn record_received_call(&mut self, term: Term, from: NodeId, call: CallId) -> bool {
@@ -80,31 +103,10 @@ impl Forwards {
             self.received_calls = SortedMap::new();
         }
         let store = StoreId { node: from, boot_prefix: call.boot.value() >> u32::BITS };
-        let ReceivedCalls { boot, numbers } = self.received_calls.entry(store).or_default();
-        if *boot > call.boot {
-            return false;
-        }
-        if *boot < call.boot {
-            *boot = call.boot;
-            *numbers = BTreeSet::new();
-        }
-        let is_full = numbers.len() >= RECEIVED_CALLS_MAX;
-        let is_forgotten =
-            is_full && numbers.first().is_some_and(|oldest_number| call.number < *oldest_number);
-        if is_forgotten {
-            return false;
-        }
-        let is_first_copy = numbers.insert(call.number);
-        if !is_first_copy {
-            return false;
-        }
-        if is_full {
-            numbers.pop_first();
-        }
-        true
+        self.received_calls.entry(store).or_default().insert(call)
     }
 
-    /// Returns the number of requests that wait for a leader's answer.
+    /// Returns the number of forwarded proposals that wait for a leader's reply.
     pub(in crate::node) fn pending_count(&self) -> usize {
         self.pending_forwards.len()
     }
@@ -124,18 +126,21 @@ impl Forwards {
         let expires_at = cx.now + cx.election_timeout_max() * EXPIRY_ELECTION_TIMEOUTS;
         self.pending_forwards.insert(call_number, PendingForward { id, leader, expires_at });
         let call = cx.call_id(call_number);
-        if self.destination.is_some_and(|destination| destination != (leader, term)) {
+        let has_other_destination = self.destination.is_some_and(|destination| destination != (leader, term));
+        if has_other_destination {
             self.send_batch(cx);
         }
         self.destination = Some((leader, term));
         self.batch.push((call, submitted));
     }
 
-    /// Sends the proposals that were queued since the last drain: in one message, once all nodes support that.
+    /// Sends the queued proposals in as few messages as possible, or one by one until all nodes support batches.
     pub(in crate::node) fn send_batch(&mut self, cx: &mut Context) {
         let batch = core::mem::take(&mut self.batch);
         let Some((leader, term)) = self.destination.take() else { return };
-        if !supports_batched_forwards(cx) && !cx.has_access_control() {
+        // Only a batch can carry the senders that access control needs.
+        let uses_batches = supports_batched_forwards(cx) || cx.has_access_control();
+        if !uses_batches {
             for (call, Submitted { proposal, .. }) in batch {
                 cx.send_to(leader, PeerMessage::Forward { call, term, proposal });
             }
@@ -145,9 +150,8 @@ impl Forwards {
         let mut message_bytes = 0;
         for (call, mut submitted) in batch {
             let proposal_bytes = submitted.proposal.length();
-            if message_bytes + proposal_bytes > Knob::CommandBatchBytes.or(BATCH_BYTES_MAX)
-                && !proposals.is_empty()
-            {
+            let exceeds_limit = message_bytes + proposal_bytes > Knob::CommandBatchBytes.or(BATCH_BYTES_MAX);
+            if exceeds_limit && !proposals.is_empty() {
                 cx.send_to(
                     leader,
                     PeerMessage::Forwards { term, proposals: core::mem::take(&mut proposals) },
@@ -163,7 +167,7 @@ impl Forwards {
         cx.send_to(leader, PeerMessage::Forwards { term, proposals });
     }
 
-    /// Passes the leader's answer to the caller that waits for it.
+    /// Relays the leader's reply to the caller that waits for it.
     pub(in crate::node) fn handle_reply(
         &mut self,
         cx: &mut Context,
@@ -171,8 +175,8 @@ impl Forwards {
         call: CallId,
         reply: Reply,
     ) {
-        let is_of_this_process = call == cx.call_id(call.number);
-        if !is_of_this_process {
+        let is_from_this_process = call == cx.call_id(call.number);
+        if !is_from_this_process {
             return;
         }
         let Some(&PendingForward { id, leader, .. }) = self.pending_forwards.get(&call.number) else {
@@ -189,6 +193,7 @@ impl Forwards {
             | Reply::Expired
             | Reply::Rejected(_)
             | Reply::Unknown) => reply,
+            // None of these is a valid reply to a proposal.
             Reply::Answer { .. }
             | Reply::Metadata { .. }
             | Reply::Followed { .. }
@@ -205,7 +210,7 @@ impl Forwards {
 }
 
 impl Part for Forwards {
-    /// Returns the time at which the next request expires. Requests are sent in the order of their deadlines.
+    /// Returns the time at which the next forwarded proposal expires. The lowest call number has the earliest deadline.
     fn deadline(&self, _: &Context) -> Option<Instant> {
         self.pending_forwards.first_key_value().map(|(_, pending)| pending.expires_at)
     }

@@ -1,6 +1,7 @@
 //! Decides what a full disk means for the commands that a node accepts.
 //!
-//! The predicates differ in the disks that they consider:
+//! A node has a *store* for its Raft log and snapshots, and its state machine may have a *database*. The predicates differ in
+//! the disks that they consider:
 //!
 //! | Predicate | This node's store | This node's database | The databases of the quorum |
 //! |---|---|---|---|
@@ -26,7 +27,7 @@ pub(in crate::node) fn rejects_growth(cx: &Context, snapshots: &Snapshots) -> bo
     snapshots.is_store_full() || databases_reject_growth(cx)
 }
 
-/// Returns whether the database of this leader is full, or the voters with free space are no quorum.
+/// Returns whether the database of this leader is full, or full databases leave no quorum that can apply more commands.
 pub(in crate::node) fn databases_reject_growth(cx: &Context) -> bool {
     if !cx.has_database {
         return false;
@@ -35,14 +36,16 @@ pub(in crate::node) fn databases_reject_growth(cx: &Context) -> bool {
     if cx.database.resources.is_full {
         return true;
     }
-    let reports_full_disk =
-        |node: &NodeId| *node != cx.config.id && cx.fitness_of(*node).obstacle == Some(Unfitness::DiskFull);
-    let has_space = |node: &NodeId| {
-        !reports_full_disk(node) && !cx.is_fetching_state(*node) && !cx.links.has_lost_connection_to(*node)
+    let reports_full_disk = |node: &NodeId| {
+        let is_peer = *node != cx.config.id;
+        is_peer && cx.fitness_of(*node).obstacle == Some(Unfitness::DiskFull)
     };
     if !membership.voters().iter().any(reports_full_disk) {
         return false;
     }
-    let members_with_space = membership.members().filter(has_space).collect();
-    !membership.is_quorum(&members_with_space)
+    let can_grow = |node: &NodeId| {
+        !reports_full_disk(node) && !cx.is_fetching_state(*node) && !cx.links.has_lost_connection_to(*node)
+    };
+    let members_that_can_grow = membership.members().filter(can_grow).collect();
+    !membership.is_quorum(&members_that_can_grow)
 }

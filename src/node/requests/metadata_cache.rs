@@ -34,13 +34,14 @@ struct EncodeJob {
     id: JobId,
     /// Index of the last change in the encoded metadata.
     last_change_index: LogIndex,
+    /// The node's applied index when the job began.
     applied: LogIndex,
     /// Requests that get this encoding as their answer.
     readers: Vec<RequestId>,
 }
 
 impl MetadataCache {
-    /// Returns the encoded metadata, or `None` if the request waits for a background job.
+    /// Returns the encoded metadata. If a background job must encode it first, queues the request `id` and returns `None`.
     ///
     /// All requests share one encoding until the metadata changes.
     pub(in crate::node) fn encode_or_enqueue(
@@ -71,41 +72,40 @@ impl MetadataCache {
         if self.readers.is_empty() || self.running_job.is_some() {
             return None;
         }
-        let id = JobId::started_at(cx.now);
+        let job_id = JobId::started_at(cx.now);
         let readers = core::mem::take(&mut self.readers);
         self.running_job = Some(EncodeJob {
-            id,
+            id: job_id,
             last_change_index: watchers.last_change_index(),
             applied: cx.applied,
             readers,
         });
-        Some(Work::Metadata(id, Box::new(cx.metadata().share())))
+        Some(Work::Metadata(job_id, Box::new(cx.metadata().share())))
     }
 
-    /// Handles the result of the background job. If the job has failed, the node encodes the metadata itself.
+    /// Handles the result of the background job. `job_result` is `None` if the job has failed.
     pub(in crate::node) fn handle_encoded(
         &mut self,
         cx: &mut Context,
         watchers: &MetadataWatchers,
-        id: JobId,
-        encoded: Option<Bytes>,
+        job_id: JobId,
+        job_result: Option<Bytes>,
     ) {
-        let Some(mut running_job) = self.running_job.take_if(|running_job| running_job.id == id) else {
-            return;
-        };
-        let encoded_metadata = if let Some(encoded_metadata) = encoded {
+        let Some(mut job) = self.running_job.take_if(|job| job.id == job_id) else { return };
+        let encoded_metadata = if let Some(encoded_metadata) = job_result {
             encoded_metadata
         } else {
-            running_job.last_change_index = watchers.last_change_index();
-            running_job.applied = cx.applied;
+            // Encode the current metadata inline. It may be newer than the copy that the job had.
+            job.last_change_index = watchers.last_change_index();
+            job.applied = cx.applied;
             cx.cluster_state.metadata_snapshot()
         };
-        self.encoded = Some((running_job.last_change_index, encoded_metadata.clone()));
-        for reader in running_job.readers {
-            let reply = Reply::Metadata { applied: running_job.applied, state: encoded_metadata.clone() };
+        self.encoded = Some((job.last_change_index, encoded_metadata.clone()));
+        for reader in job.readers {
+            let reply = Reply::Metadata { applied: job.applied, state: encoded_metadata.clone() };
             cx.replies.push(reader, ReadRequest::Answered(Box::new(reply)));
         }
-        // Later requests get the same encoding, if nothing has changed since.
+        // Requeue the requests that arrived during the job. They get the same encoding unless the metadata has changed.
         for reader in core::mem::take(&mut self.readers) {
             cx.replies.push(reader, ReadRequest::Metadata);
         }
@@ -123,6 +123,7 @@ impl Part for MetadataCache {
         self.encoded = None;
     }
 
+    /// Returns the waiting requests to the reply queue, which the halting node rejects.
     fn handle_halt(&mut self, cx: &mut Context) {
         let job_readers = self.running_job.take().map(|running_job| running_job.readers).unwrap_or_default();
         for reader in core::mem::take(&mut self.readers).into_iter().chain(job_readers) {

@@ -20,7 +20,10 @@ use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 pub(in crate::node) type Authorize<'a> = &'a mut dyn FnMut(&Permissions<'_>, &[u8]) -> Result<(), Denial>;
 
 impl Submitted {
-    /// Checks that the proposal may be the next entry of the log. Returns the caller for that entry, or else the reply.
+    /// Checks that the proposal may be the next entry of the log.
+    ///
+    /// Returns the caller to record in the entry: `None` without access control, and for a metadata command. The error is the reply
+    /// that refuses the proposal.
     pub(in crate::node) fn check(
         &self,
         cx: &mut Context,
@@ -29,87 +32,101 @@ impl Submitted {
         let caller_info =
             self.check_access(cx, authorize).map_err(|rejection| cx.rejection_reply(rejection))?;
         let Proposal::Metadata(command) = &self.proposal else { return Ok(caller_info) };
-        // An unknown topic may be created by an unapplied entry, with a name that a restricted client may not touch.
+        // The name of an unknown topic could not be authorized, and an unapplied entry may be about to create that topic.
         let is_restricted = caller_info.is_some_and(|caller| caller.is_restricted);
-        let check_result = match target_topic(command) {
+        let validation = match target_topic(command) {
             Some(topic) if is_restricted && cx.metadata().topic(topic).is_none() => {
                 Err(Refusal::TopicUnknown(topic))
             }
             Some(_) | None => cx.metadata().judge(command),
         };
-        match check_result {
+        match validation {
             Ok(()) => Ok(None),
             Err(refusal) => Err(cx.metadata_refusal_reply(refusal, is_ahead_of_metadata(cx, command))),
         }
     }
 
+    /// Checks that the sender may make this proposal. Returns the caller if access control is in use.
     fn check_access(&self, cx: &Context, authorize: Authorize<'_>) -> Result<Option<CallerInfo>, Rejection> {
         let Some(sender) = &self.sender else {
+            // A follower has forwarded the proposal without its sender. Redirect the client, so that it retries.
             return if cx.has_access_control() { Err(cx.not_leader_rejection()) } else { Ok(None) };
         };
         check_sender(cx, sender, Rank::Client)?;
         let permissions = permissions_of(cx, &cx.access.policy, sender);
         let caller_info = CallerInfo { caller: sender.principal, is_restricted: permissions.is_some() };
-        match (&self.proposal, permissions) {
-            (Proposal::Once { ticket, .. }, _)
-                if cx.cluster_state.session_table().is_foreign(&caller_info, ticket) =>
-            {
-                let caller = sender.principal;
-                let session = ticket.session;
-                return Err(Denial::new(format!("session {session} does not belong to {caller}")).into());
-            }
-            (Proposal::Once { ticket: Ticket { session, number: Ticket::END, .. }, .. }, Some(_))
-                if cx.cluster_state.session_table().lacks_owner(*session) =>
-            {
-                return Err(Denial::new(format!(
-                    "session {session} has no owner, because it was opened below feature level 5, so a restricted client cannot \
-                     end it; let it expire, or ask an operator for `session end {session}`"
-                ))
-                .into());
-            }
-            // A new version of the state machine is in the log but not applied. The authorizer would interpret the command by the
-            // old version.
-            (Proposal::Once { command, .. } | Proposal::Command(command), Some(_))
-                if !command.is_empty() && cx.applied < cx.access.last_activation_index =>
-            {
-                return Err(Rejection::Busy);
-            }
-            (Proposal::Once { ticket, command }, Some(permissions)) if !command.is_empty() => {
-                authorize(&Permissions { session: Some(ticket.session), ..permissions }, command)?;
-            }
-            (Proposal::Command(command), Some(permissions)) => authorize(&permissions, command)?,
-            (Proposal::Metadata(command), Some(permissions)) => {
-                check_topic_command(cx, &permissions, command)?
-            }
-            (Proposal::Once { .. } | Proposal::Open { .. }, Some(_)) | (_, None) => {}
+        if let Proposal::Once { ticket, .. } = &self.proposal
+            && cx.cluster_state.session_table().is_foreign(&caller_info, ticket)
+        {
+            let caller = sender.principal;
+            let session = ticket.session;
+            return Err(Denial::new(format!("session {session} does not belong to {caller}")).into());
+        }
+        if let Some(permissions) = permissions {
+            check_restricted_proposal(cx, &self.proposal, permissions, authorize)?;
         }
         Ok(cx.has_access_control().then_some(caller_info))
     }
 }
 
+/// Checks the proposal of a restricted caller against the caller's permissions.
+fn check_restricted_proposal(
+    cx: &Context,
+    proposal: &Proposal,
+    permissions: Permissions<'_>,
+    authorize: Authorize<'_>,
+) -> Result<(), Rejection> {
+    let has_unapplied_version = cx.applied < cx.access.last_activation_index;
+    match proposal {
+        Proposal::Once { ticket: Ticket { session, number: Ticket::END, .. }, .. }
+            if cx.cluster_state.session_table().lacks_owner(*session) =>
+        {
+            return Err(Denial::new(format!(
+                "session {session} has no owner, because it was opened below feature level 5, so a restricted client cannot \
+                 end it; let it expire, or ask an operator for `session end {session}`"
+            ))
+            .into());
+        }
+        // The authorizer would interpret the command by the old version of the state machine.
+        Proposal::Once { command, .. } | Proposal::Command(command)
+            if !command.is_empty() && has_unapplied_version =>
+        {
+            return Err(Rejection::Busy);
+        }
+        Proposal::Once { ticket, command } if !command.is_empty() => {
+            authorize(&Permissions { session: Some(ticket.session), ..permissions }, command)?;
+        }
+        Proposal::Command(command) => authorize(&permissions, command)?,
+        Proposal::Metadata(command) => check_topic_command(cx, &permissions, command)?,
+        // Opening, renewing or ending a session needs no grant.
+        Proposal::Once { .. } | Proposal::Open { .. } => {}
+    }
+    Ok(())
+}
+
 /// Returns the permissions of a sender under a policy, or `None` if it is unrestricted.
 fn permissions_of<'a>(cx: &Context, policy: &'a Policy, sender: &'a Sender) -> Option<Permissions<'a>> {
-    let permissions = Permissions::new(&sender.principal, grants_of(cx, policy, sender)?);
+    let grants = grants_of(cx, policy, sender)?;
+    let permissions = Permissions::new(&sender.principal, grants);
     Some(Permissions { version: cx.cluster_state.version(), ..permissions })
 }
 
-/// Returns the grants of a sender, or `None` if it is unrestricted. A node that is no member has those of a client without a name.
+/// Returns the grants of a sender, or `None` if it is unrestricted.
+///
+/// Members are unrestricted. A node that has never been a member has the grants of an anonymous client.
 pub(in crate::node) fn grants_of<'a>(
     cx: &Context,
     policy: &'a Policy,
     sender: &Sender,
 ) -> Option<&'a [Grant]> {
     let Caller::Node(node) = sender.principal.role() else { return policy.grants_of(&sender.principal) };
-    let grants = policy.grants_of(&Caller::Client.into())?;
-    let is_member = node == cx.config.id || cx.was_ever_member(node);
-    if is_member { None } else { Some(grants) }
+    let anonymous_grants = policy.grants_of(&Caller::Client.into())?;
+    let is_or_was_member = node == cx.config.id || cx.was_ever_member(node);
+    if is_or_was_member { None } else { Some(anonymous_grants) }
 }
 
 /// Returns the existing topic that a command of a client changes.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "`Rank::to_propose` keeps clients from the other commands"
-)]
+#[expect(clippy::wildcard_enum_match_arm, reason = "the rank of a client rules out the other commands")]
 fn target_topic(command: &Command) -> Option<TopicId> {
     match command {
         Command::DeleteTopic { topic }
@@ -121,24 +138,29 @@ fn target_topic(command: &Command) -> Option<TopicId> {
 
 /// Returns whether a command names a topic, a partition or an epoch that the metadata may not have reached.
 fn is_ahead_of_metadata(cx: &Context, command: &Command) -> bool {
-    let (Command::StartReassignment { partition, epoch, .. }
-    | Command::CancelReassignment { partition, epoch }) = command
-    else {
-        return target_topic(command).is_some_and(|topic| cx.may_create_topic(topic));
-    };
-    match cx.metadata().partition(*partition) {
-        Some(record) => record.epoch < *epoch,
-        None => cx.may_create_topic(partition.topic) || cx.metadata().topic(partition.topic).is_some(),
+    if let Command::StartReassignment { partition, epoch, .. }
+    | Command::CancelReassignment { partition, epoch } = command
+    {
+        return match cx.metadata().partition(*partition) {
+            Some(record) => record.epoch < *epoch,
+            // An unapplied entry may create the topic, or add the partition to it.
+            None => cx.may_create_topic(partition.topic) || cx.metadata().topic(partition.topic).is_some(),
+        };
     }
+    target_topic(command).is_some_and(|topic| cx.may_create_topic(topic))
 }
 
+/// Checks that a caller may create or change the topic that a command names. An unknown topic passes.
 fn check_topic_command(cx: &Context, permissions: &Permissions<'_>, command: &Command) -> Result<(), Denial> {
     let spec = if let Command::CreateTopic { spec, .. } = command {
-        Some(spec)
+        spec
+    } else if let Some(topic_id) = target_topic(command)
+        && let Some(topic) = cx.metadata().topic(topic_id)
+    {
+        &topic.spec
     } else {
-        target_topic(command).and_then(|topic| cx.metadata().topic(topic)).map(|topic| &topic.spec)
+        return Ok(());
     };
-    let Some(spec) = spec else { return Ok(()) };
     permissions.require_name(Access::Write, Resource::Topic, &spec.name)
 }
 
@@ -179,6 +201,7 @@ impl TopicAccess {
         }
     }
 
+    /// Returns the access that one request in an exchange needs.
     pub(in crate::node) fn of_question(question: &Question) -> TopicAccess {
         if question.is_of_producer() {
             TopicAccess::Produce
@@ -194,22 +217,23 @@ impl TopicAccess {
 pub(in crate::node) fn check_record_access(
     cx: &Context,
     sender: &Sender,
-    access: TopicAccess,
+    topic_access: TopicAccess,
     partition: PartitionId,
 ) -> Result<(), PartitionRequestError> {
     let Some(permissions) = permissions_of(cx, &cx.access.policy, sender) else { return Ok(()) };
     let topic =
         cx.metadata().topic(partition.topic).ok_or(PartitionRequestError::PartitionUnknown(partition))?;
-    let (access, resource) = match access {
+    let (access, resource) = match topic_access {
         TopicAccess::Read => (Access::Read, Resource::Topic),
         TopicAccess::Produce => (Access::Write, Resource::Produce),
         TopicAccess::Manage => (Access::Write, Resource::Topic),
     };
-    let permission = permissions.require_name(access, resource, &topic.spec.name);
-    permission.map_err(|denial| PartitionRequestError::Denied(denial.to_string()))
+    permissions
+        .require_name(access, resource, &topic.spec.name)
+        .map_err(|denial| PartitionRequestError::Denied(denial.to_string()))
 }
 
-/// Returns whether a sender may get the records for which it has waited.
+/// Returns whether a sender may still read a partition. Its access may have been revoked during a long poll.
 pub(in crate::node) fn may_still_read(cx: &Context, sender: &Sender, partition: PartitionId) -> bool {
     check_sender(cx, sender, Rank::Client).is_ok()
         && check_record_access(cx, sender, TopicAccess::Read, partition).is_ok()

@@ -1,4 +1,7 @@
 //! Proposals at the leader, from their admission until their entries are applied and their callers answered.
+//!
+//! A proposal passes through up to three stages: *held* by the [`Throttle`], *queued* for the next batch, and *appended* to the
+//! log.
 
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
@@ -23,9 +26,10 @@ use crate::node::upgrades::features::holds_proposals_until;
 use crate::node::{CallId, Rejection, Reply};
 use crate::raft::{self, Decline, Position};
 
-/// Maximum number of command bytes in one proposal, unless a single command is larger.
+/// Maximum number of command bytes that are passed to Raft in one batch, unless a single command is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Number of longest election timeouts for which a leader that has transferred its leadership waits for its entries.
+/// Time for which a leader that has transferred its leadership waits for the successor to commit its entries, in multiples of
+/// the longest election timeout.
 const SUCCESSOR_WAIT_ELECTION_TIMEOUTS: u32 = 2;
 
 /// Proposals in progress.
@@ -44,7 +48,7 @@ pub(in crate::node) struct Proposals {
     were_databases_full: bool,
     /// Counter from which forwarded proposals get their request IDs.
     last_forwarded_number: u64,
-    /// Nodes that wait for an answer, by the request ID that their proposal has here.
+    /// The node that has forwarded a proposal, and its call ID, by the request ID that the proposal has on this leader.
     forwarders: SortedMap<RequestId, (NodeId, CallId)>,
 }
 
@@ -56,7 +60,7 @@ struct AppendedProposal {
 }
 
 impl Proposals {
-    /// Returns the request ID under which the proposal of another node is answered.
+    /// Assigns a request ID to a proposal that another node has forwarded, so that its reply goes to that node.
     pub(in crate::node) fn register_forwarded(&mut self, from: NodeId, call: CallId) -> RequestId {
         self.last_forwarded_number += 1;
         let id = compat::ids::encode_forwarded(self.last_forwarded_number);
@@ -64,6 +68,7 @@ impl Proposals {
         id
     }
 
+    /// Returns the number of proposals in all three stages.
     pub(in crate::node) fn in_flight(&self) -> usize {
         self.throttle.len() + self.queued.len() + self.appended.len()
     }
@@ -73,7 +78,9 @@ impl Proposals {
         self.appended.first_key_value().is_some_and(|(first_index, _)| *first_index <= index)
     }
 
-    /// Queues an admitted proposal. Only commands for an executor are throttled: a lease must be renewed in time.
+    /// Holds or queues an admitted proposal.
+    ///
+    /// Only commands that run on an executor are throttled. A session renewal is not, because it must arrive in time.
     pub(in crate::node) fn push(&mut self, cx: &Context, id: RequestId, submitted: Submitted) {
         if cx.driver.runs_executor && has_nonempty_command(&submitted.proposal) {
             self.throttle.hold(cx.now, id, submitted);
@@ -82,7 +89,7 @@ impl Proposals {
         }
     }
 
-    /// Queues the throttled commands that the state machines have time for, and rejects those that have waited too long.
+    /// Queues the held commands that the state machines have time for, and rejects those that have waited too long.
     ///
     /// `is_executor_behind` says that the state machine of this node lags, and `is_leaving` that this node is about to stop leading.
     pub(in crate::node) fn release_held(
@@ -92,18 +99,22 @@ impl Proposals {
         is_executor_behind: bool,
         is_leaving: bool,
     ) {
-        let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
-        // The commands that wait when the disks become full have not been checked for growth, so they are all rejected. Their
-        // clients retry.
         let are_databases_full = full_disk::databases_reject_growth(cx);
         let has_just_filled = are_databases_full && !self.were_databases_full;
         self.were_databases_full = are_databases_full;
-        self.reject_held(cx, &rejection, is_leaving || has_just_filled);
-        // The limit may have fallen since a command was admitted.
+        if is_leaving {
+            self.reject_all_held(cx, &Rejection::HandingOver);
+        } else if has_just_filled {
+            // The held commands have not been checked for growth. Their clients retry.
+            self.reject_all_held(cx, &Rejection::Busy);
+        } else {
+            self.reject_expired_held(cx);
+        }
+        // The space for a command on the full disks may have shrunk since the command was admitted.
         let command_bytes_max = if are_databases_full { cx.command_limit() } else { None };
         while !is_executor_behind && let Some((id, submitted)) = self.throttle.release(cx, timers_in_flight) {
-            if command_bytes_max
-                .is_some_and(|command_bytes_max| to_u64(submitted.proposal.length()) > command_bytes_max)
+            if let Some(command_bytes_max) = command_bytes_max
+                && to_u64(submitted.proposal.length()) > command_bytes_max
             {
                 let reply = cx.rejection_reply(Rejection::DiskFull);
                 self.answer(cx, id, reply);
@@ -113,19 +124,28 @@ impl Proposals {
         }
     }
 
-    /// Rejects the throttled commands that have waited too long, or all of them.
-    fn reject_held(&mut self, cx: &mut Context, rejection: &Rejection, rejects_all: bool) {
-        while let Some(id) = self.throttle.take_abandoned(cx.now, rejects_all) {
+    fn reject_expired_held(&mut self, cx: &mut Context) {
+        while let Some(id) = self.throttle.pop_expired(cx.now) {
+            let reply = cx.rejection_reply(Rejection::Busy);
+            self.answer(cx, id, reply);
+        }
+    }
+
+    fn reject_all_held(&mut self, cx: &mut Context, rejection: &Rejection) {
+        while let Some(id) = self.throttle.pop_oldest() {
             let reply = cx.rejection_reply(rejection.clone());
             self.answer(cx, id, reply);
         }
     }
 
-    /// Answers the callers of the entries that may never be committed. Those that only wait for the executor will be applied.
+    /// Answers the callers of the entries that may never be committed: their outcome is unknown.
+    ///
+    /// Entries that are committed and durable only wait for the executor, so their callers keep waiting.
     fn abandon_uncommitted(&mut self, cx: &mut Context) {
         match cx.indexes() {
             Some(indexes) if cx.driver.runs_executor => {
-                self.abandon_after(cx, indexes.commit.min(indexes.persisted))
+                let last_applicable_index = indexes.commit.min(indexes.persisted);
+                self.abandon_after(cx, last_applicable_index);
             }
             Some(_) | None => self.abandon_all(cx),
         }
@@ -133,7 +153,8 @@ impl Proposals {
 
     /// Answers the callers of all appended entries: their outcome is unknown.
     fn abandon_all(&mut self, cx: &mut Context) {
-        self.abandon_after(cx, LogIndex::default());
+        let before_first_index = LogIndex::default();
+        self.abandon_after(cx, before_first_index);
     }
 
     /// Answers the callers of the entries after an index: their outcome is unknown.
@@ -144,16 +165,17 @@ impl Proposals {
         }
     }
 
-    /// Proposes all commands that wait, if it is time to append them, in as few proposals as possible.
+    /// Passes all queued proposals to Raft, in as few batches as possible, if it is time to append them.
     ///
-    /// Raft accepts or declines each proposal as a whole, by its limit on uncommitted bytes. So a proposal has at
-    /// most [`BATCH_BYTES_MAX`], unless a single command is larger.
+    /// Raft accepts or declines each batch as a whole, by its limit on uncommitted bytes. So a batch has at most
+    /// [`BATCH_BYTES_MAX`], unless a single command is larger.
     pub(in crate::node) fn propose_queued(&mut self, cx: &mut Context, authorize: Authorize<'_>) {
-        if holds_proposals_until(cx).is_some() {
+        let awaits_feature_level = holds_proposals_until(cx).is_some();
+        if awaits_feature_level || self.queued.should_wait(cx.now, self.appended.len()) {
             return;
         }
-        let appended_count = self.appended.len();
-        let Some((queued, queued_bytes)) = self.queued.take_due(cx.now, appended_count) else { return };
+        let queued_bytes = self.queued.bytes();
+        let queued = self.queued.take_all();
         let time = cx.cluster_time();
         // The entries share one allocation, because the log also keeps them together. Only a large burst needs more.
         let mut buffer = BytesMut::with_capacity(queued_bytes.min(2 * BATCH_BYTES_MAX));
@@ -167,8 +189,8 @@ impl Proposals {
                     continue;
                 }
             };
-            if batch_bytes + command.len() > Knob::CommandBatchBytes.or(BATCH_BYTES_MAX) && !batch.is_empty()
-            {
+            let exceeds_limit = batch_bytes + command.len() > Knob::CommandBatchBytes.or(BATCH_BYTES_MAX);
+            if exceeds_limit && !batch.is_empty() {
                 cx.handle_raft(raft::Input::Propose(core::mem::take(&mut batch)));
                 batch_bytes = 0;
             }
@@ -180,6 +202,7 @@ impl Proposals {
         }
     }
 
+    /// Records that Raft has appended the proposals `ids`, at consecutive indexes from `first_position` on.
     pub(in crate::node) fn on_appended(
         &mut self,
         cx: &mut Context,
@@ -188,9 +211,9 @@ impl Proposals {
     ) {
         let mut index = first_position.index;
         for id in ids {
-            if let Some(replaced_proposal) =
-                self.appended.insert(index, AppendedProposal { term: first_position.term, id })
-            {
+            let appended = AppendedProposal { term: first_position.term, id };
+            // A proposal of an earlier term may still wait at this index.
+            if let Some(replaced_proposal) = self.appended.insert(index, appended) {
                 let reply = cx.unknown_outcome_reply();
                 self.answer(cx, replaced_proposal.id, reply);
             }
@@ -199,6 +222,7 @@ impl Proposals {
         }
     }
 
+    /// Rejects the proposals that Raft has declined to append.
     pub(in crate::node) fn decline(&mut self, cx: &mut Context, ids: &[RequestId], reason: Decline) {
         for id in ids {
             let rejection = match reason {
@@ -211,7 +235,7 @@ impl Proposals {
         }
     }
 
-    /// Answers the caller that waits for this entry, if there is one.
+    /// Answers the caller that waits for the entry at `at`, if there is one. `outcome` is `None` for a new leader's empty entry.
     pub(in crate::node) fn answer_applied_entry(
         &mut self,
         cx: &mut Context,
@@ -222,7 +246,8 @@ impl Proposals {
         let reply = match outcome {
             Some(outcome) if term == at.term => {
                 let reply = reply_for_outcome(cx, outcome);
-                cx.replies.charge_to_turn(reply).unwrap_or_else(|| cx.unknown_outcome_reply())
+                let fits_in_turn = cx.replies.try_charge_to_turn(&reply);
+                if fits_in_turn { reply } else { cx.unknown_outcome_reply() }
             }
             // Another leader's entry has replaced this proposal.
             Some(_) | None => cx.unknown_outcome_reply(),
@@ -244,11 +269,12 @@ impl Proposals {
 
 impl Part for Proposals {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
+        // While a new cluster awaits its feature level, the queue is due only when that wait ends.
         let queue_deadline = self.queued.deadline().map(|due_at| holds_proposals_until(cx).unwrap_or(due_at));
-        queue_deadline.into_iter().chain(self.throttle.deadline(cx)).chain(self.successor_deadline).min()
+        [queue_deadline, self.throttle.deadline(cx), self.successor_deadline].into_iter().flatten().min()
     }
 
-    /// The drain after the timeout proposes the commands that are due.
+    /// Leaves the queued proposals to [`Proposals::propose_queued`], which the node calls after each timeout.
     fn handle_timeout(&mut self, cx: &mut Context) {
         cx.reports.expire_throttling(cx.now);
         if self.successor_deadline.is_some_and(|deadline| deadline <= cx.now) {
@@ -271,16 +297,18 @@ impl Part for Proposals {
     /// A former leader does not know whether its entries will be committed. But a successor that it has chosen has all of them.
     fn handle_not_leading(&mut self, cx: &mut Context) {
         let last_appended = self.appended.last_key_value();
-        if last_appended.is_some_and(|(_, appended)| cx.leadership_transfer_term == Some(appended.term)) {
+        let has_chosen_successor =
+            last_appended.is_some_and(|(_, appended)| cx.leadership_transfer_term == Some(appended.term));
+        if has_chosen_successor {
             self.successor_deadline
                 .get_or_insert(cx.now + cx.election_timeout_max() * SUCCESSOR_WAIT_ELECTION_TIMEOUTS);
         } else {
             self.abandon_uncommitted(cx);
         }
-        let rejects_all = true;
-        self.reject_held(cx, &Rejection::NotLeader { leader: None, address: None }, rejects_all);
+        let not_leader = Rejection::NotLeader { leader: None, address: None };
+        self.reject_all_held(cx, &not_leader);
         for (id, _) in self.queued.take_all() {
-            let reply = cx.rejection_reply(Rejection::NotLeader { leader: None, address: None });
+            let reply = cx.rejection_reply(not_leader.clone());
             self.answer(cx, id, reply);
         }
     }

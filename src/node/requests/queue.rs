@@ -15,18 +15,18 @@ use crate::node::protocol::request::Submitted;
 /// Number of commands in flight below which new ones do not wait. An append costs little then, and a caller would notice
 /// the delay.
 const IN_FLIGHT_MIN: usize = 8;
-/// Size of the waiting proposals from which on they wait no longer, in bytes. Then the append costs little beside them.
+/// Total size in bytes at which the queued proposals stop waiting. The fixed cost of an append is small for such a batch.
 const FULL_BATCH_BYTES: usize = 64 * 1024;
-/// Maximum time that a proposal waits. On a network with long round trips, that is a small part of them.
+/// Maximum time that a proposal waits. It is small compared with the round trip of a slow network.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 
 /// Proposals that wait to be appended, in order.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Queue {
     proposals: Vec<(RequestId, Submitted)>,
-    /// Size of the proposals in bytes.
+    /// Estimated size of the proposals' log entries.
     bytes: usize,
-    /// Time at which the first of them must be appended.
+    /// Time at which the oldest proposal must be appended. `None` if the queue is empty.
     due_at: Option<Instant>,
 }
 
@@ -41,27 +41,23 @@ impl Queue {
         self.proposals.len()
     }
 
-    /// Returns the time at which the proposals must be appended, unless they are appended before.
+    /// Returns the estimated size of the proposals' log entries.
+    pub(in crate::node) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the latest time at which the proposals must be appended.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
         self.due_at
     }
 
-    /// Takes all proposals if it is time to append them. Also returns their size in bytes.
-    pub(in crate::node) fn take_due(
-        &mut self,
-        now: Instant,
-        in_flight_count: usize,
-    ) -> Option<(Vec<(RequestId, Submitted)>, usize)> {
+    /// Returns whether the proposals should wait for a larger batch. `in_flight_count` commands are appended but not answered.
+    pub(in crate::node) fn should_wait(&self, now: Instant, in_flight_count: usize) -> bool {
         let is_batch_small = self.proposals.len() < in_flight_count && self.bytes < FULL_BATCH_BYTES;
         let has_time_left = self.due_at.is_some_and(|due_at| now < due_at);
-        if in_flight_count >= IN_FLIGHT_MIN && is_batch_small && has_time_left {
-            return None;
-        }
-        let bytes = self.bytes;
-        Some((self.take_all(), bytes))
+        in_flight_count >= IN_FLIGHT_MIN && is_batch_small && has_time_left
     }
 
-    /// Takes all proposals.
     pub(in crate::node) fn take_all(&mut self) -> Vec<(RequestId, Submitted)> {
         core::mem::take(self).proposals
     }
@@ -87,7 +83,7 @@ mod tests {
 
     /// Returns how many proposals are taken at this time, with this number in flight.
     fn taken(mut queue: Queue, waited: Duration, in_flight: usize) -> usize {
-        queue.take_due(Instant::ORIGIN + waited, in_flight).map_or(0, |(proposals, _)| proposals.len())
+        if queue.should_wait(Instant::ORIGIN + waited, in_flight) { 0 } else { queue.take_all().len() }
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Produces large replies lazily, when the driver polls for them, with a limit on the bytes per turn.
+//! Produces large replies lazily, when the driver polls for them, with a limit on the bytes per turn. A *turn* is the node's work
+//! for one input or timeout.
 //!
 //! ```text
 //!  reads ──(confirmed, applied)────┐
@@ -42,18 +43,18 @@ pub(in crate::node) struct Query {
     pub(in crate::node) sender: Arc<Sender>,
     #[serde(serialize_with = "payload::plain")]
     pub(in crate::node) bytes: Bytes,
-    /// If it has waited, the index up to which it has missed no change.
+    /// `Some` if this is a long poll that has waited and now runs again. It has missed no change up to this index.
     pub(in crate::node) seen: Option<LogIndex>,
 }
 
 impl Query {
-    /// Returns the context in which this query runs.
+    /// Adds this query's caller and `seen` index to the context that all queries share.
     pub(in crate::node) fn complete_context(&self, context: QueryContext) -> QueryContext {
         QueryContext { seen: self.seen, caller: Some(self.sender.principal), ..context }
     }
 }
 
-/// Request whose answer may be long.
+/// A read-only request, whose reply may be large.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(in crate::node) enum ReadRequest {
     /// Query of the state machine.
@@ -87,7 +88,7 @@ pub(in crate::node) enum ReadRequest {
 }
 
 impl ReadRequest {
-    /// Returns the number of bytes that are kept until the request is answered.
+    /// Returns the size of the query, which stays in memory until it is answered. Other requests count as empty.
     pub(in crate::node) fn query_bytes(&self) -> usize {
         match self {
             ReadRequest::State(query) => query.bytes.len(),
@@ -111,7 +112,7 @@ pub(in crate::node) struct Backlog {
     pub(in crate::node) bytes: usize,
 }
 
-/// The queries in a queue that have waited for a change before.
+/// Counts the *repeated* queries in a queue: long polls that have waited for a change, and now run again.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct RepeatedQueries {
     pub(in crate::node) backlog: Backlog,
@@ -142,14 +143,14 @@ pub(in crate::node) struct Replies {
     /// Bytes of the requests in `queued`.
     queued_bytes: usize,
     pub(in crate::node) repeated: RepeatedQueries,
-    /// Bytes of answers in this turn, without those to commands.
+    /// Bytes of replies to read-only requests in this turn.
     pub(in crate::node) reply_bytes: usize,
     /// Bytes of answers to commands in this turn.
     command_answer_bytes: usize,
 }
 
 impl Replies {
-    /// Returns the number of requests that wait for their turn.
+    /// Returns the number of queued requests, including status requests.
     pub(in crate::node) fn waiting_count(&self) -> usize {
         self.status_requests.len() + self.queued.len()
     }
@@ -172,13 +173,16 @@ impl Replies {
         self.queued.push_back((id, request));
     }
 
-    /// Counts the answer to a command against the limit of this turn, and returns it. Returns `None` if the limit is reached.
-    pub(in crate::node) fn charge_to_turn(&mut self, reply: Reply) -> Option<Reply> {
-        if reply.bulk() > 0 && self.command_answer_bytes >= COMMAND_ANSWER_BYTES_MAX {
-            return None;
+    /// Counts the answer to a command against the limit of this turn. Returns `false` if the limit is reached.
+    ///
+    /// A reply without a payload always fits.
+    pub(in crate::node) fn try_charge_to_turn(&mut self, reply: &Reply) -> bool {
+        let payload_bytes = reply.bulk();
+        if payload_bytes > 0 && self.command_answer_bytes >= COMMAND_ANSWER_BYTES_MAX {
+            return false;
         }
-        self.command_answer_bytes += reply.bulk();
-        Some(reply)
+        self.command_answer_bytes += payload_bytes;
+        true
     }
 
     /// Returns the size of the queue, without the status requests.
@@ -186,7 +190,7 @@ impl Replies {
         Backlog { requests: self.queued.len(), bytes: self.queued_bytes }
     }
 
-    /// Returns whether the limits allow `request` in addition to the `pending` ones.
+    /// Returns whether the limits allow `request` in addition to `pending`, the node's backlog of reads in all of its queues.
     pub(in crate::node) fn has_capacity(
         &self,
         request: &ReadRequest,
@@ -199,6 +203,7 @@ impl Replies {
         pending.requests < limits.reads_max && pending.bytes + request.query_bytes() <= limits.reads_bytes_max
     }
 
+    /// Removes the next request to answer. Status requests come first.
     pub(in crate::node) fn pop(&mut self) -> Option<(RequestId, ReadRequest)> {
         if let Some(id) = self.status_requests.pop_front() {
             return Some((id, ReadRequest::Status));

@@ -41,11 +41,11 @@ const COUNT_SCALE: u32 = 16;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Throttle {
     held_commands: VecDeque<HeldCommand>,
-    /// Commands that were let through, and are not answered yet, with the disk space that each may take.
+    /// The commands in flight, which were released and are not answered yet, with the disk space that each may take.
     released_disk_bytes_by_id: SortedMap<RequestId, u64>,
     /// Sum of `released_disk_bytes_by_id`.
     released_disk_bytes: u64,
-    /// Number of commands that may be let through; `None` before the first measurement.
+    /// Maximum number of commands in flight; `None` before the first measurement.
     window: Option<usize>,
     /// Time that the state machine has recently spent on commands. It decays by a quarter with each measurement.
     recent_time: Duration,
@@ -61,25 +61,28 @@ struct HeldCommand {
 }
 
 impl Throttle {
+    /// Returns the number of held commands.
     pub(in crate::node) fn len(&self) -> usize {
         self.held_commands.len()
     }
 
-    /// Returns the average time of a command.
+    /// Returns the time that the state machine has recently needed per command. Zero before the first measurement.
     pub(in crate::node) fn average_command_time(&self) -> Duration {
         self.recent_time.saturating_mul(COUNT_SCALE).checked_div(self.recent_count).unwrap_or_default()
     }
 
-    /// Checks that another command would not have to wait too long.
+    /// Returns whether another command could be held without waiting too long.
     pub(in crate::node) fn has_capacity(&self) -> bool {
-        self.average_command_time().saturating_mul(saturating_u32(self.held_commands.len())) < WAIT_MAX
+        let held_count = saturating_u32(self.held_commands.len());
+        let expected_wait = self.average_command_time().saturating_mul(held_count);
+        expected_wait < WAIT_MAX
     }
 
     pub(super) fn hold(&mut self, now: Instant, id: RequestId, submitted: Submitted) {
         self.held_commands.push_back(HeldCommand { held_since: now, id, submitted });
     }
 
-    /// Adapts the window after the state machine has applied some commands.
+    /// Adapts the window after the state machine has applied `command_count` commands in the time `elapsed`.
     pub(in crate::node) fn on_applied(&mut self, cx: &Context, command_count: u64, elapsed: Duration) {
         let Ok(scaled_count) = u32::try_from(command_count * u64::from(COUNT_SCALE)) else { return };
         if scaled_count == 0 {
@@ -87,24 +90,31 @@ impl Throttle {
         }
         self.recent_time = self.recent_time - self.recent_time / 4 + elapsed;
         self.recent_count = self.recent_count - self.recent_count / 4 + scaled_count;
-        // A full window must take no longer than this to apply.
-        let window_duration_max = cx.config.timing.election_timeout.start / 2;
-        let window_max =
-            usize::try_from(window_duration_max.as_nanos() / self.average_command_time().as_nanos().max(1))
-                .unwrap_or(usize::MAX);
-        let window = self.window.unwrap_or(INITIAL_WINDOW);
+        let window = self.window();
         // Grow towards twice the commands that are in flight or held, but at most double.
-        let wanted_window =
-            (self.released_disk_bytes_by_id.len() + self.held_commands.len()).saturating_mul(2);
+        let wanted_window = (self.in_flight_count() + self.held_commands.len()).saturating_mul(2);
         let grown_window = wanted_window.clamp(window, window.saturating_mul(2));
-        self.window = Some(grown_window.min(window_max).max(WINDOW_MIN));
+        self.window = Some(grown_window.min(self.window_max(cx)).max(WINDOW_MIN));
     }
 
-    /// Takes the next command, if the window is open and the database has space for it beside `timers_in_flight` timers in flight.
+    fn window(&self) -> usize {
+        self.window.unwrap_or(INITIAL_WINDOW)
+    }
+
+    /// Returns the number of commands that the state machine applies in half of the shortest election timeout.
+    fn window_max(&self, cx: &Context) -> usize {
+        let budget_nanos = (cx.config.timing.election_timeout.start / 2).as_nanos();
+        let command_nanos = self.average_command_time().as_nanos().max(1);
+        usize::try_from(budget_nanos / command_nanos).unwrap_or(usize::MAX)
+    }
+
+    fn in_flight_count(&self) -> usize {
+        self.released_disk_bytes_by_id.len()
+    }
+
+    /// Takes the next held command, if the window is open and the database has space for it beside the timers in flight.
     pub(super) fn release(&mut self, cx: &Context, timers_in_flight: u32) -> Option<(RequestId, Submitted)> {
-        if self.held_commands.is_empty()
-            || self.released_disk_bytes_by_id.len() >= self.window.unwrap_or(INITIAL_WINDOW)
-        {
+        if self.held_commands.is_empty() || self.in_flight_count() >= self.window() {
             return None;
         }
         if !majority_keeps_up(cx) || !self.has_space_after_timers(cx, timers_in_flight) {
@@ -119,25 +129,30 @@ impl Throttle {
         Some((id, submitted))
     }
 
-    /// Returns whether a timer that has been due since this time may enter the log: after the commands that waited then, and
-    /// only while a majority keeps up.
+    /// Returns whether a timer of the state machine may enter the log. It waits for the commands that were already held at
+    /// `due_since`, and for a majority to keep up.
     pub(in crate::node) fn may_fire_timer(&self, cx: &Context, due_since: Instant) -> bool {
-        self.held_commands.front().is_none_or(|command| command.held_since > due_since)
-            && majority_keeps_up(cx)
+        let has_older_command =
+            self.held_commands.front().is_some_and(|command| command.held_since <= due_since);
+        !has_older_command && majority_keeps_up(cx)
     }
 
-    /// Returns whether a database has space for one more call after so many timers, beside the commands in flight.
+    /// Returns whether the database has space for one more command or timer, after the commands in flight and `timer_count` timers.
     pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timer_count: u32) -> bool {
         // A timer takes as much space as a command without bytes.
         let timer_disk_bytes = cx.database.command_cost(0);
         cx.database.has_space_after(self.released_disk_bytes + u64::from(timer_count) * timer_disk_bytes)
     }
 
-    /// Takes a command that has waited too long, or any command if `ignores_age`.
-    pub(super) fn take_abandoned(&mut self, now: Instant, ignores_age: bool) -> Option<RequestId> {
+    /// Removes the oldest held command if it has waited too long.
+    pub(super) fn pop_expired(&mut self, now: Instant) -> Option<RequestId> {
         self.held_commands
-            .pop_front_if(|command| ignores_age || command.held_since + WAIT_MAX <= now)
+            .pop_front_if(|command| command.held_since + WAIT_MAX <= now)
             .map(|command| command.id)
+    }
+
+    pub(super) fn pop_oldest(&mut self) -> Option<RequestId> {
+        self.held_commands.pop_front().map(|command| command.id)
     }
 
     pub(super) fn on_answered(&mut self, id: RequestId) {
@@ -146,18 +161,19 @@ impl Throttle {
         }
     }
 
-    /// Returns the time at which a command is rejected, or a report expires.
+    /// Returns the next time at which a held command expires, or a voter's report that it is behind.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Instant> {
         let oldest_expiry = self.held_commands.front().map(|command| command.held_since + WAIT_MAX);
-        oldest_expiry.into_iter().chain(cx.reports.first_throttling_expiry()).min()
+        [oldest_expiry, cx.reports.first_throttling_expiry()].into_iter().flatten().min()
     }
 }
 
-/// Checks that a majority keeps up, so that the next leader need not be behind.
+/// Returns whether the state machines of a majority keep up with the log, so that the next leader need not be behind.
 fn majority_keeps_up(cx: &Context) -> bool {
     let Some(membership) = cx.membership() else { return true };
-    // Without a database, only a voter that has reported it can be behind.
-    if !cx.has_database && cx.reports.first_throttling_expiry().is_none() {
+    // Without a database, no voter fetches its state. A voter is then behind only if it has reported so.
+    let has_lag_reports = cx.reports.first_throttling_expiry().is_some();
+    if !cx.has_database && !has_lag_reports {
         return true;
     }
     let voters = membership.voters();

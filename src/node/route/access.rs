@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::application::access::{Change, PolicyError, Revocation, Sender};
 use crate::base::features::{ACCESS_CHANGES, ACCESS_CONTROL};
-use crate::base::id::{RequestId, TopicId};
+use crate::base::id::{LogIndex, RequestId, TopicId};
 use crate::cluster_state::session::{ControlEntry, SESSIONS_PER_PAGE, Termination};
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeReply};
@@ -22,26 +22,27 @@ const PENDING_CHANGES_MAX: usize = 64;
 const TOPIC_NAMES_MAX: usize = 64;
 
 impl Change {
-    /// Returns the change in a log entry.
+    /// Returns the policy change in a log entry, if the entry is one.
     #[must_use]
     #[doc(hidden)]
     pub fn in_entry(entry: &[u8]) -> Option<Change> {
-        if let ControlEntry::Access(change) = ControlEntry::read(entry)? { Some(*change) } else { None }
+        let Some(ControlEntry::Access(change)) = ControlEntry::read(entry) else { return None };
+        Some(*change)
     }
 }
 
 impl Core<'_> {
-    /// Raft -> policy: follows the policy changes in entries that are appended to the log, or truncated from it.
+    /// Updates the logged policy with the entries that Raft appends to the log, or truncates from it.
     pub(super) fn track_policy_changes(&mut self, persist: &Persist) {
         let cx = &mut self.cx;
-        let replaced_from = match &persist.snapshot {
+        let first_replaced_index = match &persist.snapshot {
             Some(snapshot) => Some(snapshot.at.index),
             // A leader only appends.
             None if cx.is_leader() => None,
             None => persist.entries.first().map(|first_entry| first_entry.at.index),
         };
-        if let Some(from_index) = replaced_from {
-            cx.access.truncate(cx.cluster_state.policy(), from_index);
+        if let Some(first_replaced_index) = first_replaced_index {
+            cx.access.truncate(cx.cluster_state.policy(), first_replaced_index);
         }
         cx.access.track_entries(&persist.entries);
     }
@@ -56,45 +57,51 @@ impl Core<'_> {
         if let Err(error) = cx.access.policy.check(operator, &change, is_member) {
             return cx.reply(id, cx.encode_node_reply(&NodeReply::PolicyError(&error)));
         }
-        let command = ControlEntry::Access(Box::new(change.clone())).seal(cx.cluster_time());
-        let last_index_before = cx.last_index();
-        cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
+        let control_entry = ControlEntry::Access(Box::new(change.clone()));
         // Record the change now, because the next commands are authorized before Raft outputs this entry.
-        let was_appended = cx.last_index() > last_index_before;
-        if was_appended {
-            cx.access.record_change(cx.last_index(), change);
+        if let Some(index) = self.propose_for_operator(id, control_entry) {
+            self.cx.access.record_change(index, change);
         }
     }
 
     /// Appends an operator's termination of sessions. The reply follows when it is applied.
     pub(super) fn end_sessions(&mut self, id: RequestId, termination: Termination) {
+        // An operator ends at most one page of listed sessions at a time.
         if termination.sessions.len() > SESSIONS_PER_PAGE {
             return self.cx.reject_request(id, Rejection::Forbidden);
         }
         if let Err(reply) = self.check_may_append(ACCESS_CHANGES) {
             return self.cx.reply(id, reply);
         }
-        let command = ControlEntry::EndSessions(termination).seal(self.cx.cluster_time());
-        let last_index_before = self.cx.last_index();
-        self.cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
-        let last_index = self.cx.last_index();
-        if last_index > last_index_before {
-            self.cx.access.record_termination(last_index);
+        if let Some(index) = self.propose_for_operator(id, ControlEntry::EndSessions(termination)) {
+            self.cx.access.record_termination(index);
         }
     }
 
-    /// Checks that this node can append an entry that needs a feature level.
+    /// Proposes a control entry for the request `id`. Returns its index, or `None` if Raft has declined it.
+    fn propose_for_operator(&mut self, id: RequestId, control_entry: ControlEntry) -> Option<LogIndex> {
+        let cx = &mut self.cx;
+        let command = control_entry.seal(cx.cluster_time());
+        let last_index_before = cx.last_index();
+        cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
+        let last_index = cx.last_index();
+        let was_appended = last_index > last_index_before;
+        was_appended.then_some(last_index)
+    }
+
+    /// Checks that this node can append an entry that needs the feature level `required_level`.
     fn check_may_append(&mut self, required_level: u16) -> Result<(), Reply> {
         let cx = &mut self.cx;
         if !cx.is_leader() {
             return Err(cx.rejection_reply(cx.not_leader_rejection()));
         }
         let has_level = if required_level == ACCESS_CONTROL {
-            // This level counts as soon as it is in the log.
+            // The level of access control counts as soon as it is in the log. Other levels must be applied.
             cx.has_access_control()
         } else {
             cx.metadata().feature_level() >= required_level
         };
+        // A raise of the level may be in the log, or about to be appended. The operator should then retry.
         let may_have_unapplied_level =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
         let is_busy = cx.access.in_flight() >= PENDING_CHANGES_MAX || self.state.leaving.rejects_commands();
@@ -134,11 +141,14 @@ impl Core<'_> {
             AccessQuery::OwnGrants => {
                 AccessAnswer::OwnGrants(grants_of(cx, cluster_state.policy(), sender).map(Vec::from))
             }
-            AccessQuery::Sessions(selector, from_index) => AccessAnswer::Sessions(
-                cluster_state.session_table().page(*selector, *from_index, cx.cluster_time()),
+            AccessQuery::Sessions(selector, first_session) => AccessAnswer::Sessions(
+                cluster_state.session_table().page(*selector, *first_session, cx.cluster_time()),
             ),
             AccessQuery::HasSeen(name_or_certificate) => {
-                let has_session = matches!(name_or_certificate, Revocation::Name(name) if cluster_state.session_table().owners.count(name) > 0);
+                let has_session = match name_or_certificate {
+                    Revocation::Name(name) => cluster_state.session_table().owners.count(name) > 0,
+                    Revocation::Certificate(_) => false,
+                };
                 AccessAnswer::HasSeen(has_session || cx.access.seen.contains(name_or_certificate))
             }
             AccessQuery::TopicNames(topics) => {

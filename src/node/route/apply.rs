@@ -1,9 +1,12 @@
 //! Applies committed entries to the cluster state and the state machine, and passes the results to the parts.
+//!
+//! Some entries serve the [detection of divergence](crate::node::divergence). At a *mark*, all nodes hash a small state inline.
+//! At an *audit*, they hash a large state in a job. The leader then publishes its hash in the log, as a *claim* that the other
+//! nodes compare with their own hashes.
 
 use bytes::Bytes;
 
-use crate::application::state_machine::CallError;
-use crate::application::state_machine::Hashes;
+use crate::application::state_machine::{CallError, Hashes, RestoreError};
 use crate::base::effort;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
@@ -21,17 +24,15 @@ use crate::raft::{self, Content, Entry, Position, Raft};
 
 /// Number of ordinary entries that a mark counts as in the budget of a step.
 ///
-/// A *mark* is an entry at which all nodes hash their state. The cost limits the number of states that a node encodes in one
-/// step while it replays its log.
+/// This limits the number of states that a node encodes in one step while it replays its log.
 const MARK_WORK_UNITS: usize = 256;
-/// [Effort](effort) of applying an entry, and of ending a session.
+/// Simulated CPU [effort] of applying an entry, and of ending a session.
 const ENTRY_EFFORT: u64 = 10;
-/// [Effort](effort) of a timer that runs inline: a millisecond.
+/// Simulated CPU [effort] of a timer that runs inline: a millisecond.
 const TIMER_EFFORT: u64 = 10_000;
 
 impl Core<'_> {
-    /// Raft -> sessions -> state machine -> callers: applies committed entries. A new leader appends an empty one
-    /// (Raft §8).
+    /// Applies committed entries, and answers the callers that wait for them.
     ///
     /// A few short entries can change thousands of partitions each. So once this step has used up its budget, the remaining
     /// entries wait for the next step. Entries that the executor has already applied cannot wait, so each of its tasks has at
@@ -46,20 +47,22 @@ impl Core<'_> {
                 return;
             }
             self.state.proposals.answer_applied_entry(&mut self.cx, entry.at, outcome);
-            if !self.cx.driver.runs_executor && self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
+            let may_postpone = !self.cx.driver.runs_executor;
+            if may_postpone && self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
                 break;
             }
         }
         self.propagate_changes(applied_before);
         self.state.snapshots.on_applied(self.cx.applied);
         let raft = self.cx.raft.as_mut().expect("Raft has committed the entries");
+        // The iterator still holds the entries that the loop has not reached.
         raft.postpone(entries);
         self.cx.handle_raft(raft::Input::Applied(self.cx.applied));
         self.state.reads.release_applied(&mut self.cx);
         self.consider_snapshot();
     }
 
-    /// Applies one entry. Returns `None` for the empty entry of a new leader.
+    /// Applies one entry. Returns `None` for the empty entry of a new leader (Raft §8).
     fn apply_entry(&mut self, entry: &Entry) -> Option<Applied> {
         effort::spend(ENTRY_EFFORT);
         self.cx.applied = entry.at.index;
@@ -73,6 +76,7 @@ impl Core<'_> {
         }
     }
 
+    /// Applies an entry with a payload: a command, a request about a session, a metadata command or a control entry.
     fn apply_command(&mut self, position: Position, payload: &[u8]) -> Applied {
         let host = &mut self.host;
         let comparison = &mut self.state.comparison;
@@ -81,7 +85,7 @@ impl Core<'_> {
         let active_version = self.cx.cluster_state.version();
         let mut control_entry = None;
         let mut failure = None;
-        // The cluster state calls back for each call that the entry causes, and takes the answer of the state machine.
+        // The callback runs for each `Call` that the entry causes. It returns the state machine's answer, or else empty bytes.
         let outcome = self.cx.cluster_state.apply_with_callback(position, payload, |context, call| {
             if let Call::Control(control) = call {
                 control_entry = Some(control.clone());
@@ -112,6 +116,7 @@ impl Core<'_> {
             return outcome;
         }
         match &outcome {
+            // `is_new` is `false` for a duplicate or a keep-alive, which the state machine has not seen.
             Applied::Answered { is_new: true, .. } => {
                 self.cx.stats.applied += 1;
                 self.state.audits.count_command(payload.len());
@@ -124,7 +129,7 @@ impl Core<'_> {
                 }
             }
             Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
-            // The directory has a new record of a member.
+            // The member directory has a new or changed record of `node`.
             Applied::Listed(node, ..) => {
                 self.state.join.update_links_and_announcements(&mut self.cx);
                 if self.cx.is_leader()
@@ -174,15 +179,18 @@ impl Core<'_> {
         StateMachineFailure { index, version, is_restoring: false, message: error.message }
     }
 
-    /// State machine -> timer and waiting queries: passes on what the entries after `applied_before` have changed.
+    /// Updates the state machine's timer, and releases the waiting queries whose keys the entries after `applied_before` have
+    /// changed.
     pub(super) fn propagate_changes(&mut self, applied_before: LogIndex) {
-        let watched_after = self.state.waiting_queries.watched_after(applied_before);
+        let has_waiting_queries = self.state.waiting_queries.has_waiting();
+        // The changed keys are requested only if a query waits.
+        let watched_after = has_waiting_queries.then_some(applied_before);
         let Some(summary) = self.host.change_summary(watched_after) else { return };
         match summary.next_deadline {
             Ok(deadline) => self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after),
             Err(error) => return self.halt(Halt::StateMachineFailed(self.describe_failure(error))),
         }
-        let has_waiting_queries = watched_after.is_some();
+
         if has_waiting_queries {
             let waiting_queries = &mut self.state.waiting_queries;
             let query_numbers =
@@ -191,7 +199,7 @@ impl Core<'_> {
         }
     }
 
-    /// Reads the deadline of the state with which the node starts.
+    /// Reads the deadline of the state machine's next timer when the node starts.
     pub(in crate::node) fn read_initial_deadline(&mut self) -> Result<(), StateMachineFailure> {
         // No query waits yet, so the changed keys are not needed.
         let watched_after = None;
@@ -207,6 +215,7 @@ impl Core<'_> {
     fn handle_control_entry(&mut self, control: ControlEntry) {
         let Core { cx, state, .. } = self;
         match control {
+            // The entry activates a version of the state machine, which this binary must support.
             ControlEntry::InForce(rules) => {
                 if let Err(mismatch) = state.binary_versions.own.check(&rules) {
                     self.halt(Halt::OtherRules(mismatch));
@@ -230,13 +239,20 @@ impl Core<'_> {
                     self.run_or_schedule(TaskKind::Audit);
                 }
             }
-            // A leader has published its hashes at the index `mark`.
-            ControlEntry::Compare { node, versions, mark, hashes } => {
-                state.comparison.compare_hashes(cx, &state.binary_versions, node, versions, mark, hashes);
+            // A leader has published the hashes that it had at a mark or an audit.
+            ControlEntry::Compare { node: leader, versions, mark: hashed_index, hashes } => {
+                state.comparison.compare_hashes(
+                    cx,
+                    &state.binary_versions,
+                    leader,
+                    versions,
+                    hashed_index,
+                    hashes,
+                );
                 let has_caught_up = state.readiness.check_caught_up(cx).is_ok();
-                state.verdict.record_claim(cx, node, mark, hashes, has_caught_up);
+                state.verdict.record_claim(cx, leader, hashed_index, hashes, has_caught_up);
                 if let Some(hash) = hashes.state {
-                    state.audits.record_claim(mark, Claim { leader: node, versions, hash });
+                    state.audits.record_claim(hashed_index, Claim { leader, versions, hash });
                 }
                 self.report_audit_mismatch();
             }
@@ -257,34 +273,40 @@ impl Core<'_> {
     pub(super) fn hash_state_at_mark(&mut self) {
         let Core { cx, state, host, .. } = self;
         let mark_index = cx.applied;
+        // The replay of a flight recording overwrites this with the recorded hash.
         let mut answers_hash = state.comparison.answers;
         let hash_outcome = host.hash_state(state.comparison.hash_options(cx), &mut answers_hash);
         state.comparison.record_encoded_length(mark_index, hash_outcome.length);
         cx.count_work(MARK_WORK_UNITS);
-        // `Err` means that the state could not be decoded again, and `Ok(None)` that it was skipped. Neither has a hash.
-        let hashes = Hashes { answers: answers_hash, state: hash_outcome.hash.clone().unwrap_or(None) };
         let was_skipped = hash_outcome.hash == Ok(None);
         state.audits.on_mark(!was_skipped);
-        match hash_outcome.hash {
-            Err(error) => state.snapshots.record_unreadable(cx, mark_index, error.0),
-            Ok(Some(_)) => state.snapshots.record_readable(mark_index),
-            Ok(None) => {}
-        }
+        let state_hash = match hash_outcome.hash {
+            Ok(Some(state_hash)) => {
+                state.snapshots.record_readable(mark_index);
+                Some(state_hash)
+            }
+            Ok(None) => None,
+            Err(RestoreError(reason)) => {
+                state.snapshots.record_unreadable(cx, mark_index, reason);
+                None
+            }
+        };
+        let hashes = Hashes { answers: answers_hash, state: state_hash };
         state.comparison.record_hashes(cx, &state.binary_versions, mark_index, hashes);
         state.verdict.begin_round(cx);
         state.verdict.record_hashes(cx, cx.config.id, mark_index, hashes);
     }
 
-    /// Continues with the hash and the length that an audit has computed for a large state.
+    /// Handles the hash and the length that an audit's job has computed for a large state.
     ///
     /// `None` means that the state could not be decoded again. The node then builds a snapshot, which reports the error.
     pub(super) fn handle_audit_digest(&mut self, digest: Option<StateDigest>) {
         let Core { cx, state, .. } = self;
-        let Some(index) = state.audits.end_hashing(cx, digest) else { return };
+        let Some(audit_index) = state.audits.end_hashing(cx, digest) else { return };
         match digest {
             Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
-                state.verdict.record_hashes(cx, cx.config.id, index, hashes);
+                state.verdict.record_hashes(cx, cx.config.id, audit_index, hashes);
                 self.publish_audit_hash();
                 self.report_audit_mismatch();
             }
@@ -293,7 +315,7 @@ impl Core<'_> {
         }
     }
 
-    /// Audits -> raft: a leader puts its hash into the log.
+    /// Appends this node's hash of the last audit to the log, if it leads and the hash is not published yet.
     ///
     /// A new leader thus completes the audit of its predecessor. The next audit may be far off, and an idle cluster has none.
     pub(super) fn publish_audit_hash(&mut self) {
@@ -303,12 +325,14 @@ impl Core<'_> {
         }
     }
 
-    /// Message -> verdict -> comparison. A leader learns of its own divergence only here, so this raises its alarm.
+    /// Handles a peer's message in the vote on which state is correct, and reports a divergence if this node is outvoted.
+    ///
+    /// A leader can learn of its own divergence only in this way.
     pub(super) fn handle_hash_poll(&mut self, from: NodeId, poll: HashPoll) {
         let Core { cx, state, .. } = self;
         let versions = poll.versions;
         state.verdict.handle_poll(cx, from, poll);
-        if let Some(index) = state.verdict.index_outvoted_by(cx, from) {
+        if let Some(differing_index) = state.verdict.index_outvoted_by(cx, from) {
             let last_matching_index = None;
             state.comparison.report_difference(
                 cx,
@@ -316,12 +340,12 @@ impl Core<'_> {
                 from,
                 versions,
                 last_matching_index,
-                index,
+                differing_index,
             );
         }
     }
 
-    /// Audits -> comparison: reports a large state that differs from the leader's.
+    /// Reports a divergence if this node's hash of the last audit differs from the leader's.
     fn report_audit_mismatch(&mut self) {
         let Core { cx, state, .. } = self;
         if let Some(Mismatch { audit_index, claim }) = state.audits.mismatch(cx) {

@@ -1,4 +1,5 @@
-//! Schedules the tasks of the executor, and continues with their results.
+//! Schedules the tasks of the [executor](crate::node::executor), which calls the state machine outside of the node's steps, and
+//! handles their results.
 
 use core::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::node::parts::node_core::Core;
 use crate::node::protocol::job::JobResult;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::{Input, Rejection, compat};
-use crate::raft::{self, Entry};
+use crate::raft::Entry;
 
 /// Maximum number of entries in one task.
 const TASK_ENTRIES_MAX: usize = 2048;
@@ -23,7 +24,7 @@ const TASK_ENTRIES_MAX: usize = 2048;
 const TASK_BYTES_MAX: usize = 256 * 1024;
 
 impl Core<'_> {
-    /// Returns the job that drops the state machine, if the node is offloaded. The node is unusable afterwards.
+    /// Returns the job that drops the state machine, if it runs on another thread. The node is unusable afterwards.
     pub(in crate::node) fn release_state_machine(&mut self) -> Option<Work> {
         self.host.dispose(core::mem::take(&mut self.cx.jobs))
     }
@@ -32,6 +33,7 @@ impl Core<'_> {
     pub(in crate::node) fn defer_calls(&mut self) {
         self.cx.driver.runs_executor = true;
         match &mut self.cx.raft {
+            // Raft stops outputting committed entries. Each task reads them from the log instead.
             Some(raft) => raft.enable_caller_reads(),
             None => self.host.prepare_initial_state(),
         }
@@ -57,6 +59,7 @@ impl Core<'_> {
         if self.cx.driver.runs_executor {
             self.state.executor.next = Some(kind);
         } else {
+            // Without an executor, `complete_task` calls the state machine itself, and nothing is measured.
             let completed_count = 1;
             let elapsed = Duration::ZERO;
             self.complete_task(kind, completed_count, elapsed);
@@ -74,14 +77,16 @@ impl Core<'_> {
 
     /// Schedules the executor's next task, if it is idle.
     pub(in crate::node) fn schedule_task(&mut self) {
+        // A node whose database lacks the state cannot apply entries.
         let has_unapplied_entries =
-            if self.cx.lacks_state { false } else { self.state.executor.track_unapplied_entries(&self.cx) };
+            !self.cx.lacks_state && self.state.executor.track_unapplied_entries(&self.cx);
         self.answer_renewals_early();
         let is_executor_busy = self.state.executor.running_kind().is_some();
         if is_executor_busy {
             return;
         }
         let Some(mut kind) = self.choose_task(has_unapplied_entries) else { return };
+        // `choose_task` may have halted the node.
         if self.halted.is_some() {
             return;
         }
@@ -112,7 +117,8 @@ impl Core<'_> {
 
     /// Returns the number of read-only calls that the next task may have.
     ///
-    /// Only a database limits this number. Further calls stay queued instead of being rejected.
+    /// There is no limit without a database, and no call may run on a database that is not at the applied index. Further calls
+    /// stay queued instead of being rejected.
     fn read_only_call_capacity(&self) -> usize {
         if !self.cx.has_database {
             usize::MAX
@@ -123,7 +129,7 @@ impl Core<'_> {
         }
     }
 
-    /// Answers the committed session renewals that wait behind a slow state machine.
+    /// Answers committed session renewals before they are applied, if they wait behind a slow state machine.
     fn answer_renewals_early(&mut self) {
         let Core { cx, state, .. } = self;
         let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
@@ -132,7 +138,9 @@ impl Core<'_> {
         }
         let Some(raft) = &cx.raft else { return };
         let lookahead = &mut state.executor.lookahead;
-        for entry in raft.applicable_after(lookahead.resume(cx.applied), TASK_ENTRIES_MAX, TASK_BYTES_MAX) {
+        let last_scanned_index = lookahead.resume(cx.applied);
+        for entry in raft.applicable_after(last_scanned_index, TASK_ENTRIES_MAX, TASK_BYTES_MAX) {
+            // A membership change has no command, and is scanned like an empty entry.
             let command: &[u8] = entry.command().map(Bytes::as_ref).unwrap_or_default();
             let is_renewal = lookahead.read(cx.cluster_state.session_table(), entry.at.index, command);
             if is_renewal {
@@ -148,11 +156,13 @@ impl Core<'_> {
         let may_bypass = self.cx.driver.runs_executor
             && !self.cx.lacks_state
             && self.state.executor.may_apply_without_task();
-        if !may_bypass || self.cx.raft.as_ref().is_none_or(raft::Raft::is_step_full) {
+        let Some(raft) = &self.cx.raft else { return false };
+        if !may_bypass || raft.is_step_full() {
             return false;
         }
         let entries = self.next_entries(1);
-        if !entries.first().is_some_and(|entry| self.cx.cluster_state.is_cluster_only(entry)) {
+        let Some(next_entry) = entries.first() else { return false };
+        if !self.cx.cluster_state.is_cluster_only(next_entry) {
             return false;
         }
         self.cx.count_work(1);
@@ -160,6 +170,7 @@ impl Core<'_> {
         true
     }
 
+    /// Returns the next committed entries to apply.
     fn next_entries(&self, count_max: usize) -> Vec<Entry> {
         let Some(raft) = &self.cx.raft else { return Vec::new() };
         raft.applicable_after(self.cx.applied, count_max, TASK_BYTES_MAX)
@@ -167,13 +178,13 @@ impl Core<'_> {
 
     /// Builds the task that the executor has scheduled, with the data that it needs.
     fn pending_executor_task(&self) -> Option<ExecutorTask> {
-        Some(match self.state.executor.running_kind()? {
+        let task = match self.state.executor.running_kind()? {
             TaskKind::Apply => ExecutorTask::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
                 entries: truncate_at_timer_boundary(
                     self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX)),
                 ),
-                watched_after: self.state.waiting_queries.watched_after(self.cx.applied),
+                watched_after: self.state.waiting_queries.has_waiting().then_some(self.cx.applied),
             },
             TaskKind::ReadOnly(calls) => ExecutorTask::ReadOnly {
                 read_only_calls: calls.iter().map(|queued_call| queued_call.call.clone()).collect(),
@@ -184,21 +195,17 @@ impl Core<'_> {
             TaskKind::HashState => ExecutorTask::HashState(self.state.comparison.hash_options(&self.cx)),
             TaskKind::Audit => ExecutorTask::Audit,
             TaskKind::Freeze => ExecutorTask::Freeze,
-            TaskKind::Restore => match self.state.snapshots.task.as_ref()? {
-                SnapshotTask::Restoring(.., snapshot) => ExecutorTask::Restore(snapshot.state.clone()),
-                SnapshotTask::Building(..)
-                | SnapshotTask::Joining(..)
-                | SnapshotTask::Freeing
-                | SnapshotTask::Saving(_)
-                | SnapshotTask::Repairing(_)
-                | SnapshotTask::Receiving(..)
-                | SnapshotTask::Installing(..)
-                | SnapshotTask::Recording => return None,
-            },
-        })
+            TaskKind::Restore => {
+                let Some(SnapshotTask::Restoring(.., snapshot)) = &self.state.snapshots.task else {
+                    return None;
+                };
+                ExecutorTask::Restore(snapshot.state.clone())
+            }
+        };
+        Some(task)
     }
 
-    /// Continues after the executor has carried out this many entries or read-only calls of its task.
+    /// Handles the end of the executor's task, which has completed `completed_count` entries or read-only calls.
     pub(super) fn handle_executed(&mut self, completed_count: usize) {
         let Some(EndedTask { kind, elapsed }) = self.state.executor.end_task(self.cx.now) else { return };
         self.host.take_back();
@@ -206,6 +213,7 @@ impl Core<'_> {
         self.host.drop_unused_results();
     }
 
+    /// Does the node's part of a task. `self.host` returns the executor's results, or else calls the state machine now.
     fn complete_task(&mut self, kind: TaskKind, completed_count: usize, elapsed: Duration) {
         match kind {
             TaskKind::Apply => {
@@ -231,7 +239,8 @@ impl Core<'_> {
             TaskKind::Freeze if self.is_snapshot_due() => self.build_snapshot(),
             TaskKind::Freeze => {
                 // The snapshot is no longer due. The frozen copy may be the last owner of a large state, so a job frees it.
-                // The replay of a flight recording has no copy, but must start the same job, so the length counts as the largest.
+                // The replay of a flight recording has no copy to measure, but must start the same job. So the copy always counts as
+                // large.
                 let frozen_copy = self.host.take_frozen_copy();
                 let assumed_length = u64::MAX;
                 self.cx.discard(assumed_length, frozen_copy);
@@ -259,6 +268,7 @@ impl Core<'_> {
         let is_halted = *rejection == Rejection::Halted;
         while let Some(id) = self.state.executor.take_abandoned(self.cx.now, is_halted) {
             let reply = self.cx.rejection_reply(rejection.clone());
+            // The call may be about a forwarded proposal, whose reply `proposals` sends to the forwarding node.
             self.state.proposals.answer(&mut self.cx, id, reply);
         }
     }

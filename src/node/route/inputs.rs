@@ -1,4 +1,5 @@
-//! Passes the inputs of the driver, the results of the store and the results of jobs to the parts that wait for them.
+//! Passes the inputs of the driver, the results of the store and the results of jobs to the
+//! [parts](crate::node::parts) that wait for them.
 
 use crate::application::state_machine::DatabaseReader;
 use crate::node::Halt;
@@ -54,13 +55,19 @@ impl Core<'_> {
                     self.halt(halt);
                 }
             }
-            StoreResult::Upkeep(result) if state.space.is_measuring() => self.handle_space_measured(&result),
-            StoreResult::Upkeep(result) => {
-                if matches!(&result, UpkeepResult::Scrubbed(findings) if findings.is_snapshot_damaged) {
+            // The store runs one maintenance task at a time: it measures the disk space, or else it scrubs or repairs.
+            StoreResult::Upkeep(upkeep_result) if state.space.is_measuring() => {
+                self.handle_space_measured(&upkeep_result)
+            }
+            StoreResult::Upkeep(upkeep_result) => {
+                if let UpkeepResult::Scrubbed(findings) = &upkeep_result
+                    && findings.is_snapshot_damaged
+                {
                     state.snapshots.repair(cx);
                 }
-                let wants_snapshot = state.repair.handle_result(cx, result);
-                if wants_snapshot && state.snapshots.task.is_none() {
+                let wants_snapshot = state.repair.handle_result(cx, upkeep_result);
+                let is_snapshot_in_progress = state.snapshots.task.is_some();
+                if wants_snapshot && !is_snapshot_in_progress {
                     self.request_snapshot();
                 }
             }
@@ -72,7 +79,7 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         match result {
             JobResult::SnapshotBuilt(bytes) => self.handle_snapshot_built(bytes),
-            JobResult::Executed { count } => self.handle_executed(count),
+            JobResult::Executed { count: completed_count } => self.handle_executed(completed_count),
             JobResult::FrozenQuery { job, outcome } => self.end_frozen_query(job, outcome),
             JobResult::Audited(digest) => self.handle_audit_digest(digest),
             JobResult::DatabaseMaintained(round) => self.handle_database_maintained(round.as_deref()),
@@ -81,17 +88,17 @@ impl Core<'_> {
             }
             JobResult::ChunkRead { to, chunk } => state.state_transfer.handle_chunk_read(cx, to, chunk),
             JobResult::DatabaseFailed(reason) => self.halt(Halt::DatabaseFailed { reason }),
-            JobResult::Exported { export_id, result, data } => {
-                state.exports.handle_result(cx, export_id, result, &data);
-                if result == ExportResult::Complete {
+            JobResult::Exported { export_id, result: export_result, data } => {
+                state.exports.handle_result(cx, export_id, export_result, &data);
+                if export_result == ExportResult::Complete {
                     cx.database.record_success(DatabaseReader::Backup);
-                } else if result == ExportResult::Failed {
-                    self.handle_unreadable_database(
-                        DatabaseReader::Backup,
-                        String::from_utf8_lossy(&data).into_owned(),
-                    );
+                } else if export_result == ExportResult::Failed {
+                    // The data of a failed export is its error message.
+                    let reason = String::from_utf8_lossy(&data).into_owned();
+                    self.handle_unreadable_database(DatabaseReader::Backup, reason);
                 }
             }
+            // These are the controller's repairs of partition assignments, unrelated to the repair of damaged records.
             JobResult::RepairsFound { job, repairs } => state.controller_host.handle_repairs(job, repairs),
             JobResult::MetadataEncoded { job, metadata } => {
                 state.metadata_cache.handle_encoded(cx, &state.metadata_watchers, job, metadata);

@@ -7,8 +7,7 @@ use crate::base::features::RAISED_BY_CLIENTS;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
 use crate::cluster_state::session::Proposal;
 use crate::node::context::Context;
-use crate::node::protocol::message::PeerMessage;
-use crate::node::protocol::message::{RepairMessage, StateMessage};
+use crate::node::protocol::message::{PeerMessage, RepairMessage, StateMessage};
 use crate::node::protocol::request::{AccessQuery, NodeRequest, RemoteRequest};
 use crate::node::{Caller, Rejection, SnapshotMessage};
 use crate::partition::metadata::{Command, FenceReason};
@@ -41,6 +40,7 @@ impl Rank {
         } else if cx.was_removed(node) || cx.is_name_revoked(node) {
             Rank::Removed
         } else if node == cx.config.id {
+            // This node has not joined yet, but trusts itself.
             Rank::Member
         } else {
             Rank::Client
@@ -50,7 +50,7 @@ impl Rank {
     /// Returns the rank that a request needs.
     pub(in crate::node) fn needed_for_request(request: &RemoteRequest) -> Rank {
         match request {
-            // A node that has removed itself learns the outcome in this way.
+            // A node that has asked for its own removal lists the members to learn the outcome.
             RemoteRequest::Members => Rank::Removed,
             RemoteRequest::Propose(proposal) => Rank::to_propose(proposal),
             RemoteRequest::Node(request) => Rank::needed_for_node_request(request),
@@ -63,7 +63,7 @@ impl Rank {
             | RemoteRequest::Exchange(..)
             | RemoteRequest::Explain { .. }
             | RemoteRequest::Unknown => Rank::Client,
-            // A member may change the members only to remove itself.
+            // The handler of `ChangeMembers` lets a member remove only itself.
             RemoteRequest::Entries { .. } | RemoteRequest::WriteFlight | RemoteRequest::ChangeMembers(_) => {
                 Rank::Member
             }
@@ -74,7 +74,8 @@ impl Rank {
 
     fn needed_for_node_request(request: &NodeRequest) -> Rank {
         match request {
-            // To an independent restore, the nodes of production are removed members. Their commands must still recognize it.
+            // A cluster that was restored as an independent copy has removed the original nodes. A client with the certificate of
+            // such a node must still be able to tell the two clusters apart.
             NodeRequest::Lineage => Rank::Removed,
             NodeRequest::Health
             | NodeRequest::AwaitApplied(_)
@@ -82,7 +83,7 @@ impl Rank {
             | NodeRequest::VirtualNodes
             | NodeRequest::SetFactor(_) => Rank::Client,
             NodeRequest::Snapshot | NodeRequest::ScrubRate(_) | NodeRequest::Priority(_) => Rank::Member,
-            // A member receives the whole state anyway.
+            // An export reveals nothing new to a member, which replicates the whole state.
             NodeRequest::Export(..) => Rank::Member,
             NodeRequest::Policy | NodeRequest::ChangePolicy(_) | NodeRequest::EndSessions(_) => {
                 Rank::Operator
@@ -110,9 +111,9 @@ impl Rank {
 
     /// Returns the rank that a proposal needs.
     ///
-    /// Applications may change topics, and operators also nodes and plans. Only nodes report their own state, and only
-    /// the controller makes its decisions. Applications may raise the feature level as far as they need it for locks
-    /// and watches, which succeeds only if all members support it.
+    /// Clients may change topics, except for the policy on unclean elections (`recovery`). They may raise the feature level as
+    /// far as locks and watches need it, which succeeds only if all members support that level. Operators may also change nodes
+    /// and reassignment plans. Only nodes report their own state, and only the controller makes its decisions.
     pub(crate) fn to_propose(proposal: &Proposal) -> Rank {
         let Proposal::Metadata(command) = proposal else { return Rank::Client };
         match **command {
@@ -144,11 +145,11 @@ impl Rank {
 
     /// Returns the rank that a node needs to send a message.
     ///
-    /// A follower may be behind, and not know that its leader is a member. So only messages that make this node send
-    /// data, or that the leader acts on, need a member.
+    /// A follower may be behind, and not know that its leader is a member. So [`Rank::Member`] is needed only for messages that
+    /// make this node send data, or that the leader acts on.
     pub(in crate::node) fn needed_for_message(message: &PeerMessage) -> Rank {
         match message {
-            // Each of these has its own check, and is answered with the notice of the removal or a redirect.
+            // The handlers of these check the sender themselves, and answer a removed node with a removal notice or a redirect.
             PeerMessage::Raft(_)
             | PeerMessage::Formation(_)
             | PeerMessage::Announce { .. }
@@ -205,11 +206,16 @@ pub(in crate::node) fn check_sender(
 ) -> Result<(), Rejection> {
     cx.access.policy.check_revocations(sender)?;
     let role = sender.principal.role();
-    match (Rank::of(cx, role), role) {
-        (rank, _) if rank >= required_rank => Ok(()),
-        (Rank::Removed, Caller::Node(node)) => Err(Denial::removed(node).into()),
-        _ => Err(Rejection::Forbidden),
+    let rank = Rank::of(cx, role);
+    if rank >= required_rank {
+        return Ok(());
     }
+    if rank == Rank::Removed
+        && let Caller::Node(node) = role
+    {
+        return Err(Denial::removed(node).into());
+    }
+    Err(Rejection::Forbidden)
 }
 
 #[cfg(test)]

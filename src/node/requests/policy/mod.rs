@@ -26,13 +26,13 @@ pub(in crate::node) struct LoggedPolicy {
     pub(in crate::node) revision: u64,
     /// Changes that are not applied yet.
     pub(in crate::node) pending: SortedMap<LogIndex, Change>,
-    /// Ends of sessions that this node has appended, and that are not applied yet.
+    /// Indexes of the unapplied entries that this node has appended to end sessions for an operator.
     pub(in crate::node) terminations: BTreeSet<LogIndex>,
-    /// An index after which the log activates no version of the state machine.
+    /// Upper bound on the index of the last entry that activates a version of the state machine.
     pub(in crate::node) last_activation_index: LogIndex,
-    /// Whether the log has had an entry that needs access control, whose feature level is therefore committed.
+    /// Whether the log has had an entry that needs access control. If so, the feature level of access control is committed.
     pub(in crate::node) is_in_use: bool,
-    /// The sender that the driver has announced last.
+    /// The sender of the requests that follow, as the driver has last announced it.
     pub(in crate::node) sender: Option<Arc<Sender>>,
     /// Key of the hash that keeps the exchange sessions of callers apart: see [`internal_exchange_session`](super::permissions::internal_exchange_session).
     pub(in crate::node) secret: u64,
@@ -40,23 +40,26 @@ pub(in crate::node) struct LoggedPolicy {
 }
 
 impl LoggedPolicy {
-    /// Reads entries that were appended to the log.
+    /// Updates the policy with entries that were appended to the log.
     pub(in crate::node) fn track_entries(&mut self, entries: &[Entry]) {
         for entry in entries {
             let Some(command) = entry.command() else { continue };
             let index = entry.at.index;
-            if CallerInfo::is_in(command) {
+            let records_caller = CallerInfo::is_in(command);
+            if records_caller {
                 self.is_in_use = true;
             }
             let control_entry = ControlEntry::read(command);
             if let Some(ControlEntry::Access(change)) = control_entry {
                 self.record_change(index, *change);
             } else if let Some(ControlEntry::InForce(_)) = control_entry {
+                // The entry activates a version of the state machine.
                 self.last_activation_index = self.last_activation_index.max(index);
             }
         }
     }
 
+    /// Records the change that was appended at an index, unless it is recorded already.
     pub(in crate::node) fn record_change(&mut self, index: LogIndex, change: Change) {
         if !self.pending.contains_key(&index) {
             self.policy.apply(&change);
@@ -65,17 +68,17 @@ impl LoggedPolicy {
         }
     }
 
-    /// Records that this leader has appended an operator's end of sessions.
+    /// Records that this leader has appended an operator's termination of sessions.
     pub(in crate::node) fn record_termination(&mut self, index: LogIndex) {
         self.terminations.insert(index);
     }
 
-    /// Returns the number of changes and ends of sessions that are not applied yet.
+    /// Returns the number of changes and terminations that are not applied yet.
     pub(in crate::node) fn in_flight(&self) -> usize {
         self.pending.len() + self.terminations.len()
     }
 
-    /// Records that the end of sessions at an index is applied.
+    /// Records that the termination at an index is applied.
     pub(in crate::node) fn on_termination_applied(&mut self, index: LogIndex) {
         self.terminations.remove(&index);
     }
@@ -88,20 +91,24 @@ impl LoggedPolicy {
 
     /// Forgets the changes from an index on, which the log has lost.
     pub(in crate::node) fn truncate(&mut self, applied_policy: &Policy, first_lost_index: LogIndex) {
-        self.last_activation_index =
-            self.last_activation_index.min(LogIndex::new(first_lost_index.value().saturating_sub(1)));
+        let last_kept_index = LogIndex::new(first_lost_index.value().saturating_sub(1));
+        self.last_activation_index = self.last_activation_index.min(last_kept_index);
         self.terminations.retain(|index| *index < first_lost_index);
         let lost_changes = self.pending.split_off(&first_lost_index);
         if !lost_changes.is_empty() {
-            // The remaining changes are all later than the lowest index, so they are applied again.
-            self.reset_to_applied(applied_policy, LogIndex::default());
+            self.rebuild_policy(applied_policy);
         }
     }
 
-    /// Starts again from the policy at an applied index.
+    /// Restarts from the policy at an applied index, and forgets the pending entries up to that index.
     pub(in crate::node) fn reset_to_applied(&mut self, applied_policy: &Policy, applied_index: LogIndex) {
         self.pending = self.pending.split_off(&applied_index.next());
         self.terminations.retain(|index| *index > applied_index);
+        self.rebuild_policy(applied_policy);
+    }
+
+    /// Recomputes `policy` from the applied policy and the pending changes.
+    fn rebuild_policy(&mut self, applied_policy: &Policy) {
         self.policy = applied_policy.clone();
         self.revision += 1;
         for change in self.pending.values() {
@@ -109,7 +116,8 @@ impl LoggedPolicy {
         }
     }
 
-    /// Returns the sender of a request that has arrived with this role.
+    /// Returns the sender of a request that has arrived with this role: the announced sender if it has that role, and otherwise
+    /// an anonymous one.
     pub(in crate::node) fn sender_of(&self, role: Caller) -> Arc<Sender> {
         match &self.sender {
             Some(announced_sender) if announced_sender.principal.role() == role => {

@@ -1,15 +1,16 @@
-//! The names and certificates that have sent requests to this process, so that an operator learns of a misspelt one.
+//! Remembers the names and certificates of recent callers, so that an operator who names an unknown one can be warned of a typo.
 
 use serde::{Deserialize, Serialize};
 
 use crate::application::access::{CertificateId, Principal, Revocation, Sender};
 use crate::base::shared_map::SharedMap;
 
-/// Number of the latest names, and of the latest certificates, that are certainly remembered.
+/// Number of the latest items that a [`RecentSet`] certainly remembers. It holds at most twice as many.
 const REMEMBERED_MIN: usize = 4096;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct SeenCallers {
+    /// Spares the lookups while consecutive requests have the same sender.
     last_sender: Option<Sender>,
     names: RecentSet<Principal>,
     certificates: RecentSet<CertificateId>,
@@ -27,6 +28,7 @@ impl SeenCallers {
         }
     }
 
+    /// Returns whether a recent caller had this name or certificate. [`Revocation`] is only the type that holds either.
     pub(in crate::node) fn contains(&self, name_or_certificate: &Revocation) -> bool {
         match name_or_certificate {
             Revocation::Name(name) => self.names.contains(name),

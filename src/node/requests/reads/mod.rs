@@ -29,10 +29,7 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::{CallId, Rejection};
 use crate::raft::Role;
 
-/// Factor of the longest election timeout for which a confirmed read waits until its index is applied.
-///
-/// A round waits for one such timeout: a leader without a majority notices it by then, and a lost request is better
-/// retried.
+/// Time for which a confirmed read waits until its index is applied, in multiples of the longest election timeout.
 const APPLY_WAIT_ELECTION_TIMEOUTS: u32 = 4;
 
 /// Recipient of a read index.
@@ -40,11 +37,11 @@ const APPLY_WAIT_ELECTION_TIMEOUTS: u32 = 4;
 enum Reader {
     /// A caller of this node.
     Caller(RequestId, ReadRequest),
-    /// Another node.
+    /// A follower that has asked this leader for a read index.
     Node(NodeId, CallId),
 }
 
-/// Request to the majority to confirm a read index.
+/// One attempt to confirm a read index: a leader asks the majority, and a follower asks the leader.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Round {
     number: u64,
@@ -76,7 +73,7 @@ pub(in crate::node) struct Reads {
     lease: Option<Lease>,
     /// Number of the reads of this node's callers that are queued, in the round, or confirmed.
     waiting: usize,
-    /// Bytes of their queries.
+    /// Total size of the queries of those reads.
     waiting_bytes: usize,
 }
 
@@ -106,6 +103,7 @@ impl Reads {
 
     /// Queues a caller's request until this node has applied an index.
     pub(in crate::node) fn await_index(&mut self, cx: &mut Context, id: RequestId, index: LogIndex) {
+        // The request has no query, so `waiting_bytes` is unchanged.
         self.waiting += 1;
         self.confirm(cx, vec![Reader::Caller(id, ReadRequest::Applied)], index);
     }
@@ -120,7 +118,9 @@ impl Reads {
     }
 
     /// Begins a round with all queued reads, unless one is in progress. A leader with a lease needs no round, except to
-    /// renew the lease. Returns the number of a round that this leader has to pass to Raft.
+    /// renew the lease.
+    ///
+    /// On a leader, returns the number of the new round, which the caller must pass to Raft. A follower sends its request itself.
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Option<u64> {
         let must_renew_lease = self.confirm_by_lease(cx);
         let is_needed = must_renew_lease || !self.queued_readers.is_empty();
@@ -132,20 +132,23 @@ impl Reads {
             return Some(self.create_round(cx, readers, next_lease(cx)));
         }
         let leader = cx.leader();
+        // A follower forwards only the reads of its own callers, and only if it knows a leader.
         let is_forwarded = |reader: &Reader| leader.is_some() && matches!(reader, Reader::Caller(..));
         let (forwarded_readers, rejected_readers) = readers.into_iter().partition::<Vec<_>, _>(is_forwarded);
         self.reject_reads(cx, rejected_readers);
         if let Some(leader) = leader
             && !forwarded_readers.is_empty()
         {
-            let round_number = self.create_round(cx, forwarded_readers, None);
+            let lease = None;
+            let round_number = self.create_round(cx, forwarded_readers, lease);
             cx.send_to(leader, PeerMessage::ReadIndex(cx.call_id(round_number)));
         }
         None
     }
 
-    /// Ends a round: its reads can be answered when `read_index` is applied, and are rejected if there is none. Returns whether it
-    /// was the round in progress.
+    /// Ends a round. Its reads are answered once `read_index` is applied, or rejected if that is `None`.
+    ///
+    /// Returns `false`, and does nothing, if the round is no longer in progress.
     pub(in crate::node) fn end_round(
         &mut self,
         cx: &mut Context,
@@ -154,7 +157,9 @@ impl Reads {
     ) -> bool {
         let Some(round) = self.round.take_if(|round| round.number == round_number) else { return false };
         if let Some(read_index) = read_index {
-            self.lease = round.lease.or(self.lease);
+            if round.lease.is_some() {
+                self.lease = round.lease;
+            }
             self.confirm(cx, round.readers, read_index);
         } else {
             self.reject_reads(cx, round.readers);
@@ -179,18 +184,20 @@ impl Reads {
         cx.stats.read_rounds += 1;
         self.last_round_number += 1;
         let round_number = self.last_round_number;
+        // A leader without a majority notices that within one election timeout, and a lost request is better retried.
         let expires_at = cx.now + cx.election_timeout_max();
         self.round = Some(Round { number: round_number, readers, expires_at, lease });
         round_number
     }
 
-    /// Answers other nodes with the index, and own callers as soon as this node has applied it.
+    /// Sends a confirmed read index to the followers among `readers`. This node's callers wait until it has applied the index.
     fn confirm(&mut self, cx: &mut Context, readers: Vec<Reader>, index: LogIndex) {
         let mut reads = Vec::new();
         for reader in readers {
             match reader {
                 Reader::Caller(id, request) => reads.push((id, request)),
                 Reader::Node(node, call) => {
+                    // The follower can apply the index only when it learns that the index is committed.
                     if let Some(raft) = &mut cx.raft {
                         raft.announce_commit_now();
                     }
@@ -205,7 +212,7 @@ impl Reads {
         self.release_applied(cx);
     }
 
-    /// Passes on the reads whose index is applied, to be answered.
+    /// Moves the reads whose index is applied to the reply queue.
     pub(in crate::node) fn release_applied(&mut self, cx: &mut Context) {
         if self.confirmed_reads.is_empty() {
             return;
@@ -289,8 +296,8 @@ impl Part for Reads {
 
     /// Rejects the confirmed reads, whose index the node will not apply.
     fn handle_halt(&mut self, cx: &mut Context) {
-        let confirmed = core::mem::take(&mut self.confirmed_reads);
-        let reads = confirmed.into_iter().flat_map(|confirmed| confirmed.reads);
+        let confirmed_reads = core::mem::take(&mut self.confirmed_reads);
+        let reads = confirmed_reads.into_iter().flat_map(|confirmed| confirmed.reads);
         self.reject_reads(cx, reads.map(|(id, request)| Reader::Caller(id, request)).collect());
     }
 }

@@ -8,7 +8,8 @@
 //!
 //! The state machine says whether a query [waits](crate::StateMachine::waits_for), and which keys its commands have
 //! changed. The queries are indexed by their prefixes, so a write touches only those that wait for its key. A released
-//! query is authorized again, and does not wait a second time. The node repeats released queries only as fast as it answers them.
+//! query is *repeated*: it is authorized and run again, and does not wait a second time. The node repeats released queries only
+//! as fast as it answers them.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -37,17 +38,17 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The queries that wait for a change, or for their turn after one.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct WaitingQueries {
-    /// By their numbers, which are in the order of their deadlines.
+    /// The queries that wait for a change, by query number. Lower numbers have earlier deadlines.
     waiting: SharedMap<u64, WaitingQuery>,
     /// Index of `waiting`: the set of pairs of prefix and query number.
     by_prefix: SharedMap<(Prefix, u64), ()>,
     /// Number of waiting queries for each length of a prefix.
     count_by_prefix_length: SortedMap<usize, usize>,
-    /// In the order of their release.
+    /// The queries that wait to be repeated, by a new number that gives the order of their release.
     released: SharedMap<u64, (RequestId, Query)>,
     /// Size of the queries in `waiting` and `released`.
     query_bytes: usize,
-    /// The last key that was assigned in `waiting` or `released`.
+    /// The last number that was assigned in `waiting` or `released`.
     last_number: u64,
     /// Number of released queries that were taken in this turn.
     repeated_in_turn: usize,
@@ -68,7 +69,7 @@ struct WaitingQuery {
 struct Prefix(#[serde(serialize_with = "payload::plain")] Bytes);
 
 impl WaitingQueries {
-    /// Returns whether another query may wait. Together, they may have as many bytes as all other pending queries.
+    /// Returns whether another query may wait. Waiting queries have their own budget of `reads_bytes_max`.
     pub(in crate::node) fn has_capacity(&self, query: &Query, limits: &Limits) -> bool {
         self.waiting.len() + self.released.len() < WAITING_MAX
             && self.query_bytes + query.bytes.len() <= limits.reads_bytes_max
@@ -90,22 +91,24 @@ impl WaitingQueries {
         self.waiting.insert(number, WaitingQuery { id, query, prefix, expires_at: now + WAIT_MAX });
     }
 
-    /// Returns `Some(after)` if a query waits, so that the state machine must be asked which keys change after that index.
-    pub(in crate::node) fn watched_after(&self, after: LogIndex) -> Option<LogIndex> {
-        (!self.waiting.is_empty()).then_some(after)
+    pub(in crate::node) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     /// Returns the numbers of the queries that wait for one of these keys, or of all queries if the keys are unknown.
     pub(in crate::node) fn affected_by(&self, keys: Option<&[Bytes]>) -> Vec<u64> {
-        let Some(keys) = keys else { return self.waiting.iter().map(|(number, _)| *number).collect() };
+        let Some(keys) = keys else { return self.waiting_numbers() };
         // Many keys can have the same prefix.
         let prefixes: BTreeSet<Prefix> = keys.iter().flat_map(|key| self.prefixes_of(key)).collect();
         let mut numbers = Vec::new();
         for prefix in prefixes {
-            let entries = self.by_prefix.iter_from((prefix.clone(), 0)).map(|(entry, ())| entry);
-            numbers.extend(
-                entries.take_while(|(entry_prefix, _)| *entry_prefix == prefix).map(|(_, number)| *number),
-            );
+            let lowest_number = 0;
+            for ((entry_prefix, number), ()) in self.by_prefix.iter_from((prefix.clone(), lowest_number)) {
+                if *entry_prefix != prefix {
+                    break;
+                }
+                numbers.push(*number);
+            }
         }
         numbers.sort_unstable();
         numbers
@@ -114,9 +117,8 @@ impl WaitingQueries {
     /// Ends the wait of these queries, which have missed no change up to `seen_index`.
     pub(in crate::node) fn release(&mut self, numbers: &[u64], seen_index: LogIndex) {
         for number in numbers {
-            if let Some(waiting) = self.remove(*number) {
+            if let Some(WaitingQuery { id, query, .. }) = self.remove(*number) {
                 let release_number = self.allocate_number();
-                let WaitingQuery { id, query, .. } = waiting;
                 self.released.insert(release_number, (id, Query { seen: Some(seen_index), ..query }));
             }
         }
@@ -138,7 +140,11 @@ impl WaitingQueries {
         Some((id, query))
     }
 
-    /// Iterates over the prefixes of a key that have the length of one for which a query waits.
+    fn waiting_numbers(&self) -> Vec<u64> {
+        self.waiting.iter().map(|(number, _)| *number).collect()
+    }
+
+    /// Iterates over the prefixes of `key` that a query may wait for: one for each prefix length that is in use.
     fn prefixes_of(&self, key: &Bytes) -> impl Iterator<Item = Prefix> {
         self.count_by_prefix_length.range(..=key.len()).map(|(length, _)| Prefix(key.slice(..*length)))
     }
@@ -166,7 +172,8 @@ impl WaitingQueries {
 }
 
 impl Part for WaitingQueries {
-    /// The node adds the released queries, because their turn depends on other parts.
+    /// Returns the time at which the next wait expires. The node itself schedules the released queries, because it depends on
+    /// other parts when they can run.
     fn deadline(&self, _: &Context) -> Option<Instant> {
         if self.waiting.is_empty() {
             return None;
@@ -186,10 +193,11 @@ impl Part for WaitingQueries {
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
-        let all_numbers = self.affected_by(None);
+        let all_numbers = self.waiting_numbers();
         self.release(&all_numbers, cx.applied);
         self.query_bytes = 0;
-        for (_, (id, _)) in core::mem::take(&mut self.released).iter() {
+        let released = core::mem::take(&mut self.released);
+        for (_number, (id, _query)) in released.iter() {
             cx.reject_request(*id, Rejection::Halted);
         }
     }

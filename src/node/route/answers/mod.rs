@@ -1,4 +1,4 @@
-//! Admits read-only requests, and produces their replies from the state machine and the parts in turn.
+//! Admits read-only requests, and produces their replies a few at a time. See [`replies`](crate::node::requests::replies).
 
 use bytes::Bytes;
 
@@ -24,7 +24,9 @@ const ANSWER_BATCH_MAX: usize = 64;
 const ANSWER_BATCH_BYTES_MAX: usize = 64 * 1024;
 
 impl Core<'_> {
+    /// Queues a request until a read index is confirmed and applied, or rejects it.
     pub(in crate::node) fn queue_linearizable_read(&mut self, id: RequestId, request: ReadRequest) {
+        // A state machine that has diverged from the majority answers no queries while other nodes can.
         if self.state.verdict.is_outvoted_and_replaceable(&self.cx)
             && matches!(request, ReadRequest::State(..))
         {
@@ -66,6 +68,7 @@ impl Core<'_> {
         Ok(())
     }
 
+    /// Returns whether this node is copying the state machine's database from another node.
     fn is_fetching_state(&self) -> bool {
         self.state.state_transfer.progress().is_some()
     }
@@ -86,21 +89,23 @@ impl Core<'_> {
 
     /// Answers a batch of queued requests, unless the replies of this turn have reached `answer_bytes_per_turn`.
     ///
-    /// Before each call, the node checks whether any of its parts has something to do. That check takes as long as a short
-    /// answer, so one call answers several requests.
+    /// Between two calls, the node polls all of its parts for work. That takes as long as a short answer, so each call answers
+    /// several requests.
     pub(in crate::node) fn answer_queued_reads(&mut self) {
-        let batch_end_bytes = self.cx.replies.reply_bytes.saturating_add(ANSWER_BATCH_BYTES_MAX);
+        let reply_bytes_max = self.cx.replies.reply_bytes.saturating_add(ANSWER_BATCH_BYTES_MAX);
         for _ in 0..ANSWER_BATCH_MAX {
             let has_answered = self.answer_next();
-            if !has_answered || self.cx.replies.reply_bytes >= batch_end_bytes {
+            if !has_answered || self.cx.replies.reply_bytes >= reply_bytes_max {
                 return;
             }
         }
     }
 
-    /// Makes one answer. Returns `false` if no request waits, or if this turn has reached its limit.
+    /// Serves the next queued request. Returns `false` if there is none, or if this turn has reached its limit.
     fn answer_next(&mut self) -> bool {
-        if self.cx.replies.reply_bytes >= self.cx.config.limits.answer_bytes_per_turn.max(1) {
+        // Even a limit of 0 allows one reply a turn.
+        let turn_bytes_max = self.cx.config.limits.answer_bytes_per_turn.max(1);
+        if self.cx.replies.reply_bytes >= turn_bytes_max {
             return false;
         }
         let Some((id, request)) = self.cx.replies.pop() else { return false };
@@ -118,12 +123,14 @@ impl Core<'_> {
             ReadRequest::Access(sender, query) => self.answer_access(&sender, &query),
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             ReadRequest::Metadata => {
-                let State { metadata_cache, metadata_watchers: watchers, .. } = &mut self.state;
-                let Some(state) = metadata_cache.encode_or_enqueue(&self.cx, watchers, id) else {
+                let State { metadata_cache, metadata_watchers, .. } = &mut self.state;
+                let Some(encoded_metadata) =
+                    metadata_cache.encode_or_enqueue(&self.cx, metadata_watchers, id)
+                else {
                     // The cache replies when a job has encoded the metadata.
                     return true;
                 };
-                Reply::Metadata { applied: self.cx.applied, state }
+                Reply::Metadata { applied: self.cx.applied, state: encoded_metadata }
             }
             ReadRequest::MetadataChanges { after } => {
                 self.state.metadata_watchers.changes_after(&mut self.cx, after)
@@ -136,6 +143,7 @@ impl Core<'_> {
         true
     }
 
+    /// Sends a reply, and counts it against the limit of this turn.
     fn send_answer(&mut self, id: RequestId, reply: Reply) {
         // An empty reply counts, too, so that a turn always ends.
         let payload_bytes = reply.bulk().max(1);
@@ -175,7 +183,7 @@ impl Core<'_> {
         if self.state.waiting_queries.has_capacity(&query, &self.cx.config.limits) {
             self.state.waiting_queries.hold(self.cx.now, id, query, watched_prefix);
         } else {
-            // A query that has seen an index is a repetition, which does not wait again.
+            // Any `seen` index marks the query as a repetition, which does not wait. Index 0 claims to have seen nothing.
             let repeated_query = Query { seen: Some(LogIndex::default()), ..query };
             self.queue_local_read(id, ReadRequest::State(repeated_query));
         }
@@ -196,11 +204,12 @@ impl Core<'_> {
         QueryContext { index, time, version, ..QueryContext::default() }
     }
 
-    /// Checks a read-only call that is about to run on the applied state. Returns `false` if it was rejected.
+    /// Authorizes a read-only call that is about to run on the applied state. If it is denied, rejects it and returns `false`.
     pub(super) fn permit_read_only_call(&mut self, id: RequestId, call: &ReadOnlyCall) -> bool {
+        // The other kind of call is about a proposal, which is authorized when it is appended.
         let ReadOnlyCall::Query(query) = call else { return true };
-        let authorize = &mut |permissions: &Permissions<'_>, query: &[u8]| {
-            self.host.authorize(permissions, ClientPayload::Query(query))
+        let authorize = &mut |permissions: &Permissions<'_>, query_bytes: &[u8]| {
+            self.host.authorize(permissions, ClientPayload::Query(query_bytes))
         };
         if let Err(rejection) = check_query(&self.cx, &query.sender, &query.bytes, authorize) {
             self.cx.reject_request(id, rejection);
@@ -209,7 +218,7 @@ impl Core<'_> {
         true
     }
 
-    /// Answers a read-only call. The host calls the state machine, unless the executor has already computed the result.
+    /// Answers a read-only call. `self.host` calls the state machine, unless the executor has already computed the result.
     pub(super) fn answer_read_only_call(&mut self, id: RequestId, call: ReadOnlyCall) {
         let query = match call {
             ReadOnlyCall::Query(query) => query,
@@ -233,12 +242,12 @@ impl Core<'_> {
         self.cx.rejection_reply(Rejection::QueryPanicked(reason))
     }
 
-    /// Starts a background job that answers a query from a frozen copy of the state.
+    /// Starts a background job that answers a query from a *frozen* (point-in-time) copy of the state.
     fn begin_frozen_query(&mut self, id: RequestId, frozen_copy: Frozen) {
-        let job = self.state.executor.allocate_frozen_job_id();
+        let job_id = self.state.executor.allocate_frozen_job_id();
         // The node gets this result if the job does not run the query.
-        let not_run_result = JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun };
-        let is_admitted = self.state.executor.try_register_frozen_query(job, id, self.cx.applied);
+        let not_run_result = JobResult::FrozenQuery { job: job_id, outcome: FrozenOutcome::NotRun };
+        let is_admitted = self.state.executor.try_register_frozen_query(job_id, id, self.cx.applied);
         if !is_admitted {
             // Dropping a copy takes as long as making it, and runs the application's code. So a job drops it.
             self.cx.jobs.background.push_back(Work::on_copy(not_run_result.clone(), move || {
@@ -248,19 +257,21 @@ impl Core<'_> {
             return self.cx.reject_request(id, Rejection::Busy);
         }
         self.cx.jobs.background.push_back(Work::on_copy(not_run_result, move || {
-            // Writing the copy produces the bytes of the answer.
+            // For a deferred query, `try_write` runs the query on the copy and returns the encoded answer.
             let outcome = match catch_panic(|| frozen_copy.try_write()) {
                 Ok(Ok(answer)) => FrozenOutcome::Answer(answer),
                 Ok(Err(error)) => FrozenOutcome::Failed(error.message),
                 Err(panic) => FrozenOutcome::Panicked(panic.message),
             };
-            JobResult::FrozenQuery { job, outcome }
+            JobResult::FrozenQuery { job: job_id, outcome }
         }));
     }
 
     /// Replies to a query on a frozen copy.
-    pub(super) fn end_frozen_query(&mut self, job: JobId, outcome: FrozenOutcome) {
-        let Some(FrozenQuery { id, applied }) = self.state.executor.remove_frozen_query(job) else { return };
+    pub(super) fn end_frozen_query(&mut self, job_id: JobId, outcome: FrozenOutcome) {
+        let Some(FrozenQuery { id, applied }) = self.state.executor.remove_frozen_query(job_id) else {
+            return;
+        };
         let reply = match outcome {
             FrozenOutcome::Answer(answer) => {
                 self.cx.database.record_success(DatabaseReader::Query);
@@ -289,7 +300,7 @@ impl Core<'_> {
         Reply::Entries(entries)
     }
 
-    /// Answers all waiting requests when the node halts, most of them with a rejection.
+    /// Empties the reply queue when the node halts: sends the replies that are already known, and rejects the other requests.
     pub(in crate::node) fn flush_replies_on_halt(&mut self) {
         while let Some((id, request)) = self.cx.replies.pop() {
             let reply = match request {

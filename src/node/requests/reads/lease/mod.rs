@@ -11,8 +11,8 @@
 //!  voters            confirm ├──────── promise: the whole timeout ────────┤
 //! ```
 //!
-//! The clocks of two nodes may differ in speed by 10 percent. Two ticks are taken off, because a clock may show a time
-//! that is up to a tick old.
+//! The missing tenth allows for clocks that differ in speed by 10 percent. Two Raft ticks are also subtracted, because a node's
+//! reading of its clock may be up to a tick old.
 //!
 //! A leader renews its lease when less than half of it is left, but only if there are reads. So an idle cluster sends
 //! nothing for it.
@@ -47,23 +47,28 @@ pub(in crate::node) struct Lease {
     pub(super) expires_at: Instant,
 }
 
-/// Returns the lease that a round gives to this leader if the round begins now. `None` if the leader may have no
-/// lease.
+/// Returns the lease that this leader gets from a read round that begins now. `None` if leases are disabled or unsupported.
 pub(super) fn next_lease(cx: &Context) -> Option<Lease> {
     let term = cx.soft_state()?.term;
     let is_allowed = cx.config.limits.lease_reads && voters_support_leases(cx);
-    let expires_at = cx.now + lease_duration(cx.config.timing.election_timeout.start);
+    let expires_at = cx.now + lease_duration(shortest_election_timeout(cx));
     is_allowed.then_some(Lease { term, expires_at })
 }
 
 /// Returns whether a lease that ends after `remaining` should be renewed.
 pub(super) fn is_renewal_due(cx: &Context, remaining: Duration) -> bool {
-    remaining < lease_duration(cx.config.timing.election_timeout.start) / 2
+    remaining < lease_duration(shortest_election_timeout(cx)) / 2
+}
+
+fn shortest_election_timeout(cx: &Context) -> Duration {
+    cx.config.timing.election_timeout.start
 }
 
 /// Returns the length of a lease. Zero if the shortest election timeout is too short for one.
 fn lease_duration(shortest_timeout: Duration) -> Duration {
-    (shortest_timeout * 9 / 10).saturating_sub(TICK * 2)
+    let without_clock_drift = shortest_timeout * 9 / 10;
+    let clock_staleness_margin = TICK * 2;
+    without_clock_drift.saturating_sub(clock_staleness_margin)
 }
 
 #[cfg(test)]
