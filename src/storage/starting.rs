@@ -10,11 +10,11 @@ use std::time::Instant;
 use super::folder::{Bytes as _, Folder, SystemFolder};
 use super::segments::Progress;
 
-const FILE_NAME: &str = "starting";
+const REPORT_FILE_NAME: &str = "starting";
 /// Time before the first report, and between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Age after which the file is taken for that of a process that was killed.
-const AGE_MAX: Duration = Duration::from_secs(30);
+const REPORT_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Reports the progress of a slow startup in the log and in a file, which is removed on drop.
 pub struct StartReport {
@@ -38,24 +38,24 @@ impl StartReport {
         let text = format!("the node is starting, and has read {read} of {segments} files of its log");
         tracing::warn!("{text}");
         // The start does not depend on it, for example on a full disk.
-        let _ = self.folder.create(FILE_NAME).and_then(|mut file| file.write(0, text.as_bytes()));
+        let _ = self.folder.create(REPORT_FILE_NAME).and_then(|mut file| file.write(0, text.as_bytes()));
     }
 
     /// Returns the latest report if a node is starting in this data directory.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
-    pub fn read(folder: &Path) -> Option<String> {
-        let path = folder.join(FILE_NAME);
+    pub fn read(data_directory: &Path) -> Option<String> {
+        let path = data_directory.join(REPORT_FILE_NAME);
         let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
         let text = std::fs::read_to_string(path).ok()?;
-        let is_current = age < AGE_MAX && !text.is_empty();
+        let is_current = age < REPORT_AGE_MAX && !text.is_empty();
         is_current.then_some(text)
     }
 }
 
 impl Drop for StartReport {
     fn drop(&mut self) {
-        let _ = self.folder.remove(FILE_NAME);
+        let _ = self.folder.remove(REPORT_FILE_NAME);
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn empty_or_stale_report_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
-        let mut file = SystemFolder::of_others(folder.path()).create(FILE_NAME).unwrap();
+        let mut file = SystemFolder::of_others(folder.path()).create(REPORT_FILE_NAME).unwrap();
         assert_eq!(StartReport::read(folder.path()), None);
         file.write(0, b"report").unwrap();
         assert_eq!(StartReport::read(folder.path()).unwrap(), "report");

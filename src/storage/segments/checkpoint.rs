@@ -58,8 +58,8 @@ pub(super) fn load(folder: &dyn DynFolder, owner_hash: u64, segment_numbers: &[u
     if !segment_numbers.starts_with(&expected_numbers) {
         return None;
     }
-    let is_continued = match Successor::after(folder, last_covered_segment.number, owner_hash)? {
-        Successor::Record(first_record) => replay.continues_with(first_record.header),
+    let is_continued = match Successor::read_after(folder, last_covered_segment.number, owner_hash)? {
+        Successor::Record(first_record) => replay.is_continued_by(first_record.header),
         Successor::Gap(gap) => gap.previous_end == last_covered_segment.end,
     };
     is_continued.then_some(replay)
@@ -127,7 +127,7 @@ fn advance(
         }
         let mut loaded_segment =
             LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
-        let read_successor = || Successor::after(folder, number, owner_hash);
+        let read_successor = || Successor::read_after(folder, number, owner_hash);
         let replayed_segment = replay.replay_segment(&mut loaded_segment, read_successor).ok()?.info;
         // The replay stops early at damage.
         if replayed_segment.end != expected_segment.end {

@@ -14,7 +14,7 @@ use super::format::Record;
 use super::logs::{self, LocatedChange, PayloadLocation};
 use super::record::{
     ALIGNMENT, CHAIN_LINK_RANGE, HeaderError, OffsetFinder, RECORD_HEADER_BYTES, RecordHeader,
-    SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes,
+    SEGMENT_HEADER_BYTES, SegmentHeader, padded_record_bytes,
 };
 use super::spares::segment_name;
 use crate::base::codec;
@@ -212,14 +212,14 @@ impl LoadedSegment {
         let body = after_header.get(..body_bytes)?;
 
         // Each possible link yields a candidate header, which the next header or the damaged one must confirm.
-        let next_header = self.intact_record_header(offset + record_bytes(body.len()));
+        let next_header = self.intact_record_header(offset + padded_record_bytes(body.len()));
         let has_predecessor = offset > SEGMENT_HEADER_BYTES;
         let is_confirmed = |candidate: &RecordHeader| {
             let is_confirmed_by_next =
                 next_header.is_some_and(|next_header| next_header.previous_checksum == candidate.checksum);
             // A header that links to a known predecessor cannot be stale data in a recycled file, so its other fields suffice.
             let is_confirmed_by_link = has_predecessor && candidate.differs_only_in_checksum(&damaged_header);
-            candidate.is_confirmed_by(&damaged_header) || is_confirmed_by_link || is_confirmed_by_next
+            candidate.shares_checksum_with(&damaged_header) || is_confirmed_by_link || is_confirmed_by_next
         };
         let header = links
             .into_iter()
@@ -267,7 +267,8 @@ impl LoadedSegment {
     /// Returns the header of the record at `offset`, if the whole record is valid or can be corrected.
     pub(super) fn verify_or_correct_record(&mut self, offset: u64) -> Option<RecordHeader> {
         let header = self.intact_record_header(offset).or_else(|| self.rebuild_header(offset))?;
-        self.previous_record = Some(PreviousRecord { end: offset + record_bytes(header.length), header });
+        self.previous_record =
+            Some(PreviousRecord { end: offset + padded_record_bytes(header.body_length), header });
         if self.segment_header.is_valid_body(offset, header, self.body(offset, header)) {
             return Some(header);
         }
@@ -329,13 +330,13 @@ impl LoadedSegment {
     }
 
     fn body(&self, offset: u64, header: RecordHeader) -> &[u8] {
-        &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..][..header.length]
+        &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..][..header.body_length]
     }
 
     pub(super) fn decode(&self, offset: u64, header: RecordHeader) -> Result<DecodedRecord, SegmentError> {
         let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
             .map_err(|error| SegmentError::Damaged(error.to_string()))?;
-        let payload_bytes = to_u64(header.length - head_bytes);
+        let payload_bytes = to_u64(header.body_length - head_bytes);
         if payload_bytes != logs::payload_bytes(record.logs()) {
             let reason =
                 format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
@@ -393,7 +394,7 @@ impl LoadedSegment {
             if let Some(decoded) = self.decode_allowing_damaged_payloads(offset)
                 && decoded.is_confirmed
             {
-                offset += record_bytes(decoded.header.length);
+                offset += padded_record_bytes(decoded.header.body_length);
                 visit(decoded, &self.bytes);
             } else {
                 first_hole.get_or_insert(offset);
@@ -432,7 +433,7 @@ pub(super) fn has_later_record(segment: &LoadedSegment, offset: u64, serial: u64
         // Random bytes rarely yield a possible offset, so this check saves most checksums of bodies.
         let is_possible_offset =
             original_offset < segment_length && original_offset.is_multiple_of(ALIGNMENT);
-        let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
+        let body = &bytes[RECORD_HEADER_BYTES..][..header.body_length];
         is_possible_offset && segment.segment_header.is_valid_body(original_offset, header, body)
     };
     // A misdirected write over the first record can begin in the padding of the segment's header, so that is searched too.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::folder::{BoxedFile, DynFolder};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader};
-use super::spares::{Creation, Spare, create_zeroed, segment_name};
+use super::spares::{CreationMode, Spare, create_zeroed, segment_name};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_u64;
 
@@ -73,7 +73,7 @@ impl CurrentSegment {
             Some(spare) => (folder.open(&spare.name)?, spare.name.as_str(), spare.length),
             None => {
                 // No file was preallocated, so the write waits for one.
-                let (file, temporary_name) = create_zeroed(folder, Creation::Now, new_file_length)?;
+                let (file, temporary_name) = create_zeroed(folder, CreationMode::Now, new_file_length)?;
                 (file, temporary_name, new_file_length)
             }
         };

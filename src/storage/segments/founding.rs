@@ -7,8 +7,8 @@ use super::content::{LoadedSegment, has_later_record, read_file};
 use super::file_names::is_store_file;
 use super::folder::DynFolder;
 use super::format::{Record, StoredWriteBatch};
-use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
-use super::spares::{Creation, FIRST_SEGMENT_NUMBER, segment_name};
+use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, padded_record_bytes};
+use super::spares::{CreationMode, FIRST_SEGMENT_NUMBER, segment_name};
 use crate::formation::FormationState;
 use crate::storage::folder::Bytes as FileBytes;
 
@@ -21,7 +21,7 @@ pub(crate) fn has_unused_store(folder: &dyn DynFolder) -> bool {
             load_first_segment(folder).is_some_and(has_at_most_founding_record)
         }
         // This is the temporary name of a new segment, so a crash has interrupted the creation of the first one.
-        [name] => name == Creation::Now.name(),
+        [name] => name == CreationMode::Now.temporary_name(),
         _ => false,
     }
 }
@@ -46,6 +46,6 @@ fn has_at_most_founding_record(mut segment: LoadedSegment) -> bool {
         first_record.record,
         Record::Batch(StoredWriteBatch { boot: None, standing: Some(FormationState::Pledged(_)), .. })
     );
-    let first_record_end = SEGMENT_HEADER_BYTES + record_bytes(first_record.header.length);
+    let first_record_end = SEGMENT_HEADER_BYTES + padded_record_bytes(first_record.header.body_length);
     is_founding_record && !has_later_record(&segment, first_record_end, first_record.header.serial)
 }

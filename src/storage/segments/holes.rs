@@ -96,7 +96,7 @@ impl SegmentLog {
         }
         let gap = Gap {
             // If the previous segment was released, a replay has no end to compare with this one.
-            previous_end: self.segment(segment_number - 1).map_or(0, |previous| previous.end),
+            previous_end: self.segment_info(segment_number - 1).map_or(0, |previous| previous.end),
             highest_index: self.full_segments[position].highest_index,
             live_ends,
         };

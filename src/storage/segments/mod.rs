@@ -82,7 +82,7 @@ use self::current::CurrentSegment;
 use self::format::{Record, SnapshotMetadata, State, StoredWriteBatch};
 use self::logs::{LogWrites, StoredChange};
 use self::positions::BatchPositions;
-use self::record::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
+use self::record::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, padded_record_bytes};
 use self::recovery::lost_records_error;
 use self::segment_log::SegmentLog;
 use self::snapshots::SnapshotFiles;
@@ -138,7 +138,7 @@ impl SegmentLog {
         let has_snapshot = batch.snapshot.is_some() || batch.compact.is_some();
         if !batch.entries.is_empty() && !has_snapshot {
             // On a full disk, Raft entries must leave the end of the segment (the margin) for the next start.
-            self.check_margin()?;
+            self.ensure_margin()?;
         }
         let has_written_state = self.rotate_if_needed(log_writes.payloads().len())?;
         if has_seal {
@@ -189,12 +189,12 @@ impl SegmentLog {
     fn on_snapshot_written(&mut self) -> io::Result<()> {
         let segment_number = self.current.header.number;
         let snapshot_position = self.state.snapshot.as_ref().map(|metadata| metadata.at);
-        lock(&self.snapshot_state).current = snapshot_position;
+        lock(&self.snapshot_status).current = snapshot_position;
         self.spares.set_segments_per_snapshot(segment_number - self.last_compaction_segment);
         self.last_compaction_segment = segment_number;
         // Obsolete snapshots otherwise stay until the next one is saved, but a full disk needs their space now.
-        if self.has_reported_full {
-            self.snapshots.remove_obsolete()?;
+        if self.has_reported_full_disk {
+            self.snapshot_files.remove_obsolete()?;
         }
         Ok(())
     }
@@ -246,7 +246,7 @@ impl SegmentLog {
     /// Returns the length of the record in the buffer, with its header and its padding.
     fn buffered_record_length(&self) -> u64 {
         let body_bytes = self.buffer.len() - RECORD_HEADER_BYTES;
-        record_bytes(body_bytes)
+        padded_record_bytes(body_bytes)
     }
 
     /// Returns whether to begin the next segment even if the record fits into this one. May create the file for that segment.
@@ -267,7 +267,7 @@ impl SegmentLog {
     fn displaces_trailer(&self, record_length: u64, payload_count: usize) -> bool {
         let CurrentSegment { length: segment_length, records_start, end, .. } = self.current;
         let Some(positions) = self.position_cache.get(self.current.header.number) else { return false };
-        let trailer_length = to_u64(positions.trailer_bytes(payload_count));
+        let trailer_length = to_u64(positions.trailer_bytes_max_after(payload_count));
         let record_end = end + record_length;
         let fits_only_without_trailer =
             record_end <= segment_length && record_end + trailer_length > segment_length;
@@ -324,7 +324,7 @@ impl SegmentLog {
         let previous = core::mem::replace(&mut self.current, next);
         self.full_segments.push_back(previous.info());
         // The permission to use the margin applied only to the previous segment.
-        self.is_margin_rationed = false;
+        self.is_margin_reduced = false;
         self.position_cache.add_current(header.number, BatchPositions::default());
         self.current.write_state(&mut self.buffer)
     }
@@ -371,7 +371,7 @@ impl State {
 
 impl Storage for SegmentLog {
     fn recover(&mut self) -> Result<Durable, StorageError> {
-        if let Some(durable) = self.recovered.take() {
+        if let Some(durable) = self.recovered_state.take() {
             return Ok(durable);
         }
         // An empty store can be recovered twice: a restore of a backup does so after its caller may have checked the store.
@@ -389,7 +389,7 @@ impl Storage for SegmentLog {
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
         // A snapshot is usually saved before the batch that names it, but the first one of a new cluster is not.
         if let Some(snapshot) = &batch.snapshot {
-            self.snapshots.save_unless_saved(snapshot)?;
+            self.snapshot_files.ensure_saved(snapshot)?;
         }
         self.append(batch).map_err(|error| self.storage_error(&error))
     }
@@ -440,7 +440,7 @@ impl Storage for SegmentLog {
     }
 
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.snapshots.save(snapshot)
+        self.snapshot_files.save(snapshot)
     }
 
     fn tidy(&mut self) -> Result<bool, StorageError> {
@@ -454,7 +454,7 @@ impl Storage for SegmentLog {
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
         Some(Box::new(SnapshotFiles::new(
             self.folder.share(),
-            Arc::clone(&self.snapshot_state),
+            Arc::clone(&self.snapshot_status),
             self.spares.clone(),
         )))
     }

@@ -16,7 +16,7 @@ use crate::storage::folder::is_bad_block;
 /// Maximum number of sections of trailers that are kept.
 const SECTIONS_MAX: usize = 64;
 /// The sections may take the cache's limit divided by this.
-const SECTIONS_DIVISOR: usize = 8;
+const SECTIONS_MEMORY_DIVISOR: usize = 8;
 
 /// Batch positions of recently read segments.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(super) struct PositionCache {
     /// Number of lookups so far.
     lookup_count: u64,
     /// Limit of the memory that `segments` takes.
-    bytes_max: usize,
+    memory_bytes_max: usize,
 }
 
 #[derive(Debug, Default)]
@@ -41,20 +41,25 @@ struct CachedSegment {
 /// Positions of one partition's batches, from the [trailer](super::trailer) of a segment.
 #[derive(Debug)]
 struct CachedSection {
-    segment: u64,
+    segment_number: u64,
     partition: PartitionId,
     positions: BatchPositions,
 }
 
 impl PositionCache {
-    pub(super) fn new(bytes_max: usize) -> PositionCache {
-        PositionCache { segments: SortedMap::new(), sections: VecDeque::new(), lookup_count: 0, bytes_max }
+    pub(super) fn new(memory_bytes_max: usize) -> PositionCache {
+        PositionCache {
+            segments: SortedMap::new(),
+            sections: VecDeque::new(),
+            lookup_count: 0,
+            memory_bytes_max,
+        }
     }
 
     /// Adds the segment that receives records from now on. It is not evicted, because its trailer is yet to be written.
-    pub(super) fn add_current(&mut self, segment: u64, positions: BatchPositions) {
-        self.segments.insert(segment, CachedSegment { last_lookup: self.lookup_count, positions });
-        self.evict(segment);
+    pub(super) fn add_current(&mut self, segment_number: u64, positions: BatchPositions) {
+        self.segments.insert(segment_number, CachedSegment { last_lookup: self.lookup_count, positions });
+        self.evict(segment_number);
     }
 
     /// Adds a batch that was just written.
@@ -70,42 +75,49 @@ impl PositionCache {
     }
 
     /// Forgets a segment.
-    pub(super) fn remove(&mut self, segment: u64) {
-        self.segments.remove(&segment);
-        self.sections.retain(|section| section.segment != segment);
+    pub(super) fn remove(&mut self, segment_number: u64) {
+        self.segments.remove(&segment_number);
+        self.sections.retain(|section| section.segment_number != segment_number);
     }
 
     /// Returns the positions of all batches in a segment, if they are cached.
-    pub(super) fn get(&self, segment: u64) -> Option<&BatchPositions> {
-        self.segments.get(&segment).map(|cached| &cached.positions)
+    pub(super) fn get(&self, segment_number: u64) -> Option<&BatchPositions> {
+        self.segments.get(&segment_number).map(|cached| &cached.positions)
     }
 
     /// Returns the positions of a partition's batches from the trailer of a segment, if they are cached.
-    pub(super) fn section(&self, segment: u64, partition: PartitionId) -> Option<&BatchPositions> {
+    pub(super) fn section(&self, segment_number: u64, partition: PartitionId) -> Option<&BatchPositions> {
         let section = self
             .sections
             .iter()
-            .find(|section| section.segment == segment && section.partition == partition)?;
+            .find(|section| section.segment_number == segment_number && section.partition == partition)?;
         Some(&section.positions)
     }
 
-    pub(super) fn add_section(&mut self, segment: u64, partition: PartitionId, positions: BatchPositions) {
-        let mut sections_bytes: usize = self.sections.iter().map(|section| section.positions.bytes()).sum();
-        while (self.sections.len() >= SECTIONS_MAX || sections_bytes > self.bytes_max / SECTIONS_DIVISOR)
+    pub(super) fn add_section(
+        &mut self,
+        segment_number: u64,
+        partition: PartitionId,
+        positions: BatchPositions,
+    ) {
+        let mut sections_bytes: usize =
+            self.sections.iter().map(|section| section.positions.memory_bytes()).sum();
+        while (self.sections.len() >= SECTIONS_MAX
+            || sections_bytes > self.memory_bytes_max / SECTIONS_MEMORY_DIVISOR)
             && let Some(oldest_section) = self.sections.pop_front()
         {
-            sections_bytes -= oldest_section.positions.bytes();
+            sections_bytes -= oldest_section.positions.memory_bytes();
         }
-        self.sections.push_back(CachedSection { segment, partition, positions });
+        self.sections.push_back(CachedSection { segment_number, partition, positions });
     }
 
-    pub(super) fn contains(&self, segment: u64) -> bool {
-        self.segments.contains_key(&segment)
+    pub(super) fn contains(&self, segment_number: u64) -> bool {
+        self.segments.contains_key(&segment_number)
     }
 
     /// Returns whether the last scan of a segment has found invalid records.
-    pub(super) fn has_damage(&self, segment: u64) -> bool {
-        self.get(segment).is_some_and(|positions| positions.has_damage)
+    pub(super) fn has_damage(&self, segment_number: u64) -> bool {
+        self.get(segment_number).is_some_and(|positions| positions.has_damage)
     }
 
     /// Returns the batch positions of a segment, and scans its file if necessary.
@@ -118,7 +130,7 @@ impl PositionCache {
         let segment_number = segment.number;
         self.lookup_count += 1;
         if !self.contains(segment_number) {
-            let positions = scan(folder, owner_hash, segment)?;
+            let positions = scan_segment(folder, owner_hash, segment)?;
             self.segments.insert(segment_number, CachedSegment { last_lookup: self.lookup_count, positions });
             self.evict(segment_number);
         }
@@ -127,22 +139,23 @@ impl PositionCache {
         Ok(&cached.positions)
     }
 
-    /// Evicts the least recently read segments until the cache fits, but never `pinned_segment` or the newest one.
-    fn evict(&mut self, pinned_segment: u64) {
-        let mut cached_bytes: usize = self.segments.values().map(|cached| cached.positions.bytes()).sum();
-        let newest_segment = self.segments.keys().next_back().copied();
-        while cached_bytes > self.bytes_max {
+    /// Evicts the least recently read segments until the cache fits, but never `kept_number` or the newest one.
+    fn evict(&mut self, kept_number: u64) {
+        let mut cached_bytes: usize =
+            self.segments.values().map(|cached| cached.positions.memory_bytes()).sum();
+        let newest_number = self.segments.keys().next_back().copied();
+        while cached_bytes > self.memory_bytes_max {
             let candidates = self
                 .segments
                 .iter()
-                .filter(|(segment, _)| **segment != pinned_segment && Some(**segment) != newest_segment);
-            let Some((&least_recent_segment, cached)) =
+                .filter(|(segment, _)| **segment != kept_number && Some(**segment) != newest_number);
+            let Some((&least_recent_number, cached)) =
                 candidates.min_by_key(|(_, cached)| cached.last_lookup)
             else {
                 break;
             };
-            cached_bytes -= cached.positions.bytes();
-            self.segments.remove(&least_recent_segment);
+            cached_bytes -= cached.positions.memory_bytes();
+            self.segments.remove(&least_recent_number);
         }
         metrics::gauge!("rivven_record_index_bytes")
             .set(u32::try_from(cached_bytes).map_or(f64::MAX, f64::from));
@@ -150,14 +163,14 @@ impl PositionCache {
 }
 
 /// Reads a segment, and finds its batches.
-pub(super) fn scan(
+pub(super) fn scan_segment(
     folder: &dyn DynFolder,
     owner_hash: u64,
     segment: &SegmentInfo,
 ) -> io::Result<BatchPositions> {
     let mut load_result = LoadedSegment::load(folder, segment.number, owner_hash);
-    let has_lost_sectors = matches!(&load_result, Err(SegmentError::Io(error)) if is_bad_block(error));
-    if has_lost_sectors {
+    let has_bad_blocks = matches!(&load_result, Err(SegmentError::Io(error)) if is_bad_block(error));
+    if has_bad_blocks {
         load_result = LoadedSegment::load_with_bad_blocks_zeroed(folder, segment.number, owner_hash);
     }
     let mut positions = BatchPositions::default();
@@ -171,21 +184,21 @@ pub(super) fn scan(
             | SegmentError::Damaged(_),
         ) => positions.has_holes = true,
     }
-    positions.has_holes |= has_lost_sectors;
+    positions.has_holes |= has_bad_blocks;
     positions.has_damage |= positions.has_holes;
     Ok(positions)
 }
 
-/// Finds the batches in the confirmed records before `end`. Those with a damaged payload become placeholders.
-pub(super) fn scan_content(mut content: LoadedSegment, end: u64) -> BatchPositions {
+/// Finds the batches in the confirmed records before `records_end`. Those with a damaged payload become placeholders.
+pub(super) fn scan_content(mut content: LoadedSegment, records_end: u64) -> BatchPositions {
     let mut positions = BatchPositions::default();
-    let first_hole = content.scan(end, |decoded, bytes| {
+    let first_hole = content.scan(records_end, |decoded, segment_content| {
         positions.has_damage |= !decoded.damaged_payloads.is_empty();
         for change in decoded.changes() {
             let Some((partition, entry)) = change.batch() else { continue };
             // A length of 0 marks a placeholder.
             let length = if decoded.lacks_payload_of(entry) { 0 } else { entry.length };
-            let payload = bytes.get(entry.records.range()).unwrap_or_default();
+            let payload = segment_content.get(entry.records.range()).unwrap_or_default();
             positions.add_batch(partition, &Entry { length, ..entry.clone() }, payload);
         }
     });

@@ -20,13 +20,13 @@ use crate::partition::log::Entry;
 use crate::partition::replica::io::Stamp;
 
 /// Length at which a block is full, in bytes. A read decodes whole blocks.
-const BLOCK_BYTES: usize = 4000;
+const FULL_BLOCK_BYTES: usize = 4000;
 /// Approximate memory for an empty block and its place in the map, in bytes.
-const EMPTY_BLOCK_BYTES: usize = 250;
+const BLOCK_MEMORY_OVERHEAD_BYTES: usize = 250;
 /// Maximum size of an empty block in a trailer, with a section of its own, in bytes.
-const STORED_BLOCK_BYTES_MAX: usize = 80;
+const BLOCK_TRAILER_OVERHEAD_BYTES_MAX: usize = 80;
 /// Maximum size of a [`PackedPosition`], in bytes.
-const PACKED_BYTES_MAX: usize = 52;
+const PACKED_POSITION_BYTES_MAX: usize = 52;
 
 /// Positions of the batches in one segment.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub(super) struct BatchPositions {
     /// The blocks of each partition, in the order in which they were written.
     blocks: SortedMap<PartitionId, Vec<Block>>,
     /// Approximate memory that the blocks take.
-    bytes: usize,
+    memory_bytes: usize,
     /// Upper bound on their size in a trailer, in bytes.
     trailer_bytes_max: usize,
     /// The bytes that are wrong in the file.
@@ -73,19 +73,19 @@ struct PackedPosition {
 
 impl BatchPositions {
     /// Returns some consecutive batches of an extent, from the one that contains `from`. Returns none if that one is missing.
-    pub(super) fn find(
+    pub(super) fn batches_from(
         &self,
         partition: PartitionId,
         extent: &LogExtent,
         from: Offset,
     ) -> Vec<Entry<PayloadLocation>> {
-        let mut end = extent.end;
+        let mut valid_end = extent.end;
         for block in self.blocks_of(partition, extent).rev() {
             if from < block.first {
                 // This block was written later, so it replaces the earlier blocks from its first offset on.
-                end = end.min(block.first);
+                valid_end = valid_end.min(block.first);
             } else if from < block.end {
-                return block.unpack(extent.segment, from, end);
+                return block.unpack(extent.segment, from, valid_end);
             }
         }
         Vec::new()
@@ -104,11 +104,11 @@ impl BatchPositions {
     }
 
     /// Returns the offsets in an extent whose batches are missing or have no payload.
-    pub(super) fn lost(&self, partition: PartitionId, extent: &LogExtent) -> Vec<Range<Offset>> {
+    pub(super) fn lost_ranges(&self, partition: PartitionId, extent: &LogExtent) -> Vec<Range<Offset>> {
         let mut lost_ranges = Vec::new();
         let mut from = extent.first;
         while from < extent.end {
-            let batches = self.find(partition, extent, from);
+            let batches = self.batches_from(partition, extent, from);
             let end = batches
                 .last()
                 .map_or_else(|| self.end_of_missing_records(partition, extent, from), Entry::end);
@@ -133,8 +133,8 @@ impl BatchPositions {
     }
 
     /// Returns the approximate memory that the positions take, in bytes.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// Returns whether a batch was [added](BatchPositions::add_batch).
@@ -142,23 +142,23 @@ impl BatchPositions {
         self.trailer_bytes_max > 0
     }
 
-    /// Returns an upper bound on the size of the trailer after `more_batches` further batches, in bytes.
-    pub(super) fn trailer_bytes(&self, more_batches: usize) -> usize {
-        self.trailer_bytes_max + more_batches * (STORED_BLOCK_BYTES_MAX + PACKED_BYTES_MAX)
+    /// Returns an upper bound on the size of the trailer after `batch_count` further batches, in bytes.
+    pub(super) fn trailer_bytes_max_after(&self, batch_count: usize) -> usize {
+        self.trailer_bytes_max + batch_count * (BLOCK_TRAILER_OVERHEAD_BYTES_MAX + PACKED_POSITION_BYTES_MAX)
     }
 
     /// Iterates over the partitions in ascending order, each with its encoded blocks.
-    pub(super) fn encode(&self) -> impl Iterator<Item = (PartitionId, Vec<u8>)> {
+    pub(super) fn encode_sections(&self) -> impl Iterator<Item = (PartitionId, Vec<u8>)> {
         self.blocks.iter().map(|(partition, blocks)| (*partition, codec::encode(blocks)))
     }
 
     /// Decodes the positions of one partition.
-    pub(super) fn decode(partition: PartitionId, encoded: &[u8]) -> Option<BatchPositions> {
+    pub(super) fn decode_section(partition: PartitionId, encoded: &[u8]) -> Option<BatchPositions> {
         let blocks: Vec<Block> = codec::decode_state(encoded).ok()?;
-        let bytes = encoded.len() + blocks.len() * EMPTY_BLOCK_BYTES;
+        let memory_bytes = encoded.len() + blocks.len() * BLOCK_MEMORY_OVERHEAD_BYTES;
         Some(BatchPositions {
             blocks: SortedMap::from([(partition, blocks)]),
-            bytes,
+            memory_bytes,
             ..BatchPositions::default()
         })
     }
@@ -174,11 +174,13 @@ impl BatchPositions {
         self.has_placeholders |= length == 0;
         let blocks = self.blocks.entry(partition).or_default();
         let can_extend = |last_block: &mut Block| {
-            last_block.end == first && last_block.epoch == epoch && last_block.encoded.len() < BLOCK_BYTES
+            last_block.end == first
+                && last_block.epoch == epoch
+                && last_block.encoded.len() < FULL_BLOCK_BYTES
         };
         let mut block = blocks.pop_if(can_extend).unwrap_or_else(|| {
-            self.bytes += EMPTY_BLOCK_BYTES;
-            self.trailer_bytes_max += STORED_BLOCK_BYTES_MAX;
+            self.memory_bytes += BLOCK_MEMORY_OVERHEAD_BYTES;
+            self.trailer_bytes_max += BLOCK_TRAILER_OVERHEAD_BYTES_MAX;
             Block { first, end: first, epoch, encoded: Vec::new() }
         });
         let capacity_before = block.encoded.capacity();
@@ -192,7 +194,7 @@ impl BatchPositions {
             fingerprint: Fingerprint::of(payload),
         };
         codec::encode_into(&packed, &mut block.encoded);
-        self.bytes += block.encoded.capacity() - capacity_before;
+        self.memory_bytes += block.encoded.capacity() - capacity_before;
         self.trailer_bytes_max += block.encoded.len() - length_before;
         block.end = entry.end();
         blocks.push(block);

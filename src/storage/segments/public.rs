@@ -4,7 +4,7 @@ use core::marker::PhantomData;
 use core::panic::AssertUnwindSafe;
 
 use super::position_cache::PositionCache;
-use super::recovery::{Progress, Scope};
+use super::recovery::{Progress, ReadScope};
 use super::segment_log::SegmentLog;
 use super::sweep::Survey;
 use crate::base::id::PartitionId;
@@ -26,7 +26,7 @@ const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 pub struct SegmentStorage<F: Folder> {
     log: AssertUnwindSafe<SegmentLog>,
     /// The types behind the trait objects of the log, which decide whether it is unwind safe.
-    types: PhantomData<(F, F::File)>,
+    folder_types: PhantomData<(F, F::File)>,
 }
 
 impl<F: Folder> SegmentStorage<F> {
@@ -55,12 +55,12 @@ impl<F: Folder> SegmentStorage<F> {
         salt: u64,
         segment_bytes: u64,
     ) -> Result<SegmentStorage<F>, StorageError> {
-        SegmentLog::open(Box::new(folder), owner, salt, segment_bytes, &Scope::Everything).map(Self::new)
+        SegmentLog::open(Box::new(folder), owner, salt, segment_bytes, &ReadScope::Everything).map(Self::new)
     }
 
     /// Opens the log like [`SegmentStorage::open`], but skips the segments that the last checkpoint covers.
     ///
-    /// Calls `report` after each segment that it reads. [`Durable::logs`] then contains
+    /// Calls `report_progress` after each segment that it reads. [`Durable::logs`] then contains
     /// [summaries](crate::partition::log::Logs::stored) instead of batches. Damaged partition records are an error only
     /// after [`Storage::verify_at_next_start`].
     ///
@@ -71,9 +71,9 @@ impl<F: Folder> SegmentStorage<F> {
         folder: F,
         owner: &Owner,
         salt: u64,
-        report: impl Fn(Progress),
+        report_progress: impl Fn(Progress),
     ) -> Result<SegmentStorage<F>, StorageError> {
-        Self::resume_sized(folder, owner, salt, SEGMENT_BYTES, report)
+        Self::resume_sized(folder, owner, salt, SEGMENT_BYTES, report_progress)
     }
 
     /// Opens the log like [`SegmentStorage::resume`], with segments of `segment_bytes`.
@@ -86,10 +86,16 @@ impl<F: Folder> SegmentStorage<F> {
         owner: &Owner,
         salt: u64,
         segment_bytes: u64,
-        report: impl Fn(Progress),
+        report_progress: impl Fn(Progress),
     ) -> Result<SegmentStorage<F>, StorageError> {
-        SegmentLog::open(Box::new(folder), owner, salt, segment_bytes, &Scope::SinceCheckpoint(&report))
-            .map(Self::new)
+        SegmentLog::open(
+            Box::new(folder),
+            owner,
+            salt,
+            segment_bytes,
+            &ReadScope::SinceCheckpoint(&report_progress),
+        )
+        .map(Self::new)
     }
 
     /// Sets the size of the cache of batch positions, in bytes. The default is 64 MiB.
@@ -119,7 +125,7 @@ impl<F: Folder> SegmentStorage<F> {
     }
 
     fn new(log: SegmentLog) -> SegmentStorage<F> {
-        SegmentStorage { log: AssertUnwindSafe(log), types: PhantomData }
+        SegmentStorage { log: AssertUnwindSafe(log), folder_types: PhantomData }
     }
 }
 

@@ -21,13 +21,13 @@ use crate::partition::records;
 use crate::partition::replica::io::Batch;
 
 /// Maximum number of other bytes between two payloads that are read together. Copying them costs less than a call.
-const GAP_BYTES_MAX: usize = 4096;
+const SKIPPED_BYTES_MAX: usize = 4096;
 /// The other bytes may not exceed the length of the next payload by more than this, which is enough for the headers of a record.
-const GAP_ALLOWANCE_BYTES: usize = 128;
+const SKIP_ALLOWANCE_BYTES: usize = 128;
 /// Maximum number of trailers that one read consults, because writes wait for it.
-const TRAILERS_PER_READ: usize = 16;
+const TRAILERS_PER_READ_MAX: usize = 16;
 /// Number of failed reads after which a damaged segment is scanned again. A bad sector can take seconds, but may recover.
-const FAILURES_PER_SCAN: u64 = 16;
+const FAILED_READS_PER_RESCAN: u64 = 16;
 
 /// The batches that were read, or the offsets of records that the disk has lost.
 pub(super) type ReadOutcome = Result<Vec<Batch>, Range<Offset>>;
@@ -40,44 +40,44 @@ impl SegmentLog {
         };
         let read = Read { from: read.from.max(extent.first), ..*read };
         let was_cached = self.position_cache.contains(extent.segment);
-        let mut batches = self.read_intact(&read)?;
+        let mut batches = self.read_intact_prefix(&read)?;
         // Without a batch, the read has met damage. Dropping the cached positions causes a new scan below.
         if batches.is_empty() && was_cached {
             self.failed_read_count += 1;
             let is_damage_known = self.position_cache.has_damage(extent.segment);
-            let is_rescan_due = self.failed_read_count.is_multiple_of(FAILURES_PER_SCAN);
+            let is_rescan_due = self.failed_read_count.is_multiple_of(FAILED_READS_PER_RESCAN);
             if !is_damage_known || is_rescan_due {
                 self.position_cache.remove(extent.segment);
             }
         }
         if batches.is_empty() && !self.position_cache.contains(extent.segment) {
             // A scan finds out what is damaged, and corrects a flipped bit.
-            self.positions(extent.segment)?;
-            batches = self.read_intact(&read)?;
+            self.load_positions(extent.segment)?;
+            batches = self.read_intact_prefix(&read)?;
         }
         if !batches.is_empty() {
             return Ok(Ok(batches));
         }
         metrics::counter!("rivven_damage_found_total").increment(1);
-        let positions = self.positions(extent.segment)?;
-        let damaged_end = positions.find(read.partition, &extent, read.from).first().map(Entry::end);
+        let positions = self.load_positions(extent.segment)?;
+        let damaged_end = positions.batches_from(read.partition, &extent, read.from).first().map(Entry::end);
         let lost_end = damaged_end
             .unwrap_or_else(|| positions.end_of_missing_records(read.partition, &extent, read.from));
         Ok(Err(read.from..lost_end))
     }
 
     /// Reads batches, up to the first one that is damaged. Does not look for the cause.
-    pub(super) fn read_intact(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
+    pub(super) fn read_intact_prefix(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
         let entries = self.select_batches(read)?;
         let are_close = |previous: &Entry<PayloadLocation>, next: &Entry<PayloadLocation>| {
             let gap = next.records.range().start.checked_sub(previous.records.range().end);
-            let gap_max = GAP_BYTES_MAX.min(next.records.range().len() + GAP_ALLOWANCE_BYTES);
+            let gap_max = SKIPPED_BYTES_MAX.min(next.records.range().len() + SKIP_ALLOWANCE_BYTES);
             previous.records.segment == next.records.segment && gap.is_some_and(|gap| gap <= gap_max)
         };
         let mut batches = Vec::with_capacity(entries.len());
-        for adjacent_entries in entries.chunk_by(are_close) {
-            let mut payloads = self.read_payloads(adjacent_entries)?;
-            for entry in adjacent_entries {
+        for nearby_entries in entries.chunk_by(are_close) {
+            let mut payloads = self.read_payloads(nearby_entries)?;
+            for entry in nearby_entries {
                 let payload = payloads.split_to(entry.records.range().len());
                 if !records::is_sound(&payload) || Fingerprint::of(&payload) != entry.records.fingerprint {
                     return Ok(batches);
@@ -97,14 +97,14 @@ impl SegmentLog {
         loop {
             let Some(extent) = self.index.extents(read.partition, from).next() else { return Ok(selected) };
             let next_entries = if self.position_cache.contains(extent.segment) {
-                self.positions(extent.segment)?.find(read.partition, &extent, from)
-            } else if trailer_count < TRAILERS_PER_READ
-                && let Some(positions) = self.section(extent.segment, read.partition)
+                self.load_positions(extent.segment)?.batches_from(read.partition, &extent, from)
+            } else if trailer_count < TRAILERS_PER_READ_MAX
+                && let Some(positions) = self.load_section(extent.segment, read.partition)
             {
                 trailer_count += 1;
-                positions.find(read.partition, &extent, from)
+                positions.batches_from(read.partition, &extent, from)
             } else if selected.is_empty() {
-                self.positions(extent.segment)?.find(read.partition, &extent, from)
+                self.load_positions(extent.segment)?.batches_from(read.partition, &extent, from)
             } else {
                 return Ok(selected);
             };
@@ -127,12 +127,12 @@ impl SegmentLog {
     }
 
     /// Reads the payloads of batches that follow each other in one segment. Returns them without what lies between.
-    fn read_payloads(&mut self, adjacent_entries: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
-        let first = adjacent_entries.first().expect("a chunk is not empty");
-        let last = adjacent_entries.last().expect("a chunk is not empty");
+    fn read_payloads(&mut self, nearby_entries: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
+        let first = nearby_entries.first().expect("a chunk is not empty");
+        let last = nearby_entries.last().expect("a chunk is not empty");
         let PayloadLocation { segment, offset, .. } = first.records;
         let mut bytes = vec![0; last.records.range().end - to_usize(offset)];
-        read_with_bad_blocks_zeroed(self.file(segment)?, offset, &mut bytes)?;
+        read_with_bad_blocks_zeroed(self.open_file(segment)?, offset, &mut bytes)?;
         for correction in self.position_cache.get(segment).iter().flat_map(|positions| &positions.corrections)
         {
             if let Some(position) = correction.offset.checked_sub(offset)
@@ -141,16 +141,19 @@ impl SegmentLog {
                 *byte = correction.byte;
             }
         }
-        let mut packed_bytes = 0;
-        for payload in adjacent_entries.iter().map(|entry| entry.records.range()) {
-            bytes.copy_within(payload.start - to_usize(offset)..payload.end - to_usize(offset), packed_bytes);
-            packed_bytes += payload.len();
+        let mut compacted_length = 0;
+        for payload in nearby_entries.iter().map(|entry| entry.records.range()) {
+            bytes.copy_within(
+                payload.start - to_usize(offset)..payload.end - to_usize(offset),
+                compacted_length,
+            );
+            compacted_length += payload.len();
         }
-        bytes.truncate(packed_bytes);
+        bytes.truncate(compacted_length);
         Ok(bytes.into_boxed_slice().into())
     }
 
-    fn file(&mut self, segment: u64) -> io::Result<&dyn DynFile> {
+    fn open_file(&mut self, segment: u64) -> io::Result<&dyn DynFile> {
         if segment == self.current.header.number {
             return Ok(&*self.current.file);
         }
@@ -164,27 +167,28 @@ impl SegmentLog {
     }
 
     /// Returns the positions of a partition's batches from the trailer of a segment, unless the segment must be scanned.
-    fn section(&mut self, segment_number: u64, partition: PartitionId) -> Option<&BatchPositions> {
+    fn load_section(&mut self, segment_number: u64, partition: PartitionId) -> Option<&BatchPositions> {
         if segment_number == self.current.header.number || self.scrub.has_holes(segment_number) {
             return None;
         }
         if self.position_cache.section(segment_number, partition).is_none() {
-            let info = self.segment(segment_number)?;
+            let info = self.segment_info(segment_number)?;
             let owner_hash = self.owner_hash;
-            let positions = trailer::read(self.file(segment_number).ok()?, owner_hash, &info, partition)?;
+            let positions =
+                trailer::read(self.open_file(segment_number).ok()?, owner_hash, &info, partition)?;
             self.position_cache.add_section(segment_number, partition, positions);
         }
         self.position_cache.section(segment_number, partition)
     }
 
     /// Returns the positions of all batches in a segment, and scans it if necessary.
-    fn positions(&mut self, segment_number: u64) -> io::Result<&BatchPositions> {
-        let info = self.segment(segment_number).unwrap_or_else(|| self.current.info());
+    fn load_positions(&mut self, segment_number: u64) -> io::Result<&BatchPositions> {
+        let info = self.segment_info(segment_number).unwrap_or_else(|| self.current.info());
         self.position_cache.get_or_scan(&*self.folder, self.owner_hash, &info)
     }
 
     /// Returns the description of a segment, unless it was released.
-    pub(super) fn segment(&self, number: u64) -> Option<SegmentInfo> {
+    pub(super) fn segment_info(&self, number: u64) -> Option<SegmentInfo> {
         let position = self.full_segments.partition_point(|info| info.number < number);
         let candidate = self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info());
         (candidate.number == number).then_some(candidate)

@@ -34,9 +34,9 @@ use std::io;
 
 use super::gap;
 use super::index::Index;
-use super::record::record_bytes;
+use super::record::padded_record_bytes;
 use super::segment_log::SegmentLog;
-use super::spares::{Creation, DISK_FULL_ADVICE, RESERVED_FILES_MAX, is_disk_full, segment_name};
+use super::spares::{CreationMode, DISK_FULL_ADVICE, RESERVED_FILES_MAX, is_disk_full, segment_name};
 use crate::base::primitives::{lock, to_u64};
 use crate::node::WriteBatch;
 use crate::partition::log::What;
@@ -48,12 +48,12 @@ const SLACK_SEGMENTS: u64 = 2;
 /// The more data is deleted, the less has to be moved to free a segment.
 const WASTE_DIVISOR: u64 = 16;
 /// Maximum number of segments that are released at a time, because the next write batch waits for it.
-const RELEASES_PER_STEP: usize = 8;
+const RELEASES_PER_STEP_MAX: usize = 8;
 /// The margin is the size of a segment divided by this.
 const MARGIN_DIVISOR: u64 = 16;
 
 /// Like [`MARGIN_DIVISOR`], after the log has reported a full disk near its margin. The node then limits the entries itself.
-const RATIONED_MARGIN_DIVISOR: u64 = 1024;
+const REDUCED_MARGIN_DIVISOR: u64 = 1024;
 /// Upper bound on the size of the empty record that confirms a batch, in bytes.
 const CONFIRMATION_BYTES: u64 = 64;
 /// The index of a snapshot that would replace the entries of all segments.
@@ -75,12 +75,12 @@ impl SegmentLog {
             && oldest_segment.highest_index <= snapshot_index
         {
             if self.index.is_in_use(oldest_segment.number) {
-                if self.mover.is_idle() && self.usage(snapshot_index).is_wasteful(&self.index) {
+                if self.mover.is_idle() && self.prefix_usage(snapshot_index).is_wasteful(&self.index) {
                     self.start_moving(oldest_segment.number);
                 }
                 break;
             }
-            if released_count == RELEASES_PER_STEP {
+            if released_count == RELEASES_PER_STEP_MAX {
                 self.folder.sync()?;
                 return Ok(true);
             }
@@ -113,23 +113,23 @@ impl SegmentLog {
     }
 
     /// Returns the usage of the oldest segments, up to the first one with an entry after `snapshot_index`.
-    fn usage(&self, snapshot_index: u64) -> Usage {
-        let mut last_segment = 0;
+    fn prefix_usage(&self, snapshot_index: u64) -> PrefixUsage {
+        let mut last_segment_number = 0;
         let mut written_bytes = 0;
         for segment in self.full_segments.iter().take_while(|segment| segment.highest_index <= snapshot_index)
         {
-            last_segment = segment.number;
+            last_segment_number = segment.number;
             written_bytes += segment.written_bytes;
         }
         let is_reserve_in_use = self.spares.count() < RESERVED_FILES_MAX;
         let pressure = if !self.is_out_of_space {
-            Pressure::Low
+            DiskPressure::Low
         } else if is_reserve_in_use {
-            Pressure::Severe
+            DiskPressure::Severe
         } else {
-            Pressure::High
+            DiskPressure::High
         };
-        Usage { last_segment, written_bytes, segment_bytes: self.segment_bytes, pressure }
+        PrefixUsage { last_segment_number, written_bytes, segment_bytes: self.segment_bytes, pressure }
     }
 
     /// Makes sure that the records of a batch leave the reserve of files untouched.
@@ -143,12 +143,12 @@ impl SegmentLog {
             }
         });
         let entry_sizes = batch.entries.iter().map(|entry| entry.length() + ITEM_OVERHEAD_BYTES_MAX);
-        let needed_bytes = record_bytes(change_sizes.chain(entry_sizes).sum());
+        let needed_bytes = padded_record_bytes(change_sizes.chain(entry_sizes).sum());
         if self.current.end + needed_bytes <= self.current.length {
             return Ok(());
         }
-        let has_next_file = self.reclaim()?;
-        if has_next_file || (self.is_measured && self.spares.count() >= RESERVED_FILES_MAX) {
+        let has_next_file = self.reclaim_until_next_file()?;
+        if has_next_file || (self.is_space_monitored && self.spares.count() >= RESERVED_FILES_MAX) {
             return Ok(());
         }
         let reason = "the disk is full: free some space, or restart the node and delete a topic";
@@ -156,10 +156,10 @@ impl SegmentLog {
     }
 
     /// Frees space until there is a file for the next segment beyond the reserve. Returns whether there is one.
-    pub(super) fn reclaim(&mut self) -> io::Result<bool> {
+    pub(super) fn reclaim_until_next_file(&mut self) -> io::Result<bool> {
         while !self.try_ensure_next_file()? {
-            let previous_count = self.spares.count();
-            while self.spares.count() <= previous_count {
+            let spare_count_before = self.spares.count();
+            while self.spares.count() <= spare_count_before {
                 if !self.reclaim_step()? {
                     return Ok(self.spares.count() > self.reserved_file_count());
                 }
@@ -174,13 +174,13 @@ impl SegmentLog {
     }
 
     /// Makes sure that the record in the buffer leaves the margin of this segment, unless there is a file for the next one.
-    pub(super) fn check_margin(&mut self) -> io::Result<()> {
+    pub(super) fn ensure_margin(&mut self) -> io::Result<()> {
         let leaves_margin = match self.remaining_segment_bytes().checked_sub(to_u64(self.buffer.len())) {
             Some(remaining_bytes) => remaining_bytes >= self.margin_bytes(),
             // The record goes to the next segment.
             None => true,
         };
-        if self.is_margin_rationed || leaves_margin {
+        if self.is_margin_reduced || leaves_margin {
             return Ok(());
         }
         if self.spares.count() == 0 {
@@ -219,8 +219,12 @@ impl SegmentLog {
     }
 
     /// Returns whether batches of these lengths can be written without the reserve.
-    pub(super) fn has_space_for(&mut self, lengths: impl Iterator<Item = usize>) -> io::Result<bool> {
-        let needed_bytes = record_bytes(lengths.map(|length| length + ITEM_OVERHEAD_BYTES_MAX).sum());
+    pub(super) fn try_ensure_space_for(
+        &mut self,
+        payload_lengths: impl Iterator<Item = usize>,
+    ) -> io::Result<bool> {
+        let needed_bytes =
+            padded_record_bytes(payload_lengths.map(|length| length + ITEM_OVERHEAD_BYTES_MAX).sum());
         Ok(self.current.end + needed_bytes <= self.current.length || self.try_ensure_next_file()?)
     }
 
@@ -239,8 +243,8 @@ impl SegmentLog {
         }
         while self.spares.count() <= reserved_file_count {
             let length = self.segment_bytes;
-            let segment = self.current.header.number;
-            match self.spares.create(&*self.folder, Creation::Now, length, segment) {
+            let current_segment = self.current.header.number;
+            match self.spares.create(&*self.folder, CreationMode::Now, length, current_segment) {
                 Ok(()) => {}
                 Err(error) if is_disk_full(&error) => {
                     self.is_out_of_space = true;
@@ -255,17 +259,17 @@ impl SegmentLog {
 
     /// Has the file of the next segment created as soon as half of this one is used.
     pub(super) fn preallocate_if_due(&mut self) {
-        let segment = self.current.header.number;
-        if self.preallocator.is_due(segment) && self.current.end > self.current.length / 2 {
+        let current_segment = self.current.header.number;
+        if self.preallocator.is_due(current_segment) && self.current.end > self.current.length / 2 {
             let reserved_file_count = self.reserved_file_count();
-            self.preallocator.start(&self.spares, self.segment_bytes, segment, reserved_file_count);
+            self.preallocator.start(&self.spares, self.segment_bytes, current_segment, reserved_file_count);
         }
     }
 
     /// Returns how many bytes have to be deleted before there is space for records, or `None` if there is space.
     ///
     /// A log with only one segment has space until that is nearly full.
-    pub(super) fn check_missing_space(&mut self) -> io::Result<Option<u64>> {
+    pub(super) fn detect_full_disk(&mut self) -> io::Result<Option<u64>> {
         let is_near_margin = self.remaining_segment_bytes() <= 2 * self.margin_bytes();
         if self.full_segments.is_empty() && !is_near_margin {
             return Ok(None);
@@ -280,18 +284,19 @@ impl SegmentLog {
         }
         let place = self.folder.place();
         tracing::warn!("{place} is full: this node accepts no records until there is room");
-        self.has_reported_full = true;
-        self.is_margin_rationed = is_near_margin;
+        self.has_reported_full_disk = true;
+        self.is_margin_reduced = is_near_margin;
         // `recheck_space` needs the reserve and further files before it reports space again.
-        let missing_files = to_u64(RESERVED_FILES_MAX + 2 - self.spares.count().min(RESERVED_FILES_MAX));
-        let usage = Usage { pressure: Pressure::High, ..self.usage(INDEX_COVERING_ALL_ENTRIES) };
-        Ok(Some(usage.bytes_until_wasteful(&self.index) + missing_files * self.segment_bytes))
+        let missing_file_count = to_u64(RESERVED_FILES_MAX + 2 - self.spares.count().min(RESERVED_FILES_MAX));
+        let usage =
+            PrefixUsage { pressure: DiskPressure::High, ..self.prefix_usage(INDEX_COVERING_ALL_ENTRIES) };
+        Ok(Some(usage.bytes_until_wasteful(&self.index) + missing_file_count * self.segment_bytes))
     }
 
     /// Returns the bytes of deleted data that a full disk would reclaim without another snapshot.
     pub(super) fn reclaimable_bytes(&self) -> u64 {
-        let usage = self.usage(self.state.snapshot_index());
-        let live_bytes = self.index.live_bytes(usage.last_segment);
+        let usage = self.prefix_usage(self.state.snapshot_index());
+        let live_bytes = self.index.live_bytes(usage.last_segment_number);
         let allowed_waste = live_bytes.total / WASTE_DIVISOR + self.segment_bytes;
         usage.written_bytes.saturating_sub(live_bytes.in_prefix + allowed_waste)
     }
@@ -304,8 +309,8 @@ impl SegmentLog {
         let free_bytes = free_segment_count
             .saturating_mul(self.segment_bytes)
             .saturating_add(self.remaining_segment_bytes());
-        let reserved_bytes = if free_segment_count == 0 && self.is_margin_rationed {
-            self.segment_bytes / RATIONED_MARGIN_DIVISOR
+        let reserved_bytes = if free_segment_count == 0 && self.is_margin_reduced {
+            self.segment_bytes / REDUCED_MARGIN_DIVISOR
         } else {
             self.margin_bytes()
         };
@@ -315,7 +320,7 @@ impl SegmentLog {
     /// Checks whether there is space again: for several segments if the log has reported a full disk, and otherwise for the
     /// last snapshot that failed.
     pub(super) fn recheck_space(&mut self) -> bool {
-        let has_space = if self.has_reported_full {
+        let has_space = if self.has_reported_full_disk {
             // If all earlier segments are released, nothing more can be freed, and space for the next one is enough.
             let extra_file_count = if self.full_segments.is_empty() { 0 } else { RESERVED_FILES_MAX };
             // An error counts as no space.
@@ -324,19 +329,19 @@ impl SegmentLog {
             let reserved_bytes = to_u64(RESERVED_FILES_MAX) * self.segment_bytes;
             let free_bytes =
                 self.folder.free_bytes().and_then(|free_bytes| free_bytes.checked_sub(reserved_bytes));
-            let mut snapshot_state = lock(&self.snapshot_state);
-            let snapshot_fits = match (snapshot_state.failed_snapshot_bytes, free_bytes) {
+            let mut snapshot_status = lock(&self.snapshot_status);
+            let snapshot_fits = match (snapshot_status.failed_snapshot_bytes, free_bytes) {
                 (Some(snapshot_bytes), Some(free_bytes)) => snapshot_bytes <= free_bytes,
                 (None, _) | (_, None) => false,
             };
             if snapshot_fits {
-                snapshot_state.failed_snapshot_bytes = None;
+                snapshot_status.failed_snapshot_bytes = None;
             }
             snapshot_fits
         };
         if has_space {
-            self.has_reported_full = false;
-            self.is_margin_rationed = false;
+            self.has_reported_full_disk = false;
+            self.is_margin_reduced = false;
             tracing::warn!("{} has room again", self.folder.place());
         }
         has_space
@@ -374,18 +379,18 @@ impl SegmentLog {
 
 /// Use of the segments that could be released if they had no live batches.
 #[derive(Clone, Copy, Debug)]
-struct Usage {
+struct PrefixUsage {
     /// Number of the last of these segments.
-    last_segment: u64,
+    last_segment_number: u64,
     /// Bytes that were written to all of them.
     written_bytes: u64,
     segment_bytes: u64,
-    pressure: Pressure,
+    pressure: DiskPressure,
 }
 
 /// Shortage of space on the disk.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Pressure {
+enum DiskPressure {
     /// There is space for more segments.
     Low,
     /// There is no space for more segments.
@@ -394,7 +399,7 @@ enum Pressure {
     Severe,
 }
 
-impl Usage {
+impl PrefixUsage {
     /// Returns whether these segments waste so much space that the live batches of the first one must be moved.
     ///
     /// Normally, the deleted data must exceed all live data by more than [`SLACK_SEGMENTS`] segments. On a full disk, a
@@ -404,13 +409,13 @@ impl Usage {
         self.bytes_until_wasteful(index) == 0
     }
 
-    /// Returns how many more bytes have to be deleted until these segments are [wasteful](Usage::is_wasteful).
+    /// Returns how many more bytes have to be deleted until these segments are [wasteful](PrefixUsage::is_wasteful).
     fn bytes_until_wasteful(&self, index: &Index) -> u64 {
-        let live_bytes = index.live_bytes(self.last_segment);
+        let live_bytes = index.live_bytes(self.last_segment_number);
         let allowed_waste = match self.pressure {
-            Pressure::Low => live_bytes.total + SLACK_SEGMENTS * self.segment_bytes,
-            Pressure::High => live_bytes.total / WASTE_DIVISOR + self.segment_bytes,
-            Pressure::Severe => self.segment_bytes,
+            DiskPressure::Low => live_bytes.total + SLACK_SEGMENTS * self.segment_bytes,
+            DiskPressure::High => live_bytes.total / WASTE_DIVISOR + self.segment_bytes,
+            DiskPressure::Severe => self.segment_bytes,
         };
         let deleted_bytes = self.written_bytes.saturating_sub(live_bytes.in_prefix);
         (allowed_waste + 1).saturating_sub(deleted_bytes)

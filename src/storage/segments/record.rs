@@ -40,21 +40,21 @@ const FORMAT_OFFSET: usize = 8;
 const SEGMENT_NUMBER_OFFSET: usize = 16;
 const SALT_OFFSET: usize = 24;
 const OWNER_HASH_OFFSET: usize = 32;
-const SEGMENT_CHECKSUM_OFFSET: usize = 40;
+const SEGMENT_HEADER_CHECKSUM_OFFSET: usize = 40;
 /// Value of the unused field after the format.
 const RESERVED_FIELD: [u8; 4] = [0; 4];
 
 // Offsets of the fields in a record's header.
-const LENGTH_OFFSET: usize = 0;
-const CHECKSUM_OFFSET: usize = 4;
+const BODY_LENGTH_OFFSET: usize = 0;
+const RECORD_CHECKSUM_OFFSET: usize = 4;
 const SERIAL_OFFSET: usize = 8;
 const PREVIOUS_CHECKSUM_OFFSET: usize = 16;
-const HEADER_CHECKSUM_OFFSET: usize = 20;
+const RECORD_HEADER_CHECKSUM_OFFSET: usize = 20;
 
 /// Length of a record's header, in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
 /// The bytes of a record's header that link it to its predecessor: the serial number and the previous checksum.
-pub(super) const CHAIN_LINK_RANGE: core::ops::Range<usize> = SERIAL_OFFSET..HEADER_CHECKSUM_OFFSET;
+pub(super) const CHAIN_LINK_RANGE: core::ops::Range<usize> = SERIAL_OFFSET..RECORD_HEADER_CHECKSUM_OFFSET;
 /// Alignment of records, in bytes.
 pub(super) const ALIGNMENT: u64 = 8;
 
@@ -81,7 +81,7 @@ pub(super) enum HeaderError {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct RecordHeader {
     /// Length of the body, in bytes.
-    pub(super) length: usize,
+    pub(super) body_length: usize,
     /// Checksum of the record's location, its link to the previous record, and its body.
     pub(super) checksum: u32,
     /// Number of the record in the log. It counts from 1, across segments.
@@ -112,7 +112,8 @@ impl SegmentHeader {
 
     /// Decodes the header of a segment.
     pub(super) fn decode(bytes: &[u8]) -> Result<SegmentHeader, HeaderError> {
-        let (fields, rest) = bytes.split_at_checked(SEGMENT_CHECKSUM_OFFSET).ok_or(HeaderError::Torn)?;
+        let (fields, rest) =
+            bytes.split_at_checked(SEGMENT_HEADER_CHECKSUM_OFFSET).ok_or(HeaderError::Torn)?;
         let checksum = rest.first_chunk::<4>().ok_or(HeaderError::Torn)?;
         let is_intact = fields.starts_with(&MAGIC) && u32::from_le_bytes(*checksum) == crc32c(fields);
         if !is_intact {
@@ -146,27 +147,28 @@ impl SegmentHeader {
         let salt_mask = CrcSolver::new(checksum_with_mask).solve(checksum_difference);
         let rebuilt_header = header_with_mask(salt_mask);
 
-        let body = &record[RECORD_HEADER_BYTES..][..first_record_header.length];
+        let body = &record[RECORD_HEADER_BYTES..][..first_record_header.body_length];
         let is_confirmed = rebuilt_header.is_valid_body(SEGMENT_HEADER_BYTES, first_record_header, body);
         is_confirmed.then_some(rebuilt_header)
     }
 
     /// Returns the checksum of a record at `offset`.
     fn record_checksum(&self, offset: u64, serial: u64, previous_checksum: u32, body: &[u8]) -> u32 {
-        crc32c_append(self.location_checksum(offset, serial, previous_checksum), body)
+        crc32c_append(self.location_and_link_checksum(offset, serial, previous_checksum), body)
     }
 
     /// Returns the part that both checksums of a record begin with: its location, and its link to the previous record.
-    fn location_checksum(&self, offset: u64, serial: u64, previous_checksum: u32) -> u32 {
+    fn location_and_link_checksum(&self, offset: u64, serial: u64, previous_checksum: u32) -> u32 {
         let numbers = [self.number, self.salt, offset, serial, u64::from(previous_checksum)];
         crc32c(numbers.map(u64::to_le_bytes).as_flattened())
     }
 
     /// Returns the checksum of a record's header at `offset`.
     fn header_checksum(&self, offset: u64, header: &RecordHeader) -> u32 {
-        let length = to_u64(header.length);
-        let location_checksum = self.location_checksum(offset, header.serial, header.previous_checksum);
-        let checksum_with_length = crc32c_append(location_checksum, &length.to_le_bytes());
+        let body_length = to_u64(header.body_length);
+        let location_and_link_checksum =
+            self.location_and_link_checksum(offset, header.serial, header.previous_checksum);
+        let checksum_with_length = crc32c_append(location_and_link_checksum, &body_length.to_le_bytes());
         crc32c_append(checksum_with_length, &header.checksum.to_le_bytes())
     }
 
@@ -204,7 +206,7 @@ impl SegmentHeader {
         let checksum = self.record_checksum(offset, serial, previous_checksum, body);
         // The header checksum does not cover itself, so it can be computed with a placeholder.
         let header =
-            RecordHeader { length: body.len(), checksum, serial, previous_checksum, header_checksum: 0 };
+            RecordHeader { body_length: body.len(), checksum, serial, previous_checksum, header_checksum: 0 };
         RecordHeader { header_checksum: self.header_checksum(offset, &header), ..header }
     }
 
@@ -239,7 +241,7 @@ impl RecordHeader {
     pub(super) fn decode(bytes: &[u8]) -> Option<RecordHeader> {
         let header = RecordHeader::decode_unchecked(bytes)?;
         let body_bytes_max = bytes.len() - RECORD_HEADER_BYTES;
-        let has_possible_length = (1..=body_bytes_max).contains(&header.length);
+        let has_possible_length = (1..=body_bytes_max).contains(&header.body_length);
         has_possible_length.then_some(header)
     }
 
@@ -249,31 +251,31 @@ impl RecordHeader {
             return None;
         }
         Some(RecordHeader {
-            length: usize::try_from(u32_at(bytes, LENGTH_OFFSET)).ok()?,
-            checksum: u32_at(bytes, CHECKSUM_OFFSET),
+            body_length: usize::try_from(u32_at(bytes, BODY_LENGTH_OFFSET)).ok()?,
+            checksum: u32_at(bytes, RECORD_CHECKSUM_OFFSET),
             serial: u64_at(bytes, SERIAL_OFFSET),
             previous_checksum: u32_at(bytes, PREVIOUS_CHECKSUM_OFFSET),
-            header_checksum: u32_at(bytes, HEADER_CHECKSUM_OFFSET),
+            header_checksum: u32_at(bytes, RECORD_HEADER_CHECKSUM_OFFSET),
         })
     }
 
     pub(super) fn encode(&self) -> [u8; RECORD_HEADER_BYTES] {
         let mut bytes = [0; RECORD_HEADER_BYTES];
-        let length = u32::try_from(self.length).expect("a batch is smaller than 4 GiB");
-        bytes[LENGTH_OFFSET..CHECKSUM_OFFSET].copy_from_slice(&length.to_le_bytes());
-        bytes[CHECKSUM_OFFSET..SERIAL_OFFSET].copy_from_slice(&self.checksum.to_le_bytes());
+        let body_length = u32::try_from(self.body_length).expect("a batch is smaller than 4 GiB");
+        bytes[BODY_LENGTH_OFFSET..RECORD_CHECKSUM_OFFSET].copy_from_slice(&body_length.to_le_bytes());
+        bytes[RECORD_CHECKSUM_OFFSET..SERIAL_OFFSET].copy_from_slice(&self.checksum.to_le_bytes());
         bytes[SERIAL_OFFSET..PREVIOUS_CHECKSUM_OFFSET].copy_from_slice(&self.serial.to_le_bytes());
-        bytes[PREVIOUS_CHECKSUM_OFFSET..HEADER_CHECKSUM_OFFSET]
+        bytes[PREVIOUS_CHECKSUM_OFFSET..RECORD_HEADER_CHECKSUM_OFFSET]
             .copy_from_slice(&self.previous_checksum.to_le_bytes());
-        bytes[HEADER_CHECKSUM_OFFSET..].copy_from_slice(&self.header_checksum.to_le_bytes());
+        bytes[RECORD_HEADER_CHECKSUM_OFFSET..].copy_from_slice(&self.header_checksum.to_le_bytes());
         bytes
     }
 
     /// Returns whether one of the two checksums of a damaged header confirms this one.
-    pub(super) fn is_confirmed_by(&self, damaged_header: &RecordHeader) -> bool {
+    pub(super) fn shares_checksum_with(&self, damaged_header: &RecordHeader) -> bool {
         // The header checksum covers the length as 8 bytes, and then the record's checksum. If the body has 8 bytes, too, the
         // location cancels out of it, and the header of a stale record in a recycled file would match.
-        let header_checksum_covers_location = self.length != size_of::<u64>();
+        let header_checksum_covers_location = self.body_length != size_of::<u64>();
         self.checksum == damaged_header.checksum
             || (self.header_checksum == damaged_header.header_checksum && header_checksum_covers_location)
     }
@@ -332,30 +334,30 @@ impl CrcSolver {
 
 /// Finds the offset for which a record was written, wherever it lies now.
 pub(super) struct OffsetFinder<'a> {
-    segment: &'a SegmentHeader,
+    segment_header: &'a SegmentHeader,
     solver: CrcSolver,
 }
 
 impl OffsetFinder<'_> {
-    pub(super) fn new(segment: &SegmentHeader) -> OffsetFinder<'_> {
+    pub(super) fn new(segment_header: &SegmentHeader) -> OffsetFinder<'_> {
         // The effect of the offset on the checksum is the same for every header.
         let zero_header =
-            RecordHeader { length: 0, checksum: 0, serial: 0, previous_checksum: 0, header_checksum: 0 };
+            RecordHeader { body_length: 0, checksum: 0, serial: 0, previous_checksum: 0, header_checksum: 0 };
         OffsetFinder {
-            segment,
-            solver: CrcSolver::new(|offset| segment.header_checksum(offset, &zero_header)),
+            segment_header,
+            solver: CrcSolver::new(|offset| segment_header.header_checksum(offset, &zero_header)),
         }
     }
 
     /// Returns the offset for which this header was written. For bytes that are no header, the result is arbitrary.
     pub(super) fn find(&self, header: &RecordHeader) -> u64 {
-        let checksum_at_offset_zero = self.segment.header_checksum(0, header);
+        let checksum_at_offset_zero = self.segment_header.header_checksum(0, header);
         self.solver.solve(header.header_checksum ^ checksum_at_offset_zero)
     }
 }
 
 /// Returns the size of a record with its header and its padding, in bytes.
-pub(super) fn record_bytes(body_bytes: usize) -> u64 {
+pub(super) fn padded_record_bytes(body_bytes: usize) -> u64 {
     let bytes = to_u64(body_bytes + RECORD_HEADER_BYTES);
     bytes.next_multiple_of(ALIGNMENT)
 }
@@ -385,7 +387,7 @@ mod tests {
 
     fn holds(segment: SegmentHeader, offset: u64, record: &[u8]) -> bool {
         let Some(header) = RecordHeader::decode(record) else { return false };
-        let body = &record[RECORD_HEADER_BYTES..][..header.length];
+        let body = &record[RECORD_HEADER_BYTES..][..header.body_length];
         segment.is_valid_header(offset, header) && segment.is_valid_body(offset, header, body)
     }
 

@@ -43,7 +43,7 @@ use super::format::Record;
 use super::gap::{self, Gap};
 use super::position_cache::scan_content;
 use super::positions::BatchPositions;
-use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
+use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, padded_record_bytes};
 use super::replay::{RecordLocation, Replay, ReplayedSegment, Successor, apply_to_raft_entries};
 use super::spares::{Spares, segment_name, segment_numbers};
 use super::{checkpoint, verification};
@@ -66,7 +66,7 @@ pub struct Progress {
 }
 
 /// How much of a log is read.
-pub(super) enum Scope<'a> {
+pub(super) enum ReadScope<'a> {
     /// All segments. The result lists each batch of a partition, and any damage is an error.
     Everything,
     /// The segments after the checkpoint. The result has only a summary of each partition's batches.
@@ -96,31 +96,31 @@ pub(super) fn recover(
     folder: &dyn DynFolder,
     first_header: SegmentHeader,
     segment_bytes: u64,
-    scope: &Scope<'_>,
+    scope: &ReadScope<'_>,
 ) -> Result<RecoveredLog, StorageError> {
     let place = folder.place();
     let io_failure =
         |error: io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
-    let files = DirectoryListing::list(folder).map_err(io_failure)?;
-    let spares = Spares::find(folder, &files.names).map_err(io_failure)?;
+    let listing = DirectoryListing::list(folder).map_err(io_failure)?;
+    let spares = Spares::find(folder, &listing.names).map_err(io_failure)?;
 
     // Step 1: replay the segments.
     let owner_hash = first_header.owner_hash;
-    let reads_everything = matches!(scope, Scope::Everything);
-    let mut replayed_log = replay_log(folder, owner_hash, &files, scope, ReplayFrom::Checkpoint)?;
+    let reads_everything = matches!(scope, ReadScope::Everything);
+    let mut replayed_log = replay_log(folder, owner_hash, &listing, scope, ReplayFrom::Checkpoint)?;
     // The previous process may have requested a verification of the whole log. The file with that request is named after the
     // last boot number in the log, which is known only now.
     let last_boot = replayed_log.replay.state.boot;
-    let must_verify = !reads_everything && files.contains(&verification::name(last_boot));
+    let must_verify = !reads_everything && listing.contains(&verification::request_name(last_boot));
     if must_verify {
-        replayed_log = replay_log(folder, owner_hash, &files, scope, ReplayFrom::FirstSegment)?;
+        replayed_log = replay_log(folder, owner_hash, &listing, scope, ReplayFrom::FirstSegment)?;
     }
     let ReplayedLog { mut replay, last_segment, corrected_bits } = replayed_log;
-    mark_segments_replaced_by_gaps(&mut replay, &files);
+    mark_segments_replaced_by_gaps(&mut replay, &listing);
 
     // Step 2: check that nothing is missing.
     let damage = first_damage_error(&place, &replay);
-    if lacks_needed_segment(&replay, &files, first_header.number) {
+    if lacks_needed_data(&replay, &listing, first_header.number) {
         // If the replay has passed a damaged record, the error names that record, which is more precise.
         return Err(damage.unwrap_or_else(|| missing_segment_error(&place)));
     }
@@ -136,7 +136,7 @@ pub(super) fn recover(
     }
 
     // Step 4: prepare the directory for writes.
-    remove_leftovers(folder, &files, &replay).map_err(io_failure)?;
+    remove_leftovers(folder, &listing, &replay).map_err(io_failure)?;
     let current = match &last_segment {
         Some(last_segment) => reopen_last_segment(folder, last_segment, &replay).map_err(io_failure)?,
         None => create_first_segment(folder, first_header, segment_bytes, &replay).map_err(io_failure)?,
@@ -177,12 +177,12 @@ impl DirectoryListing {
     }
 
     /// Returns whether there is a spare file or a snapshot, which shows that a log has existed here.
-    fn has_traces_of_log(&self) -> bool {
+    fn has_spare_or_snapshot(&self) -> bool {
         self.names.iter().any(|name| name.starts_with("spare-") || name.starts_with("snapshot-"))
     }
 }
 
-/// Where a replay with [`Scope::SinceCheckpoint`] begins.
+/// Where a replay with [`ReadScope::SinceCheckpoint`] begins.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum ReplayFrom {
     /// After the checkpoint, or at the first segment if there is no valid checkpoint.
@@ -211,22 +211,22 @@ struct LastSegment {
 fn replay_log(
     folder: &dyn DynFolder,
     owner_hash: u64,
-    files: &DirectoryListing,
-    scope: &Scope<'_>,
+    listing: &DirectoryListing,
+    scope: &ReadScope<'_>,
     replay_from: ReplayFrom,
 ) -> Result<ReplayedLog, StorageError> {
     let mut reader = LogReader { folder, owner_hash, replay: Replay::default(), corrected_bits: 0 };
     match (scope, replay_from) {
         // The replay fills this list, instead of the summaries.
-        (Scope::Everything, _) => reader.replay.all_batches = Some(Logs::default()),
-        (Scope::SinceCheckpoint(_), ReplayFrom::Checkpoint) => {
-            reader.resume_from_checkpoint(&files.segment_numbers)?
+        (ReadScope::Everything, _) => reader.replay.all_batches = Some(Logs::default()),
+        (ReadScope::SinceCheckpoint(_), ReplayFrom::Checkpoint) => {
+            reader.resume_from_checkpoint(&listing.segment_numbers)?
         }
-        (Scope::SinceCheckpoint(_), ReplayFrom::FirstSegment) => {}
+        (ReadScope::SinceCheckpoint(_), ReplayFrom::FirstSegment) => {}
     }
     // So far, the replay has only the segments that the checkpoint covers. They are the first ones in the directory.
     let checkpointed_count = reader.replay.full_segments.len();
-    let last_segment = reader.replay_segments(&files.segment_numbers[checkpointed_count..], scope)?;
+    let last_segment = reader.replay_segments(&listing.segment_numbers[checkpointed_count..], scope)?;
     reader.check_gaps(last_segment.as_ref())?;
     Ok(ReplayedLog { replay: reader.replay, last_segment, corrected_bits: reader.corrected_bits })
 }
@@ -292,7 +292,7 @@ impl LogReader<'_> {
         for segment in replay.full_segments.iter().filter(|segment| segment.highest_index > snapshot_index) {
             let scan = self.read_raft_entries(segment, &mut replay.entries)?;
             if scan.has_lost_entries() {
-                // The loss is harmless only if a later snapshot covers these entries, which `lacks_needed_segment` checks.
+                // The loss is harmless only if a later snapshot covers these entries, which `lacks_needed_data` checks.
                 replay.required_snapshot_index = replay.required_snapshot_index.max(segment.highest_index);
             }
             if replay.first_unconfirmed_record.is_none()
@@ -330,9 +330,11 @@ impl LogReader<'_> {
                 return Ok(EntryScan::Incomplete { offset });
             };
             match decoded.record {
-                Record::Batch(change) if decoded.is_confirmed => apply_to_raft_entries(entries, change),
+                Record::Batch(write_batch) if decoded.is_confirmed => {
+                    apply_to_raft_entries(entries, write_batch)
+                }
                 // The changes of an unconfirmed record may be wrong, and the later ones build on them.
-                Record::Batch(change) if change.changes_entries() => {
+                Record::Batch(write_batch) if write_batch.changes_entries() => {
                     return Ok(EntryScan::Incomplete { offset });
                 }
                 // This record is unconfirmed too, but the entries do not depend on it.
@@ -342,7 +344,7 @@ impl LogReader<'_> {
                 // A state has no entries.
                 Record::State(_) => {}
             }
-            offset += record_bytes(decoded.header.length);
+            offset += padded_record_bytes(decoded.header.body_length);
         }
         Ok(match first_unconfirmed_offset {
             Some(offset) => EntryScan::CompleteWithDamage { offset },
@@ -354,7 +356,7 @@ impl LogReader<'_> {
     fn replay_segments(
         &mut self,
         segment_numbers: &[u64],
-        scope: &Scope<'_>,
+        scope: &ReadScope<'_>,
     ) -> Result<Option<LastSegment>, StorageError> {
         let mut last_segment: Option<LastSegment> = None;
         for (position, &number) in segment_numbers.iter().enumerate() {
@@ -367,7 +369,7 @@ impl LogReader<'_> {
             // The log ends in the last segment, or in the one before if the last is unused. In these two, zeros in place of a
             // bad block could look like the end of the log, so such a block is an error.
             let is_near_end = position + 2 >= segment_numbers.len();
-            let mut content = if is_near_end || matches!(scope, Scope::Everything) {
+            let mut content = if is_near_end || matches!(scope, ReadScope::Everything) {
                 self.load(number)?
             } else {
                 self.load_with_bad_blocks_zeroed(number)?
@@ -387,12 +389,12 @@ impl LogReader<'_> {
             // The replay has stopped at `info.end`. A crash can tear only the last write, so a newer record beyond that offset
             // shows that the disk has lost synced data.
             if has_later_record(&content, info.end, self.replay.serial) {
-                return Err(self.damage_error(number, info.end));
+                return Err(self.missing_record_error_at(number, info.end));
             }
             self.corrected_bits += content.corrections.len();
             last_segment = Some(LastSegment { content, info, last_record_offset });
 
-            if let Scope::SinceCheckpoint(report_progress) = scope {
+            if let ReadScope::SinceCheckpoint(report_progress) = scope {
                 report_progress(Progress { read: position + 1, segments: segment_numbers.len() });
             }
         }
@@ -411,7 +413,7 @@ impl LogReader<'_> {
     /// Replays a segment up to the first offset without a record that continues the log.
     fn replay_segment(&mut self, content: &mut LoadedSegment) -> Result<ReplayedSegment, StorageError> {
         let number = content.segment_header.number;
-        let read_successor = || Successor::after(self.folder, number, self.owner_hash);
+        let read_successor = || Successor::read_after(self.folder, number, self.owner_hash);
         let replayed = self.replay.replay_segment(content, read_successor);
         replayed.map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
@@ -421,20 +423,20 @@ impl LogReader<'_> {
         &self,
         previous: &LastSegment,
         next: &mut LoadedSegment,
-        is_next_the_last: bool,
+        next_is_last: bool,
     ) -> Result<Continuation, StorageError> {
         let SegmentInfo { number: previous_number, end: previous_end, .. } = previous.info;
-        let missing_record_error = || self.damage_error(previous_number, previous_end);
+        let missing_record_error = || self.missing_record_error_at(previous_number, previous_end);
         let first_record = next.verify_or_correct_record(SEGMENT_HEADER_BYTES);
         if next.segment_header.number != previous_number + 1 {
             return Err(missing_record_error());
         }
-        if first_record.is_some_and(|header| self.replay.continues_with(header)) {
+        if first_record.is_some_and(|header| self.replay.is_continued_by(header)) {
             return Ok(Continuation::Continues);
         }
 
         // The next segment does not continue the log, so it must be unused. Only the last segment can be.
-        if !is_next_the_last {
+        if !next_is_last {
             return Err(missing_record_error());
         }
         // Neither segment may have a record that is newer than the last replayed one. The old records of a recycled file do
@@ -459,7 +461,7 @@ impl LogReader<'_> {
     ) -> Result<(), StorageError> {
         if let Some(LastSegment { info: segment, .. }) = previous {
             if segment.number + 1 != number || segment.end != gap.previous_end {
-                return Err(self.damage_error(segment.number, segment.end));
+                return Err(self.missing_record_error_at(segment.number, segment.end));
             }
             self.replay.full_segments.push_back(segment);
         }
@@ -483,7 +485,7 @@ impl LogReader<'_> {
                 None
             };
             if successor_number != Some(segment.number + 1) {
-                return Err(self.damage_error(segment.number + 1, SEGMENT_HEADER_BYTES));
+                return Err(self.missing_record_error_at(segment.number + 1, SEGMENT_HEADER_BYTES));
             }
         }
         Ok(())
@@ -508,15 +510,15 @@ impl LogReader<'_> {
     }
 
     /// Returns the error for a record that is missing or damaged at this offset of a segment.
-    fn damage_error(&self, segment: u64, offset: u64) -> StorageError {
+    fn missing_record_error_at(&self, segment: u64, offset: u64) -> StorageError {
         damaged_record_error(&self.folder.place(), RecordLocation { segment, offset })
     }
 }
 
 /// Marks the segments that gaps have replaced since the checkpoint.
-fn mark_segments_replaced_by_gaps(replay: &mut Replay, files: &DirectoryListing) {
+fn mark_segments_replaced_by_gaps(replay: &mut Replay, listing: &DirectoryListing) {
     for segment in &mut replay.full_segments {
-        if files.has_gap(segment.number) {
+        if listing.has_gap(segment.number) {
             *segment = SegmentInfo::gap(segment.number, segment.highest_index);
         }
     }
@@ -527,19 +529,19 @@ fn first_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
     if let Some(location) = replay.first_unconfirmed_record {
         return Some(damaged_record_error(place, location));
     }
-    let lost_records = replay.lost().next()?;
+    let lost_records = replay.lost_records().next()?;
     Some(lost_records_error(place.to_owned(), lost_records.partition, lost_records.offsets))
 }
 
 /// Returns whether the log refers to data that none of its segments has. A new log begins with `first_number`.
-fn lacks_needed_segment(replay: &Replay, files: &DirectoryListing, first_number: u64) -> bool {
-    let oldest_number = files.segment_numbers.first().copied();
+fn lacks_needed_data(replay: &Replay, listing: &DirectoryListing, first_number: u64) -> bool {
+    let oldest_number = listing.segment_numbers.first().copied();
     let lacks_state = match oldest_number {
         // A segment is released only after a later one has the state. So if the first segment is gone, the replay must have
         // read a record.
         Some(oldest_number) => oldest_number > first_number && !replay.knows_last_record(),
         // A directory without segments is a new log, unless it has other files of a log.
-        None => files.has_traces_of_log(),
+        None => listing.has_spare_or_snapshot(),
     };
     // Raft entries that are gone must be covered by the snapshot.
     let lacks_entries = replay.state.snapshot_index() < replay.required_snapshot_index;
@@ -548,18 +550,18 @@ fn lacks_needed_segment(replay: &Replay, files: &DirectoryListing, first_number:
     let expects_batches_in_gap = replay
         .full_segments
         .iter()
-        .any(|segment| replay.index.is_in_use(segment.number) && files.has_gap(segment.number));
+        .any(|segment| replay.index.is_in_use(segment.number) && listing.has_gap(segment.number));
     lacks_state || lacks_entries || lacks_batches || expects_batches_in_gap
 }
 
 /// Removes requests for a verification, and quarantines the segments that a crash has left beside their gaps.
-fn remove_leftovers(folder: &dyn DynFolder, files: &DirectoryListing, replay: &Replay) -> io::Result<()> {
-    for request in files.names.iter().filter(|name| verification::is_request(name)) {
+fn remove_leftovers(folder: &dyn DynFolder, listing: &DirectoryListing, replay: &Replay) -> io::Result<()> {
+    for request in listing.names.iter().filter(|name| verification::is_request(name)) {
         // A request that cannot be removed is harmless, because the next start has another boot number.
         let _ = folder.remove(request);
     }
     for segment in &replay.full_segments {
-        if segment.is_gap() && files.contains(&segment_name(segment.number)) {
+        if segment.is_gap() && listing.contains(&segment_name(segment.number)) {
             match gap::quarantine(folder, segment.number) {
                 Ok(()) => {}
                 // A reader on a read-only file system leaves all of these files in place.

@@ -21,7 +21,7 @@ use super::format::{Record, State, StoredWriteBatch};
 use super::gap::Gap;
 use super::index::Index;
 use super::logs::{self, LocatedChange, LogBounds};
-use super::record::{RecordHeader, SEGMENT_HEADER_BYTES, record_bytes};
+use super::record::{RecordHeader, SEGMENT_HEADER_BYTES, padded_record_bytes};
 use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Logs, Stored, Summaries, What};
 use crate::partition::upkeep::Ranges;
@@ -96,7 +96,7 @@ pub(super) enum Successor {
 
 impl Successor {
     /// Reads what follows the segment `number`, if that is valid.
-    pub(super) fn after(folder: &dyn DynFolder, number: u64, owner_hash: u64) -> Option<Successor> {
+    pub(super) fn read_after(folder: &dyn DynFolder, number: u64, owner_hash: u64) -> Option<Successor> {
         match Gap::load(folder, number + 1, owner_hash).ok()? {
             Some(gap) => Some(Successor::Gap(gap)),
             None => read_first_record(folder, number + 1, owner_hash)
@@ -119,7 +119,7 @@ impl Replay {
     }
 
     /// Returns whether a record continues after the last replayed one.
-    pub(super) fn continues_with(&self, header: RecordHeader) -> bool {
+    pub(super) fn is_continued_by(&self, header: RecordHeader) -> bool {
         (header.serial, header.previous_checksum) == (self.serial + 1, self.checksum)
     }
 
@@ -139,7 +139,7 @@ impl Replay {
             let header = decoded.header;
             let offset = end;
             last_record_offset = Some(offset);
-            end += record_bytes(header.length);
+            end += padded_record_bytes(header.body_length);
             if !decoded.is_confirmed {
                 self.first_unconfirmed_record
                     .get_or_insert(RecordLocation { segment: content.segment_header.number, offset });
@@ -154,17 +154,17 @@ impl Replay {
                         "the records before its first record are missing".to_owned(),
                     ));
                 }
-                Record::Batch(change) => {
-                    if let Some(last_entry) = change.entries.last() {
+                Record::Batch(write_batch) => {
+                    if let Some(last_entry) = write_batch.entries.last() {
                         highest_index = highest_index.max(last_entry.at.index.value());
                     }
                     // This hard state supersedes a skipped one.
-                    if change.hard_state.is_some() {
+                    if write_batch.hard_state.is_some() {
                         skipped.has_hard_state = false;
                     }
                 }
             }
-            self.apply(decoded);
+            self.apply_confirmed(decoded);
         }
         let has_skipped_state = skipped.has_hard_state || skipped.has_entries || skipped.has_other_state;
         if has_skipped_state {
@@ -187,7 +187,7 @@ impl Replay {
     ) -> Result<Option<DecodedRecord>, SegmentError> {
         // If the last record is unknown, any valid record continues the log.
         if let Some(header) = content.verify_or_correct_record(offset)
-            && (!self.knows_last_record() || self.continues_with(header))
+            && (!self.knows_last_record() || self.is_continued_by(header))
         {
             return Ok(Some(content.decode(offset, header)?));
         }
@@ -197,7 +197,7 @@ impl Replay {
     /// Passes a gap. The next segment supplies the state.
     pub(super) fn apply_gap(&mut self, number: u64, gap: &Gap) {
         for partition in self.index.partitions().collect::<Vec<_>>() {
-            self.change_log(&LocatedChange::Changed(partition, &gap.change_for(partition)));
+            self.apply_log_change(&LocatedChange::Changed(partition, &gap.change_for(partition)));
         }
         self.serial = UNKNOWN_SERIAL;
         self.full_segments.push_back(SegmentInfo::gap(number, gap.highest_index));
@@ -213,19 +213,20 @@ impl Replay {
         read_successor: impl Fn() -> Option<Successor>,
     ) -> Option<DecodedRecord> {
         let decoded = content.decode_invalid_record(offset)?;
-        if !self.continues_with(decoded.header) {
+        if !self.is_continued_by(decoded.header) {
             return None;
         }
-        let RecordHeader { length, serial, checksum, .. } = decoded.header;
+        let RecordHeader { body_length, serial, checksum, .. } = decoded.header;
         let is_next_record =
             |header: RecordHeader| (header.serial, header.previous_checksum) == (serial + 1, checksum);
         let proves_durability = |successor: Successor| match successor {
             Successor::Record(first_record) => is_next_record(first_record.header),
             Successor::Gap(gap) => offset < gap.previous_end,
         };
-        let was_durable =
-            content.intact_record_header(offset + record_bytes(length)).is_some_and(is_next_record)
-                || read_successor().is_some_and(proves_durability);
+        let was_durable = content
+            .intact_record_header(offset + padded_record_bytes(body_length))
+            .is_some_and(is_next_record)
+            || read_successor().is_some_and(proves_durability);
         was_durable.then_some(decoded)
     }
 
@@ -247,15 +248,15 @@ impl Replay {
                     ));
                 }
                 LocatedChange::Appended(..) | LocatedChange::Moved(..) | LocatedChange::Changed(..) => {
-                    self.change_log(&change)
+                    self.apply_log_change(&change)
                 }
             }
         }
-        if let Record::Batch(change) = &decoded.record {
-            skipped.has_hard_state |= change.hard_state.is_some();
-            skipped.has_entries |= change.changes_entries();
+        if let Record::Batch(write_batch) = &decoded.record {
+            skipped.has_hard_state |= write_batch.hard_state.is_some();
+            skipped.has_entries |= write_batch.changes_entries();
             skipped.has_other_state |=
-                change.boot.is_some() || change.standing.is_some() || change.compact.is_some();
+                write_batch.boot.is_some() || write_batch.standing.is_some() || write_batch.compact.is_some();
         }
         self.payload_bytes_since_snapshot += decoded.payload_bytes;
         self.serial = decoded.header.serial;
@@ -272,7 +273,7 @@ impl Replay {
         let next_record = match successor {
             // A snapshot covers the entries before a gap, and the segment after it has the state.
             Some(Successor::Gap(_)) => return Ok(()),
-            Some(Successor::Record(first_record)) if self.continues_with(first_record.header) => {
+            Some(Successor::Record(first_record)) if self.is_continued_by(first_record.header) => {
                 Some(first_record.record)
             }
             Some(Successor::Record(_)) | None => None,
@@ -289,9 +290,9 @@ impl Replay {
     }
 
     /// Applies a confirmed record.
-    fn apply(&mut self, decoded: DecodedRecord) {
+    fn apply_confirmed(&mut self, decoded: DecodedRecord) {
         for change in decoded.changes() {
-            self.change_log(&change);
+            self.apply_log_change(&change);
             match change.batch() {
                 Some((partition, entry)) if decoded.lacks_payload_of(entry) => {
                     self.lost.insert(partition, entry.first..entry.end())
@@ -316,12 +317,12 @@ impl Replay {
                 // From here on, the index has the bounds of the logs.
                 self.state = State { logs: Vec::new(), ..state.into_owned() };
             }
-            Record::Batch(change) => {
-                self.state.apply(&change);
-                if change.snapshot.is_some() || change.compact.is_some() {
+            Record::Batch(write_batch) => {
+                self.state.apply(&write_batch);
+                if write_batch.snapshot.is_some() || write_batch.compact.is_some() {
                     self.payload_bytes_since_snapshot = 0;
                 }
-                apply_to_raft_entries(&mut self.entries, change);
+                apply_to_raft_entries(&mut self.entries, write_batch);
             }
         }
         self.drop_compacted_entries();
@@ -339,7 +340,7 @@ impl Replay {
         self.summaries.change(partition, &What::Trim(start));
     }
 
-    fn change_log(&mut self, change: &LocatedChange<'_>) {
+    fn apply_log_change(&mut self, change: &LocatedChange<'_>) {
         self.index.apply(change);
         if let Some(all_batches) = &mut self.all_batches {
             return logs::apply_change(all_batches, change);
@@ -379,7 +380,7 @@ impl Replay {
     }
 
     /// Returns the lost records that are still a part of their logs.
-    pub(super) fn lost(&self) -> impl Iterator<Item = LostRecords> {
+    pub(super) fn lost_records(&self) -> impl Iterator<Item = LostRecords> {
         self.lost.iter_from(None).filter_map(|(partition, offsets)| {
             let extent = self.index.extents(partition, offsets.start).next()?;
             let is_still_in_log = extent.first < offsets.end;
@@ -389,7 +390,7 @@ impl Replay {
 
     /// Returns the segments in which damage was found.
     pub(super) fn damaged_segments(&self) -> impl Iterator<Item = u64> {
-        self.lost()
+        self.lost_records()
             .map(|lost| lost.segment)
             .chain(self.first_unconfirmed_record.map(|location| location.segment))
     }
@@ -410,13 +411,13 @@ impl Replay {
 }
 
 /// Applies the changes of a write batch to the entries of Raft.
-pub(super) fn apply_to_raft_entries(entries: &mut Vec<Entry>, change: StoredWriteBatch<'_>) {
-    if change.snapshot.is_some() {
+pub(super) fn apply_to_raft_entries(entries: &mut Vec<Entry>, write_batch: StoredWriteBatch<'_>) {
+    if write_batch.snapshot.is_some() {
         entries.clear();
     }
-    if let Some(first_entry) = change.entries.first() {
+    if let Some(first_entry) = write_batch.entries.first() {
         entries.truncate(entries.partition_point(|entry| entry.at.index < first_entry.at.index));
-        entries.extend(change.entries.into_owned());
+        entries.extend(write_batch.entries.into_owned());
     }
 }
 
@@ -437,8 +438,8 @@ mod tests {
         let moved = log::Entry { first, epoch, count: 3, stamp: None, time, length: 100, records };
         let mut replay = Replay::default();
         replay.set_log_bounds(LogBounds { partition, start, end, high_watermark: start });
-        replay.change_log(&LocatedChange::Moved(partition, moved));
-        replay.change_log(&LocatedChange::Changed(partition, &What::Truncate(start)));
+        replay.apply_log_change(&LocatedChange::Moved(partition, moved));
+        replay.apply_log_change(&LocatedChange::Changed(partition, &What::Truncate(start)));
         let found = replay.take_logs().stored().remove(0);
         assert_eq!((found.start, found.end, found.epochs.iter().next()), (start, start, None));
     }

@@ -6,7 +6,7 @@ use super::gap::Gap;
 use super::logs::{LocatedChange, PayloadLocation};
 use super::record::hash_owner;
 use super::replay::apply_to_raft_entries;
-use super::snapshots::{SharedSnapshots, SnapshotFiles};
+use super::snapshots::{SharedSnapshotStatus, SnapshotFiles};
 use super::spares::{Spares, segment_name, segment_numbers};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_usize;
@@ -27,7 +27,7 @@ use crate::storage::{Owner, Storage, StorageError};
 pub struct Salvage<F> {
     folder: F,
     /// Prefix of the names of the files, such as `damaged.1.`.
-    prefix: String,
+    file_prefix: String,
     state: State,
     /// The Raft entries after the snapshot. Some may be missing.
     entries: Vec<Entry>,
@@ -36,7 +36,7 @@ pub struct Salvage<F> {
     /// The correct values of the bytes that are wrong in the files, by segment and offset.
     corrections: SortedMap<(u64, u64), u8>,
     /// Serial number of the last valid record. `None` before the first one, and after a segment that a [`Gap`] replaces.
-    serial: Option<u64>,
+    last_serial: Option<u64>,
     /// See [`Salvage::lost_writes`].
     lost_writes: u64,
 }
@@ -57,18 +57,18 @@ impl<F: Folder> Salvage<F> {
         let place = folder.place();
         let mut salvage = Salvage {
             folder,
-            prefix: prefix.to_owned(),
+            file_prefix: prefix.to_owned(),
             state: State::default(),
             entries: Vec::new(),
             logs: Logs::default(),
             corrections: SortedMap::new(),
-            serial: None,
+            last_serial: None,
             lost_writes: 0,
         };
         let mut has_records = false;
         for number in segment_numbers(&names) {
             if let Ok(Some(gap)) =
-                Gap::load_with_prefix(&salvage.folder, &salvage.prefix, number, hash_owner(owner))
+                Gap::load_with_prefix(&salvage.folder, &salvage.file_prefix, number, hash_owner(owner))
             {
                 salvage.apply_gap(&gap);
                 continue;
@@ -82,7 +82,7 @@ impl<F: Folder> Salvage<F> {
             ) {
                 Ok(mut content) => {
                     content.scan(content.length(), |decoded, _| salvage.apply(decoded));
-                    has_records |= salvage.serial.is_some();
+                    has_records |= salvage.last_serial.is_some();
                     for correction in &content.corrections {
                         salvage.corrections.insert((number, correction.offset), correction.byte);
                     }
@@ -99,7 +99,7 @@ impl<F: Folder> Salvage<F> {
             }
         }
         if !has_records {
-            let reason = format!("it has no readable file {}log-*", salvage.prefix);
+            let reason = format!("it has no readable file {}log-*", salvage.file_prefix);
             return Err(StorageError::Open { place, reason });
         }
         Ok(salvage)
@@ -123,21 +123,21 @@ impl<F: Folder> Salvage<F> {
         for partition in self.logs.iter().map(|(partition, _)| partition).collect::<Vec<_>>() {
             self.logs.change(partition, &gap.change_for(partition));
         }
-        self.serial = None;
+        self.last_serial = None;
     }
 
     fn apply(&mut self, decoded: DecodedRecord) {
         let serial = decoded.header.serial;
-        if let Some(previous_serial) = self.serial {
+        if let Some(previous_serial) = self.last_serial {
             self.lost_writes += serial.saturating_sub(previous_serial + 1);
         }
-        self.serial = Some(serial);
+        self.last_serial = Some(serial);
         if !decoded.damaged_payloads.is_empty() {
             self.lost_writes += 1;
         }
         for change in decoded.changes() {
             let is_lost = change.batch().is_some_and(|(_, entry)| decoded.lacks_payload_of(entry));
-            self.change_log(change, is_lost);
+            self.apply_log_change(change, is_lost);
         }
         match decoded.record {
             Record::State(state) => {
@@ -147,9 +147,9 @@ impl<F: Folder> Salvage<F> {
                 }
                 self.state = state.into_owned();
             }
-            Record::Batch(change) => {
-                self.state.apply(&change);
-                apply_to_raft_entries(&mut self.entries, change);
+            Record::Batch(write_batch) => {
+                self.state.apply(&write_batch);
+                apply_to_raft_entries(&mut self.entries, write_batch);
             }
         }
         let compacted_count =
@@ -157,7 +157,7 @@ impl<F: Folder> Salvage<F> {
         self.entries.drain(..compacted_count);
     }
 
-    fn change_log(&mut self, change: LocatedChange<'_>, is_lost: bool) {
+    fn apply_log_change(&mut self, change: LocatedChange<'_>, is_lost: bool) {
         match change {
             LocatedChange::Appended(partition, entry) => {
                 // The record that has truncated the log may be lost.
@@ -183,7 +183,7 @@ impl<F: Folder> Salvage<F> {
     }
 
     /// Returns the logs up to their first gaps.
-    fn logs_without_gaps(&self) -> Logs<()> {
+    fn contiguous_logs(&self) -> Logs<()> {
         let mut logs = self.logs();
         let extend_coverage = |covered_end: Offset, next: &log::Entry<_>| {
             if next.first <= covered_end { next.end() } else { covered_end }
@@ -199,15 +199,15 @@ impl<F: Folder> Salvage<F> {
         partition: PartitionId,
         entry: &log::Entry<PayloadLocation>,
     ) -> Result<Batch, StorageError> {
-        let PayloadLocation { segment, offset: at, length, .. } = entry.records;
+        let PayloadLocation { segment, offset: payload_offset, length, .. } = entry.records;
         let mut bytes = vec![0; entry.records.range().len()];
         let file = self.folder.open(&self.file_name(segment));
-        file.and_then(|file| read_with_bad_blocks_zeroed(&file, at, &mut bytes))
+        file.and_then(|file| read_with_bad_blocks_zeroed(&file, payload_offset, &mut bytes))
             .map_err(|error| folder_error(&self.folder, &error))?;
         for ((_, offset), correct_byte) in
-            self.corrections.range((segment, at)..(segment, at + u64::from(length)))
+            self.corrections.range((segment, payload_offset)..(segment, payload_offset + u64::from(length)))
         {
-            bytes[to_usize(offset - at)] = *correct_byte;
+            bytes[to_usize(offset - payload_offset)] = *correct_byte;
         }
         if !records::is_sound(&bytes) {
             return Err(super::recovery::lost_records_error(
@@ -220,7 +220,7 @@ impl<F: Folder> Salvage<F> {
     }
 
     fn file_name(&self, segment: u64) -> String {
-        format!("{}{}", self.prefix, segment_name(segment))
+        format!("{}{}", self.file_prefix, segment_name(segment))
     }
 
     fn read_only_error(&self) -> StorageError {
@@ -230,11 +230,16 @@ impl<F: Folder> Salvage<F> {
 
 impl<F: Folder> Storage for Salvage<F> {
     fn recover(&mut self) -> Result<Durable, StorageError> {
-        let snapshot_files =
-            SnapshotFiles::new(Box::new(self.folder.share()), SharedSnapshots::default(), Spares::default());
+        let snapshot_files = SnapshotFiles::new(
+            Box::new(self.folder.share()),
+            SharedSnapshotStatus::default(),
+            Spares::default(),
+        );
         let State { boot, standing, mut hard_state, snapshot, .. } = self.state.clone();
         let snapshot = match snapshot {
-            Some(metadata) => Some(snapshot_files.load(&self.prefix, metadata.at, &metadata.membership)?),
+            Some(metadata) => {
+                Some(snapshot_files.load(&self.file_prefix, metadata.at, &metadata.membership)?)
+            }
             None => None,
         };
         let indexed_entries = self.entries.iter().zip(self.state.snapshot_index() + 1..);
@@ -247,7 +252,7 @@ impl<F: Folder> Storage for Salvage<F> {
             hard_state.commit = hard_state.commit.clamp(snapshot_position.index, last_position.index);
             hard_state.term = hard_state.term.max(last_position.term);
         }
-        Ok(Durable { boot, standing, snapshot, entries, hard_state, logs: self.logs_without_gaps() })
+        Ok(Durable { boot, standing, snapshot, entries, hard_state, logs: self.contiguous_logs() })
     }
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {

@@ -16,7 +16,7 @@ use std::io;
 
 use super::current::SegmentInfo;
 use super::logs::LogWrites;
-use super::position_cache::scan;
+use super::position_cache::scan_segment;
 use super::positions::BatchPositions;
 use super::segment_log::SegmentLog;
 use super::spares::segment_name;
@@ -34,21 +34,22 @@ impl SegmentLog {
     /// Verifies the next segment. Fails only if a write fails.
     pub(super) fn scrub_next(&mut self) -> io::Result<Scrubbed> {
         let mut report = Scrubbed::default();
-        let number = match self.scrub.suspect_queue.pop_first() {
+        let segment_number = match self.scrub.suspect_queue.pop_first() {
             Some(suspect) => Some(suspect),
             None => self.advance_pass(&mut report),
         };
-        let next_segment = number.and_then(|number| self.segment(number));
+        let next_segment = segment_number.and_then(|segment_number| self.segment_info(segment_number));
         // The background job may have verified the segment already. That does not count if a read has found damage in it.
-        let is_intact = number.is_some_and(|number| {
-            self.scrub_ahead.finds_intact(number) && !self.scrub.suspects_of_pass.contains(&number)
+        let is_intact = segment_number.is_some_and(|segment_number| {
+            self.scrub_ahead.confirms_intact(segment_number)
+                && !self.scrub.suspected_in_pass.contains(&segment_number)
         });
         match next_segment {
             Some(segment) if segment.is_gap() => self.scrub_gap(segment.number)?,
             Some(segment) if is_intact => report.bytes += segment.length,
             Some(segment) => {
                 report.bytes += segment.length;
-                match scan(&*self.folder, self.owner_hash, &segment) {
+                match scan_segment(&*self.folder, self.owner_hash, &segment) {
                     Ok(positions) => report.damaged = self.handle_scan(&segment, &positions)?,
                     Err(error) => {
                         tracing::warn!(%error, "the scrub cannot read {}", segment_name(segment.number))
@@ -64,13 +65,16 @@ impl SegmentLog {
             }
         }
         self.replace_segments_with_holes()?;
-        let remaining_segments =
-            self.scrub.pending_segments.iter().filter_map(|number| self.segment(*number));
+        let remaining_segments = self
+            .scrub
+            .pending_segments
+            .iter()
+            .filter_map(|segment_number| self.segment_info(*segment_number));
         report.remaining_bytes += remaining_segments.map(|segment| segment.length).sum::<u64>();
         report.has_suspects = !self.scrub.suspect_queue.is_empty();
         report.wants_snapshot = self
             .scrub
-            .holes
+            .segments_with_holes
             .keys()
             .next_back()
             .is_some_and(|last_number| self.has_uncompacted_entries_up_to(*last_number));
@@ -80,9 +84,9 @@ impl SegmentLog {
 
     /// Starts to verify the segment of the next step, unless it can still change.
     fn verify_ahead(&mut self) {
-        if let Some(&number) = self.scrub.pending_segments.front()
-            && number < self.current.header.number
-            && let Some(segment) = self.segment(number)
+        if let Some(&segment_number) = self.scrub.pending_segments.front()
+            && segment_number < self.current.header.number
+            && let Some(segment) = self.segment_info(segment_number)
             && !segment.is_gap()
         {
             self.scrub_ahead.start(self.owner_hash, segment);
@@ -91,16 +95,16 @@ impl SegmentLog {
 
     /// Verifies the next chunk of the snapshot, and returns the next segment of the pass, if one is left.
     fn advance_pass(&mut self, report: &mut Scrubbed) -> Option<u64> {
-        let next_number = self.next_in_pass();
+        let next_number = self.pop_next_in_pass();
         if let Some(check) = self.scrub.snapshot_check.take() {
-            self.scrub.snapshot_check = self.snapshots.continue_check(check, report);
+            self.scrub.snapshot_check = self.snapshot_files.continue_check(check, report);
         }
         report.ends_pass = self.scrub.pending_segments.is_empty() && self.scrub.snapshot_check.is_none();
         next_number
     }
 
     /// Returns the next segment of the pass. Begins a new pass if the last one has ended.
-    fn next_in_pass(&mut self) -> Option<u64> {
+    fn pop_next_in_pass(&mut self) -> Option<u64> {
         if self.scrub.pending_segments.is_empty() && self.scrub.snapshot_check.is_none() {
             let last_number = self.current.header.number;
             let scrub = &mut self.scrub;
@@ -108,8 +112,8 @@ impl SegmentLog {
             scrub.pending_segments = (first_number..=last_number).collect();
             // The salt is random, and differs with each start.
             scrub.pending_segments.rotate_left(to_usize(self.salt % (last_number - first_number + 1)));
-            scrub.suspects_of_pass.clear();
-            scrub.snapshot_check = self.snapshots.begin_check();
+            scrub.suspected_in_pass.clear();
+            scrub.snapshot_check = self.snapshot_files.begin_check();
         }
         self.scrub.pending_segments.pop_front()
     }
@@ -133,7 +137,7 @@ impl SegmentLog {
         }
         let extents = self.index.all_extents().filter(|(_, extent)| extent.segment == segment.number);
         let lost_ranges = extents.flat_map(|(partition, extent)| {
-            positions.lost(partition, extent).into_iter().map(move |offsets| (partition, offsets))
+            positions.lost_ranges(partition, extent).into_iter().map(move |offsets| (partition, offsets))
         });
         let lost_ranges: Vec<_> = lost_ranges.take(DAMAGED_RANGES_MAX).collect();
         if positions.has_holes && !self.scrub.has_holes(segment.number) {
@@ -165,7 +169,7 @@ impl SegmentLog {
             }
             let from = batch.first.max(extent.first);
             // A read without a budget returns just the first batch, if that is intact.
-            let read_result = self.read_intact(&Read { partition, from, until: from, bytes: 0 });
+            let read_result = self.read_intact_prefix(&Read { partition, from, until: from, bytes: 0 });
             if extent.epoch != batch.epoch {
                 return Ok(UpkeepResult::Declined);
             }
@@ -173,13 +177,13 @@ impl SegmentLog {
                 continue;
             }
             // This log may have been truncated within the batch.
-            let remaining_records = saturating_u32(extent.end.value() - batch.first.value());
+            let kept_record_count = saturating_u32(extent.end.value() - batch.first.value());
             log_writes
-                .push_moved(partition, Batch { count: batch.count.min(remaining_records), ..batch.clone() });
+                .push_moved(partition, Batch { count: batch.count.min(kept_record_count), ..batch.clone() });
             repaired_count += 1;
         }
         if repaired_count > 0 {
-            if !self.has_space_for(batches.iter().map(|batch| batch.records.len()))? {
+            if !self.try_ensure_space_for(batches.iter().map(|batch| batch.records.len()))? {
                 return Ok(UpkeepResult::Declined);
             }
             self.append_with(&WriteBatch::default(), log_writes)?;

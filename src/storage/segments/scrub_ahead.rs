@@ -7,7 +7,7 @@ use std::sync::mpsc;
 
 use super::current::SegmentInfo;
 use super::folder::DynFolder;
-use super::position_cache::scan;
+use super::position_cache::scan_segment;
 use super::positions::BatchPositions;
 
 /// Runs one such job at a time.
@@ -17,7 +17,7 @@ pub(super) struct ScrubAhead {
 }
 
 struct Job {
-    segment: u64,
+    segment_number: u64,
     /// Receives whether the segment is intact, when the job has released the directory.
     is_intact: mpsc::Receiver<bool>,
 }
@@ -32,28 +32,28 @@ impl ScrubAhead {
         if self.is_reading(segment.number) {
             return;
         }
-        self.finish();
+        self.join();
         let (sender, receiver) = mpsc::channel();
         let folder = self.folder.share();
-        self.job = Some(Job { segment: segment.number, is_intact: receiver });
+        self.job = Some(Job { segment_number: segment.number, is_intact: receiver });
         self.folder.run(Box::new(move || {
-            let positions = scan(&*folder, owner_hash, &segment);
+            let positions = scan_segment(&*folder, owner_hash, &segment);
             drop(folder);
             let _ = sender.send(positions.is_ok_and(|positions| is_intact(&positions)));
         }));
     }
 
     /// Returns whether the job finds a segment intact. Waits for it if it reads that one.
-    pub(super) fn finds_intact(&mut self, segment: u64) -> bool {
-        self.is_reading(segment) && self.finish() == Some(true)
+    pub(super) fn confirms_intact(&mut self, segment_number: u64) -> bool {
+        self.is_reading(segment_number) && self.join() == Some(true)
     }
 
-    fn is_reading(&self, segment: u64) -> bool {
-        self.job.as_ref().is_some_and(|job| job.segment == segment)
+    fn is_reading(&self, segment_number: u64) -> bool {
+        self.job.as_ref().is_some_and(|job| job.segment_number == segment_number)
     }
 
     /// Waits for the job, and returns whether it has found its segment intact. Returns `None` if no job has run.
-    fn finish(&mut self) -> Option<bool> {
+    fn join(&mut self) -> Option<bool> {
         let job = self.job.take()?;
         self.folder.wait_for_jobs();
         job.is_intact.recv().ok()
@@ -67,6 +67,6 @@ fn is_intact(positions: &BatchPositions) -> bool {
 /// Releases the directory, so that it can be opened again at once.
 impl Drop for ScrubAhead {
     fn drop(&mut self) {
-        self.finish();
+        self.join();
     }
 }

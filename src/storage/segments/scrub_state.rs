@@ -15,40 +15,43 @@ pub(super) struct ScrubState {
     /// Segments that are read before the rest of the pass.
     pub(super) suspect_queue: BTreeSet<u64>,
     /// Segments that were suspects during this pass. Reads that keep failing must not stall it.
-    pub(super) suspects_of_pass: BTreeSet<u64>,
+    pub(super) suspected_in_pass: BTreeSet<u64>,
     /// Segments with holes. The value says whether a gap may replace the segment now, because the repair has had its chance.
-    pub(super) holes: SortedMap<u64, bool>,
+    pub(super) segments_with_holes: SortedMap<u64, bool>,
 }
 
 impl ScrubState {
     /// Makes the next steps read a segment first, unless it was a suspect in this pass already.
-    pub(super) fn mark_suspect(&mut self, segment: u64) {
-        if self.suspects_of_pass.insert(segment) {
-            self.suspect_queue.insert(segment);
+    pub(super) fn mark_suspect(&mut self, segment_number: u64) {
+        if self.suspected_in_pass.insert(segment_number) {
+            self.suspect_queue.insert(segment_number);
         }
     }
 
-    pub(super) fn has_holes(&self, segment: u64) -> bool {
-        self.holes.contains_key(&segment)
+    pub(super) fn has_holes(&self, segment_number: u64) -> bool {
+        self.segments_with_holes.contains_key(&segment_number)
     }
 
     /// Returns the first segment that a gap is to replace.
     pub(super) fn next_to_replace(&self) -> Option<u64> {
-        self.holes.iter().find(|(_, is_due)| **is_due).map(|(segment, _)| *segment)
+        self.segments_with_holes
+            .iter()
+            .find(|(_, is_due)| **is_due)
+            .map(|(segment_number, _)| *segment_number)
     }
 
     /// Forgets a segment that was released.
-    pub(super) fn forget(&mut self, segment: u64) {
-        self.suspect_queue.remove(&segment);
-        self.holes.remove(&segment);
+    pub(super) fn forget(&mut self, segment_number: u64) {
+        self.suspect_queue.remove(&segment_number);
+        self.segments_with_holes.remove(&segment_number);
     }
 
     /// Records holes in a segment. Its lost batches have one more step to be repaired before placeholders stand for them.
-    pub(super) fn record_holes(&mut self, segment: u64, has_lost_batches: bool) {
-        let is_due = !has_lost_batches || self.has_holes(segment);
-        self.holes.insert(segment, is_due);
+    pub(super) fn record_holes(&mut self, segment_number: u64, has_lost_batches: bool) {
+        let is_due = !has_lost_batches || self.has_holes(segment_number);
+        self.segments_with_holes.insert(segment_number, is_due);
         if !is_due {
-            self.suspect_queue.insert(segment);
+            self.suspect_queue.insert(segment_number);
         }
     }
 }

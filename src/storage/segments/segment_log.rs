@@ -11,10 +11,10 @@ use super::format::State;
 use super::index::Index;
 use super::position_cache::PositionCache;
 use super::record::{self, SegmentHeader};
-use super::recovery::{self, Scope};
+use super::recovery::{self, ReadScope};
 use super::scrub_ahead::ScrubAhead;
 use super::scrub_state::ScrubState;
-use super::snapshots::{SharedSnapshots, SnapshotFiles, SnapshotState};
+use super::snapshots::{SharedSnapshotStatus, SnapshotFiles, SnapshotStatus};
 use super::spares::{FIRST_SEGMENT_NUMBER, LIVE_FILE_PREFIX, Preallocator, Spares};
 use crate::base::knobs::Knob;
 use crate::node::Durable;
@@ -40,17 +40,17 @@ pub(super) struct SegmentLog {
     /// Whether the disk had no space for the last new file.
     pub(super) is_out_of_space: bool,
     /// Whether the log has reported a full disk, and has not found space since.
-    pub(super) has_reported_full: bool,
+    pub(super) has_reported_full_disk: bool,
     /// Whether the node measures the space, and so stops writing records by itself.
-    pub(super) is_measured: bool,
+    pub(super) is_space_monitored: bool,
     /// Whether Raft entries may use the margin of the current segment, because the node rations it.
-    pub(super) is_margin_rationed: bool,
+    pub(super) is_margin_reduced: bool,
     pub(super) current: CurrentSegment,
     pub(super) state: State,
     /// The state that was read at the start, until the node takes it.
-    pub(super) recovered: Option<Durable>,
-    pub(super) snapshots: SnapshotFiles,
-    pub(super) snapshot_state: SharedSnapshots,
+    pub(super) recovered_state: Option<Durable>,
+    pub(super) snapshot_files: SnapshotFiles,
+    pub(super) snapshot_status: SharedSnapshotStatus,
     /// Segments that contain each partition's log.
     pub(super) index: Index,
     /// Positions of the batches in the segments that were read last.
@@ -81,24 +81,26 @@ impl SegmentLog {
         owner: &Owner,
         salt: u64,
         segment_bytes: u64,
-        scope: &Scope<'_>,
+        scope: &ReadScope<'_>,
     ) -> Result<SegmentLog, StorageError> {
         let owner_hash = record::hash_owner(owner);
         let first_header = SegmentHeader { number: FIRST_SEGMENT_NUMBER, salt, owner_hash };
-        let recovered = recovery::recover(&*folder, first_header, segment_bytes, scope)?;
-        let mut replay = recovered.replay;
+        let recovered_log = recovery::recover(&*folder, first_header, segment_bytes, scope)?;
+        let mut replay = recovered_log.replay;
         let logs = replay.take_logs();
         let mut scrub = ScrubState::default();
         for segment in replay.damaged_segments() {
             scrub.mark_suspect(segment);
         }
         let snapshot_position = replay.state.snapshot.as_ref().map(|metadata| metadata.at);
-        let snapshot_state =
-            Arc::new(Mutex::new(SnapshotState { current: snapshot_position, ..SnapshotState::default() }));
-        let snapshots =
-            SnapshotFiles::new(folder.share(), Arc::clone(&snapshot_state), recovered.spares.clone());
+        let snapshot_status =
+            Arc::new(Mutex::new(SnapshotStatus { current: snapshot_position, ..SnapshotStatus::default() }));
+        let snapshot_files =
+            SnapshotFiles::new(folder.share(), Arc::clone(&snapshot_status), recovered_log.spares.clone());
         let snapshot = match &replay.state.snapshot {
-            Some(metadata) => Some(snapshots.load(LIVE_FILE_PREFIX, metadata.at, &metadata.membership)?),
+            Some(metadata) => {
+                Some(snapshot_files.load(LIVE_FILE_PREFIX, metadata.at, &metadata.membership)?)
+            }
             None => None,
         };
         let State { boot, standing, hard_state, .. } = replay.state.clone();
@@ -106,23 +108,23 @@ impl SegmentLog {
         let mut log = SegmentLog {
             scrub_ahead: ScrubAhead::new(folder.share()),
             preallocator: Preallocator::new(folder.share()),
-            checkpointer: Checkpointer::new(folder.share(), recovered.current.header.number),
+            checkpointer: Checkpointer::new(folder.share(), recovered_log.current.header.number),
             folder,
             owner_hash,
             salt,
             segment_bytes,
             full_segments: replay.full_segments,
-            spares: recovered.spares,
-            last_compaction_segment: recovered.current.header.number,
+            spares: recovered_log.spares,
+            last_compaction_segment: recovered_log.current.header.number,
             is_out_of_space: false,
-            has_reported_full: false,
-            is_measured: false,
-            is_margin_rationed: false,
-            current: recovered.current,
+            has_reported_full_disk: false,
+            is_space_monitored: false,
+            is_margin_reduced: false,
+            current: recovered_log.current,
             state: replay.state,
-            recovered: None,
-            snapshots,
-            snapshot_state,
+            recovered_state: None,
+            snapshot_files,
+            snapshot_status,
             index: replay.index,
             position_cache: PositionCache::new(Knob::IndexBytes.or(POSITION_CACHE_BYTES)),
             mover: MoveProgress::default(),
@@ -131,29 +133,29 @@ impl SegmentLog {
             buffer: Vec::new(),
             is_last_batch_confirmed: false,
             failed_read_count: 0,
-            corrected_bits: recovered.corrected_bits,
+            corrected_bits: recovered_log.corrected_bits,
         };
-        log.position_cache.add_current(log.current.header.number, recovered.positions);
+        log.position_cache.add_current(log.current.header.number, recovered_log.positions);
         let disk_space = log
             .check_space_at_start(replay.payload_bytes_since_snapshot)
             .map_err(|error| log.storage_error(&error))?;
         let is_disk_full = disk_space.missing.is_some() || disk_space.lacks_snapshot;
         let mut logs =
-            logs.with_room(disk_space).with_damage(recovered.damage.map(|error| error.to_string()));
+            logs.with_room(disk_space).with_damage(recovered_log.damage.map(|error| error.to_string()));
         if is_disk_full {
             logs.space_for_entries = log.space_for_entries();
         }
-        log.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
+        log.recovered_state = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
         Ok(log)
     }
 
     /// Finds out whether the disk is full, and removes the obsolete snapshots if it is.
-    fn check_space_at_start(&mut self, awaiting_snapshot: u64) -> io::Result<Room> {
-        let missing_bytes = self.check_missing_space()?;
+    fn check_space_at_start(&mut self, payload_bytes_since_snapshot: u64) -> io::Result<Room> {
+        let missing_bytes = self.detect_full_disk()?;
         if missing_bytes.is_some() {
-            self.snapshots.remove_obsolete()?;
+            self.snapshot_files.remove_obsolete()?;
         }
-        let lacks_snapshot = self.snapshots.has_disk_full_marker()?;
-        Ok(Room { awaiting_snapshot, missing: missing_bytes, lacks_snapshot })
+        let lacks_snapshot = self.snapshot_files.has_disk_full_marker()?;
+        Ok(Room { awaiting_snapshot: payload_bytes_since_snapshot, missing: missing_bytes, lacks_snapshot })
     }
 }

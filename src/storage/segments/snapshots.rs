@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::folder::DynFolder;
-use super::spares::{CHUNK_BYTES, DISK_FULL_ADVICE, Spares, is_disk_full};
+use super::spares::{DISK_FULL_ADVICE, IO_CHUNK_BYTES, Spares, is_disk_full};
 use crate::base::primitives::{lock, to_u64, to_usize};
 use crate::partition::upkeep::Scrubbed;
 use crate::raft::{Membership, Position, Snapshot};
@@ -25,7 +25,7 @@ use crate::storage::{SnapshotSaver, StorageError};
 /// Length of the header before the state, in bytes.
 const SNAPSHOT_HEADER_BYTES: usize = 16;
 /// Number of bytes that one step of the scrub verifies.
-const SCRUB_STEP_BYTES: u64 = 16 * 1024 * 1024;
+const CHECK_STEP_BYTES: u64 = 16 * 1024 * 1024;
 /// Prefix of the names of complete snapshots.
 const COMPLETE_FILES_PREFIX: &str = "snapshot-";
 /// Prefix that also covers [`TEMPORARY_NAME`] and [`DISK_FULL_MARKER`].
@@ -39,17 +39,17 @@ const DISK_FULL_MARKER: &str = "snapshot.full";
 /// Snapshot files of one node.
 pub(super) struct SnapshotFiles {
     folder: Box<dyn DynFolder>,
-    snapshot_state: SharedSnapshots,
+    snapshot_status: SharedSnapshotStatus,
     spares: Spares,
 }
 
 impl SnapshotFiles {
     pub(super) fn new(
         folder: Box<dyn DynFolder>,
-        snapshot_state: SharedSnapshots,
+        snapshot_status: SharedSnapshotStatus,
         spares: Spares,
     ) -> SnapshotFiles {
-        SnapshotFiles { folder, snapshot_state, spares }
+        SnapshotFiles { folder, snapshot_status, spares }
     }
 
     /// Reads the snapshot at `position`. `prefix` precedes the name of its file, as it does after a quarantine.
@@ -59,7 +59,7 @@ impl SnapshotFiles {
         position: Position,
         membership: &Membership,
     ) -> Result<Snapshot, StorageError> {
-        let name = format!("{prefix}{}", name(position));
+        let name = format!("{prefix}{}", snapshot_name(position));
         let damaged_error = |reason: &str| StorageError::Damaged {
             place: self.folder.place(),
             record: name.clone(),
@@ -71,7 +71,7 @@ impl SnapshotFiles {
             file.read(0, &mut bytes)?;
             let state = bytes.split_off(SNAPSHOT_HEADER_BYTES.min(bytes.len())).freeze();
             // Only the header is left in `bytes`.
-            let is_intact = bytes == header(&state)[..];
+            let is_intact = bytes == header_for(&state)[..];
             Ok(is_intact.then_some(state))
         };
         match read_if_intact() {
@@ -87,8 +87,8 @@ impl SnapshotFiles {
 
     /// Begins to verify the current snapshot, if there is one.
     pub(super) fn begin_check(&self) -> Option<SnapshotCheck> {
-        lock(&self.snapshot_state).current.map(|position| SnapshotCheck {
-            at: position,
+        lock(&self.snapshot_status).current.map(|position| SnapshotCheck {
+            position,
             hashed_bytes: 0,
             hasher: Box::default(),
         })
@@ -100,11 +100,11 @@ impl SnapshotFiles {
         mut check: SnapshotCheck,
         report: &mut Scrubbed,
     ) -> Option<SnapshotCheck> {
-        if lock(&self.snapshot_state).current != Some(check.at) {
+        if lock(&self.snapshot_status).current != Some(check.position) {
             return None;
         }
-        let name = name(check.at);
-        match self.check_next_chunk(&name, &mut check, report) {
+        let name = snapshot_name(check.position);
+        match self.check_next_part(&name, &mut check, report) {
             Ok(CheckOutcome::Unfinished) => return Some(check),
             Ok(CheckOutcome::Intact) => {}
             Err(error) if error.kind() != io::ErrorKind::NotFound && !is_bad_block(&error) => {
@@ -123,32 +123,32 @@ impl SnapshotFiles {
         None
     }
 
-    fn check_next_chunk(
+    fn check_next_part(
         &self,
         name: &str,
         check: &mut SnapshotCheck,
         report: &mut Scrubbed,
     ) -> io::Result<CheckOutcome> {
         let file = self.folder.open(name)?;
-        let Some(length) = file.length()?.checked_sub(to_u64(SNAPSHOT_HEADER_BYTES)) else {
+        let Some(state_length) = file.length()?.checked_sub(to_u64(SNAPSHOT_HEADER_BYTES)) else {
             return Ok(CheckOutcome::Damaged);
         };
-        let end = length.min(check.hashed_bytes + SCRUB_STEP_BYTES);
+        let step_end = state_length.min(check.hashed_bytes + CHECK_STEP_BYTES);
         let mut buffer = Vec::new();
-        while check.hashed_bytes < end {
-            buffer.resize(to_usize(end - check.hashed_bytes).min(CHUNK_BYTES), 0);
+        while check.hashed_bytes < step_end {
+            buffer.resize(to_usize(step_end - check.hashed_bytes).min(IO_CHUNK_BYTES), 0);
             file.read(to_u64(SNAPSHOT_HEADER_BYTES) + check.hashed_bytes, &mut buffer)?;
             check.hasher.update(&buffer);
             check.hashed_bytes += to_u64(buffer.len());
             report.bytes += to_u64(buffer.len());
         }
-        if check.hashed_bytes < length {
-            report.remaining_bytes += length - check.hashed_bytes;
+        if check.hashed_bytes < state_length {
+            report.remaining_bytes += state_length - check.hashed_bytes;
             return Ok(CheckOutcome::Unfinished);
         }
         let mut stored_header = [0; SNAPSHOT_HEADER_BYTES];
         file.read(0, &mut stored_header)?;
-        let is_intact = stored_header == encode_header(length, check.hasher.digest());
+        let is_intact = stored_header == encode_header(state_length, check.hasher.digest());
         Ok(if is_intact { CheckOutcome::Intact } else { CheckOutcome::Damaged })
     }
 
@@ -156,8 +156,8 @@ impl SnapshotFiles {
     ///
     /// A file of that name does not count if an earlier process has written it. That process may have had another state
     /// machine, and may have ended before the batch was durable.
-    pub(super) fn save_unless_saved(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        if lock(&self.snapshot_state).saved == Some(snapshot.at) { Ok(()) } else { self.save(snapshot) }
+    pub(super) fn ensure_saved(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        if lock(&self.snapshot_status).last_saved == Some(snapshot.at) { Ok(()) } else { self.save(snapshot) }
     }
 
     /// Checks whether an earlier process had no space for its last snapshot.
@@ -176,7 +176,7 @@ impl SnapshotFiles {
         let result = self.write_freeing_spares(snapshot);
         if result.is_err() {
             // Whatever the cause, a node that has been full waits for a report of space before it tries again.
-            lock(&self.snapshot_state).failed_snapshot_bytes = Some(to_u64(snapshot.state.len()));
+            lock(&self.snapshot_status).failed_snapshot_bytes = Some(to_u64(snapshot.state.len()));
         }
         result
     }
@@ -184,7 +184,7 @@ impl SnapshotFiles {
     /// Writes a snapshot. While the disk is full, it removes one spare file after the other, and tries again.
     fn write_freeing_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         loop {
-            let full_error = match self.write(snapshot) {
+            let disk_full_error = match self.write(snapshot) {
                 Ok(()) => return Ok(()),
                 Err(error) if is_disk_full(&error) => error,
                 Err(error) => return Err(self.storage_error(&error)),
@@ -199,7 +199,7 @@ impl SnapshotFiles {
                 self.folder.create(DISK_FULL_MARKER).map_err(|error| self.storage_error(&error))?;
                 return Err(StorageError::Failed {
                     place: self.folder.place(),
-                    reason: format!("{DISK_FULL_ADVICE} ({full_error})"),
+                    reason: format!("{DISK_FULL_ADVICE} ({disk_full_error})"),
                 });
             }
         }
@@ -208,9 +208,9 @@ impl SnapshotFiles {
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
         self.remove_all_but_current(ALL_FILES_PREFIX)?;
         let mut file = self.folder.create(TEMPORARY_NAME)?;
-        file.write(0, &header(&snapshot.state))?;
+        file.write(0, &header_for(&snapshot.state))?;
         let mut offset = to_u64(SNAPSHOT_HEADER_BYTES);
-        for (chunk_number, chunk) in snapshot.state.chunks(CHUNK_BYTES).enumerate() {
+        for (chunk_number, chunk) in snapshot.state.chunks(IO_CHUNK_BYTES).enumerate() {
             // Each chunk is synced before the next, so that the syncs of the log do not wait for the whole snapshot.
             if chunk_number > 0 {
                 file.sync()?;
@@ -219,17 +219,17 @@ impl SnapshotFiles {
             offset += to_u64(chunk.len());
         }
         file.sync()?;
-        self.folder.rename(TEMPORARY_NAME, &name(snapshot.at))?;
+        self.folder.rename(TEMPORARY_NAME, &snapshot_name(snapshot.at))?;
         self.folder.sync()?;
-        let mut snapshot_state = lock(&self.snapshot_state);
-        snapshot_state.saved = Some(snapshot.at);
-        snapshot_state.failed_snapshot_bytes = None;
+        let mut snapshot_status = lock(&self.snapshot_status);
+        snapshot_status.last_saved = Some(snapshot.at);
+        snapshot_status.failed_snapshot_bytes = None;
         Ok(())
     }
 
     /// Removes all files with this prefix, except the current snapshot.
     fn remove_all_but_current(&self, prefix: &str) -> io::Result<()> {
-        let current_name = lock(&self.snapshot_state).current.map(name);
+        let current_name = lock(&self.snapshot_status).current.map(snapshot_name);
         for file_name in self.folder.list()? {
             if file_name.starts_with(prefix) && Some(&file_name) != current_name.as_ref() {
                 self.folder.remove(&file_name)?;
@@ -249,17 +249,17 @@ impl SnapshotSaver for SnapshotFiles {
     }
 }
 
-fn name(position: Position) -> String {
+fn snapshot_name(position: Position) -> String {
     format!("snapshot-{:016x}-{:016x}", position.index.value(), position.term.value())
 }
 
-fn header(state: &[u8]) -> [u8; SNAPSHOT_HEADER_BYTES] {
+fn header_for(state: &[u8]) -> [u8; SNAPSHOT_HEADER_BYTES] {
     encode_header(to_u64(state.len()), xxh3_64(state))
 }
 
-fn encode_header(length: u64, checksum: u64) -> [u8; SNAPSHOT_HEADER_BYTES] {
+fn encode_header(state_length: u64, checksum: u64) -> [u8; SNAPSHOT_HEADER_BYTES] {
     let mut header = [0; SNAPSHOT_HEADER_BYTES];
-    header[..8].copy_from_slice(&length.to_le_bytes());
+    header[..8].copy_from_slice(&state_length.to_le_bytes());
     header[8..].copy_from_slice(&checksum.to_le_bytes());
     header
 }
@@ -273,7 +273,7 @@ enum CheckOutcome {
 
 /// The progress of the scrub through a snapshot.
 pub(super) struct SnapshotCheck {
-    at: Position,
+    position: Position,
     /// Bytes of the state that the hasher has seen.
     hashed_bytes: u64,
     hasher: Box<Xxh3>,
@@ -282,21 +282,21 @@ pub(super) struct SnapshotCheck {
 impl fmt::Debug for SnapshotCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SnapshotCheck")
-            .field("at", &self.at)
+            .field("at", &self.position)
             .field("read", &self.hashed_bytes)
             .finish_non_exhaustive()
     }
 }
 
 /// What the storage thread and the saver share about the snapshots.
-pub(super) type SharedSnapshots = Arc<Mutex<SnapshotState>>;
+pub(super) type SharedSnapshotStatus = Arc<Mutex<SnapshotStatus>>;
 
 #[derive(Debug, Default)]
-pub(super) struct SnapshotState {
+pub(super) struct SnapshotStatus {
     /// Position of the current snapshot. Saving another snapshot must not remove it.
     pub(super) current: Option<Position>,
     /// Position of the last snapshot that this process has saved.
-    pub(super) saved: Option<Position>,
+    pub(super) last_saved: Option<Position>,
     /// Length of the last snapshot if its save has failed. It is reset when a save succeeds, or the disk has that much space.
     pub(super) failed_snapshot_bytes: Option<u64>,
 }

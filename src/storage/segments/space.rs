@@ -14,16 +14,16 @@ const MEASUREMENTS_PER_SEGMENT: u64 = 4;
 impl SegmentLog {
     /// Measures the space for records, and the sizes of these `partitions`. Fails only if a write fails.
     pub(super) fn measure(&mut self, partitions: &[PartitionId]) -> io::Result<Space> {
-        self.is_measured = true;
+        self.is_space_monitored = true;
         // The file of the next segment is created when half of this one is used.
         let has_only_reserve = self.available_file_count() <= to_u64(self.reserved_file_count());
         let is_half_used = self.current.end > self.current.length / 2;
         let lacks_next_file = has_only_reserve && is_half_used;
         let mut missing_space = None;
         if self.is_out_of_space || lacks_next_file {
-            let has_next_file = self.reclaim()?;
+            let has_next_file = self.reclaim_until_next_file()?;
             if !has_next_file {
-                missing_space = self.check_missing_space()?;
+                missing_space = self.detect_full_disk()?;
             }
         }
         let shortage = missing_space

@@ -18,34 +18,34 @@ pub(super) const RESERVED_FILES_MAX: usize = 2;
 const POOL_CAPACITY_MIN: usize = 6;
 /// A file that is written in the background is synced after this many bytes, so that the sync of a write batch never waits
 /// for more.
-pub(super) const CHUNK_BYTES: usize = 256 * 1024;
+pub(super) const IO_CHUNK_BYTES: usize = 256 * 1024;
 /// Advice when there is no space for a snapshot or for Raft entries.
 pub(super) const DISK_FULL_ADVICE: &str =
     "the disk is full: free some space, or restart the node and delete keys or topics";
 
 /// When a file of zeros is created.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Creation {
+pub(super) enum CreationMode {
     /// While a batch waits for it.
     Now,
     /// In parallel to the batches.
     InAdvance,
 }
 
-impl Creation {
+impl CreationMode {
     /// Returns the name of the file until it is complete.
-    pub(super) fn name(self) -> &'static str {
+    pub(super) fn temporary_name(self) -> &'static str {
         match self {
-            Creation::Now => "new",
-            Creation::InAdvance => "new-in-advance",
+            CreationMode::Now => "new",
+            CreationMode::InAdvance => "new-in-advance",
         }
     }
 
     /// Returns the number of bytes after which the file is synced.
     fn sync_interval_bytes(self) -> usize {
         match self {
-            Creation::Now => usize::MAX,
-            Creation::InAdvance => CHUNK_BYTES,
+            CreationMode::Now => usize::MAX,
+            CreationMode::InAdvance => IO_CHUNK_BYTES,
         }
     }
 }
@@ -100,8 +100,8 @@ impl Spares {
     }
 
     /// Records how many segments were begun between the last two snapshots.
-    pub(super) fn set_segments_per_snapshot(&self, segments: u64) {
-        self.lock().segments_per_snapshot = to_usize(segments);
+    pub(super) fn set_segments_per_snapshot(&self, segment_count: u64) {
+        self.lock().segments_per_snapshot = to_usize(segment_count);
     }
 
     /// Takes a spare file of at least `length` bytes.
@@ -118,11 +118,11 @@ impl Spares {
     pub(super) fn create(
         &self,
         folder: &dyn DynFolder,
-        creation: Creation,
+        mode: CreationMode,
         length: u64,
         current_segment: u64,
     ) -> io::Result<()> {
-        let (_, temporary_name) = create_zeroed(folder, creation, length)?;
+        let (_, temporary_name) = create_zeroed(folder, mode, length)?;
         let mut pool = self.lock();
         if pool.is_full() {
             return folder.remove(temporary_name);
@@ -140,13 +140,13 @@ impl Spares {
     }
 
     /// Keeps the file of a released segment as a spare, or removes it if there are enough.
-    pub(super) fn recycle(&self, folder: &dyn DynFolder, segment: u64, length: u64) -> io::Result<()> {
+    pub(super) fn recycle(&self, folder: &dyn DynFolder, segment_number: u64, length: u64) -> io::Result<()> {
         let mut pool = self.lock();
-        let name = segment_name(segment);
+        let name = segment_name(segment_number);
         if pool.is_full() {
             return folder.remove(&name);
         }
-        let spare_name = format!("spare-{segment:016x}");
+        let spare_name = format!("spare-{segment_number:016x}");
         folder.rename(&name, &spare_name)?;
         pool.files.push(Spare { name: spare_name, length });
         Ok(())
@@ -181,14 +181,20 @@ impl Preallocator {
     }
 
     /// Returns whether no job was started for this segment yet.
-    pub(super) fn is_due(&self, segment: u64) -> bool {
-        self.segment < segment
+    pub(super) fn is_due(&self, current_segment: u64) -> bool {
+        self.segment < current_segment
     }
 
     /// Starts to create files of `length` bytes until there are more than `reserved_file_count`.
-    pub(super) fn start(&mut self, spares: &Spares, length: u64, segment: u64, reserved_file_count: usize) {
+    pub(super) fn start(
+        &mut self,
+        spares: &Spares,
+        length: u64,
+        current_segment: u64,
+        reserved_file_count: usize,
+    ) {
         self.wait();
-        self.segment = segment;
+        self.segment = current_segment;
         if spares.count() > reserved_file_count {
             return;
         }
@@ -198,7 +204,8 @@ impl Preallocator {
         self.job = Some(done_receiver);
         self.folder.run(Box::new(move || {
             while spares.count() <= reserved_file_count {
-                if let Err(error) = spares.create(&*folder, Creation::InAdvance, length, segment) {
+                if let Err(error) = spares.create(&*folder, CreationMode::InAdvance, length, current_segment)
+                {
                     // The file is created again when a batch needs it, and the error is reported then.
                     tracing::debug!(%error, "cannot create the file of a segment in advance");
                     break;
@@ -230,23 +237,23 @@ impl Drop for Preallocator {
 /// If the disk is full, the file is removed again.
 pub(super) fn create_zeroed(
     folder: &dyn DynFolder,
-    creation: Creation,
+    mode: CreationMode,
     length: u64,
 ) -> io::Result<(BoxedFile, &'static str)> {
-    let result = write_zeros(folder, creation, length);
+    let result = write_zeros(folder, mode, length);
     if result.as_ref().is_err_and(is_disk_full) {
         // A file can be removed from a disk that is only full. If this fails, there is another problem.
-        match folder.remove(creation.name()) {
+        match folder.remove(mode.temporary_name()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(removal_error(&error)),
             Ok(()) | Err(_) => {}
         }
     }
-    Ok((result?, creation.name()))
+    Ok((result?, mode.temporary_name()))
 }
 
-fn write_zeros(folder: &dyn DynFolder, creation: Creation, length: u64) -> io::Result<BoxedFile> {
+fn write_zeros(folder: &dyn DynFolder, mode: CreationMode, length: u64) -> io::Result<BoxedFile> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
-    let mut file = folder.create(creation.name())?;
+    let mut file = folder.create(mode.temporary_name())?;
     let mut written_bytes = 0;
     let mut unsynced_bytes = 0;
     while written_bytes < length {
@@ -254,7 +261,7 @@ fn write_zeros(folder: &dyn DynFolder, creation: Creation, length: u64) -> io::R
         file.write(written_bytes, &ZEROS[..chunk_bytes])?;
         written_bytes += to_u64(chunk_bytes);
         unsynced_bytes += chunk_bytes;
-        if written_bytes == length || unsynced_bytes >= creation.sync_interval_bytes() {
+        if written_bytes == length || unsynced_bytes >= mode.sync_interval_bytes() {
             file.sync()?;
             unsynced_bytes = 0;
         }
@@ -302,10 +309,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let folder = SystemFolder::claim(folder.path()).unwrap();
         let spares = Spares::default();
-        spares.create(&folder, Creation::InAdvance, 100, 1).unwrap();
+        spares.create(&folder, CreationMode::InAdvance, 100, 1).unwrap();
         let taken = spares.take(100).unwrap();
         folder.open(&taken.name).unwrap().write(0, b"the header").unwrap();
-        spares.create(&folder, Creation::InAdvance, 100, 1).unwrap();
+        spares.create(&folder, CreationMode::InAdvance, 100, 1).unwrap();
         let mut begin = [0; 10];
         folder.open(&taken.name).unwrap().read(0, &mut begin).unwrap();
         assert_eq!(begin, *b"the header");

@@ -46,7 +46,7 @@ struct ScannedSegment {
 }
 
 /// Receives a batch, and returns whether to continue.
-type Visit<'a> = &'a mut dyn FnMut(PartitionId, Batch) -> bool;
+type Visitor<'a> = &'a mut dyn FnMut(PartitionId, Batch) -> bool;
 
 impl SegmentLog {
     pub(super) fn survey(&self) -> Result<Survey, StorageError> {
@@ -62,7 +62,7 @@ impl SegmentLog {
             let scanned_segment = self.load_and_scan(&segment)?;
             let mut first_lost = None;
             for (partition, extent) in extents_by_segment.remove(&segment.number).unwrap_or_default() {
-                scanned_segment.read(partition, &extent, &mut |partition, batch| {
+                scanned_segment.visit_extent(partition, &extent, &mut |partition, batch| {
                     if batch.records.is_empty() {
                         first_lost.get_or_insert((partition, batch.first..batch.end()));
                     }
@@ -85,7 +85,7 @@ impl SegmentLog {
     }
 
     /// Passes every batch to `visit`, as [`Storage::read_all`](crate::storage::Storage::read_all) describes it.
-    pub(super) fn sweep(&self, visit: Visit<'_>) -> Result<(), StorageError> {
+    pub(super) fn sweep(&self, visit: Visitor<'_>) -> Result<(), StorageError> {
         let next_extent = |partition, from| self.index.extents(partition, from).next();
         // The next extent of each log that is not finished, by the segment that contains it.
         let mut extents_by_segment = SortedMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
@@ -105,7 +105,7 @@ impl SegmentLog {
             let scanned_segment = self.load_and_scan(&segment)?;
             while let Some(extents) = extents_by_segment.remove(&segment_number) {
                 for (partition, extent) in extents {
-                    let wants_more = scanned_segment.read(partition, &extent, visit);
+                    let wants_more = scanned_segment.visit_extent(partition, &extent, visit);
                     if !wants_more {
                         return Ok(());
                     }
@@ -163,10 +163,10 @@ impl SegmentLog {
 
 impl ScannedSegment {
     /// Passes the batches of an extent to `visit`, with placeholders for lost ones. Returns whether `visit` wants more.
-    fn read(&self, partition: PartitionId, extent: &LogExtent, visit: Visit<'_>) -> bool {
+    fn visit_extent(&self, partition: PartitionId, extent: &LogExtent, visit: Visitor<'_>) -> bool {
         let mut from = extent.first;
         while from < extent.end {
-            let entries = self.positions.find(partition, extent, from);
+            let entries = self.positions.batches_from(partition, extent, from);
             if entries.is_empty() {
                 let lost_offsets = from..self.positions.end_of_missing_records(partition, extent, from);
                 let batch = placeholder_batch(lost_offsets, extent.epoch);

@@ -11,7 +11,7 @@ use super::content::{LoadedSegment, has_later_record, read_with_bad_blocks_zeroe
 use super::current::SegmentInfo;
 use super::folder::DynFolder;
 use super::gap::Gap;
-use super::recovery::Scope;
+use super::recovery::ReadScope;
 use super::spares::segment_name;
 use super::*;
 use crate::base::id::{BootId, LeaderEpoch, NodeId, Offset, TopicId};
@@ -36,7 +36,7 @@ fn open(directory: &TempDir) -> Result<SegmentLog, StorageError> {
         &owner(),
         7,
         LENGTH,
-        &Scope::SinceCheckpoint(&|_| ()),
+        &ReadScope::SinceCheckpoint(&|_| ()),
     )
 }
 

@@ -28,7 +28,7 @@ const DIRECTORY_ENTRY_BYTES: usize = 24;
 const SECTION_COUNT_BYTES: usize = 4;
 
 /// An entry of the directory.
-struct Section {
+struct DirectoryEntry {
     partition: PartitionId,
     offset: u64,
     length: u32,
@@ -41,22 +41,22 @@ pub(super) fn encode(
     segment: &SegmentInfo,
 ) -> Option<(u64, Vec<u8>)> {
     let mut bytes = Vec::new();
-    let mut sections = Vec::new();
-    for (partition, blocks) in positions.encode() {
-        let length = saturating_u32(CHECKSUM_BYTES + blocks.len());
-        sections.push(Section { partition, offset: to_u64(bytes.len()), length });
-        bytes.extend_from_slice(&checksum(&blocks, owner_hash, segment, partition));
-        bytes.extend_from_slice(&blocks);
+    let mut directory = Vec::new();
+    for (partition, encoded_blocks) in positions.encode_sections() {
+        let length = saturating_u32(CHECKSUM_BYTES + encoded_blocks.len());
+        directory.push(DirectoryEntry { partition, offset: to_u64(bytes.len()), length });
+        bytes.extend_from_slice(&section_checksum(&encoded_blocks, owner_hash, segment, partition));
+        bytes.extend_from_slice(&encoded_blocks);
     }
-    let length = bytes.len() + sections.len() * DIRECTORY_ENTRY_BYTES + SECTION_COUNT_BYTES;
+    let length = bytes.len() + directory.len() * DIRECTORY_ENTRY_BYTES + SECTION_COUNT_BYTES;
     let start = segment.length.checked_sub(to_u64(length))?;
     if start < segment.end {
         return None;
     }
-    for section in &sections {
-        Section { offset: start + section.offset, ..*section }.encode_into(&mut bytes);
+    for entry in &directory {
+        DirectoryEntry { offset: start + entry.offset, ..*entry }.encode_into(&mut bytes);
     }
-    bytes.extend_from_slice(&saturating_u32(sections.len()).to_le_bytes());
+    bytes.extend_from_slice(&saturating_u32(directory.len()).to_le_bytes());
     Some((start, bytes))
 }
 
@@ -67,31 +67,37 @@ pub(super) fn read(
     segment: &SegmentInfo,
     partition: PartitionId,
 ) -> Option<BatchPositions> {
-    let Section { offset, length, .. } = find(file, segment, partition)?;
+    let DirectoryEntry { offset, length, .. } = find_directory_entry(file, segment, partition)?;
     if offset.checked_add(length.into())? > segment.length {
         return None;
     }
     let mut bytes = vec![0; to_usize(length)];
     file.read(offset, &mut bytes).ok()?;
-    let (stored_checksum, blocks) = bytes.split_first_chunk()?;
-    if *stored_checksum != checksum(blocks, owner_hash, segment, partition) {
+    let (stored_checksum, encoded_blocks) = bytes.split_first_chunk()?;
+    if *stored_checksum != section_checksum(encoded_blocks, owner_hash, segment, partition) {
         return None;
     }
-    BatchPositions::decode(partition, blocks)
+    BatchPositions::decode_section(partition, encoded_blocks)
 }
 
-fn find(file: &dyn DynFile, segment: &SegmentInfo, partition: PartitionId) -> Option<Section> {
+fn find_directory_entry(
+    file: &dyn DynFile,
+    segment: &SegmentInfo,
+    partition: PartitionId,
+) -> Option<DirectoryEntry> {
     let directory_end = segment.length.checked_sub(to_u64(SECTION_COUNT_BYTES))?;
     let section_count = u64::from(u32::from_le_bytes(read_array(file, directory_end)?));
     let directory_start = directory_end.checked_sub(section_count * to_u64(DIRECTORY_ENTRY_BYTES))?;
     let mut candidates = 0..section_count;
     while !candidates.is_empty() {
         let middle = candidates.start.midpoint(candidates.end - 1);
-        let section =
-            Section::decode(&read_array(file, directory_start + middle * to_u64(DIRECTORY_ENTRY_BYTES))?)?;
-        match section.partition.cmp(&partition) {
+        let entry = DirectoryEntry::decode(&read_array(
+            file,
+            directory_start + middle * to_u64(DIRECTORY_ENTRY_BYTES),
+        )?)?;
+        match entry.partition.cmp(&partition) {
             Ordering::Less => candidates.start = middle + 1,
-            Ordering::Equal => return Some(section),
+            Ordering::Equal => return Some(entry),
             Ordering::Greater => candidates.end = middle,
         }
     }
@@ -104,17 +110,17 @@ fn read_array<const LENGTH: usize>(file: &dyn DynFile, offset: u64) -> Option<[u
     Some(bytes)
 }
 
-fn checksum(
-    blocks: &[u8],
+fn section_checksum(
+    encoded_blocks: &[u8],
     owner_hash: u64,
     segment: &SegmentInfo,
     partition: PartitionId,
 ) -> [u8; CHECKSUM_BYTES] {
     let seed = xxh3_64(&codec::encode(&(owner_hash, segment.number, segment.end, partition)));
-    xxh3_64_with_seed(blocks, seed).to_le_bytes()
+    xxh3_64_with_seed(encoded_blocks, seed).to_le_bytes()
 }
 
-impl Section {
+impl DirectoryEntry {
     fn encode_into(&self, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(&self.partition.topic.value().to_le_bytes());
         bytes.extend_from_slice(&self.partition.number.to_le_bytes());
@@ -122,12 +128,12 @@ impl Section {
         bytes.extend_from_slice(&self.length.to_le_bytes());
     }
 
-    fn decode(bytes: &[u8; DIRECTORY_ENTRY_BYTES]) -> Option<Section> {
+    fn decode(bytes: &[u8; DIRECTORY_ENTRY_BYTES]) -> Option<DirectoryEntry> {
         let (topic, rest) = bytes.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
         let topic = TopicId::new(u64::from_le_bytes(*topic));
-        Some(Section {
+        Some(DirectoryEntry {
             partition: PartitionId { topic, number: u32::from_le_bytes(*number) },
             offset: u64::from_le_bytes(*offset),
             length: u32::from_le_bytes(*rest.first_chunk()?),
