@@ -149,7 +149,7 @@ impl DriverAdapter {
     }
 
     pub(super) fn deadline(&self, node: &Core<'_>) -> Option<Instant> {
-        if node.halted.is_some() {
+        if node.reportable_halt().is_some() {
             return None;
         }
         let deadlines = [
@@ -211,7 +211,7 @@ impl DriverAdapter {
         if let Some(peer) = self.undialed_peers.pop() {
             return Some(NodeOutput::Dial(peer));
         }
-        if node.halted.is_some() {
+        if node.reportable_halt().is_some() {
             return None;
         }
         if !self.is_lineage_reported
@@ -306,7 +306,7 @@ impl DriverAdapter {
     }
 
     fn poll_stop(&mut self, node: &Core<'_>) -> Option<NodeOutput> {
-        if let Some(halt) = &node.halted {
+        if let Some(halt) = node.reportable_halt() {
             if self.is_halt_reported {
                 return None;
             }
