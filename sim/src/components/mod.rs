@@ -1,12 +1,13 @@
 //! Small worlds that each simulate one component, with its own faults and invariants.
 //!
-//! They run far more seeds than the [cluster worlds](crate::cluster) in the same time, or check tighter bounds.
+//! They run far more seeds than the [cluster worlds](crate::cluster) in the same time, or check tighter bounds. Some
+//! can also be driven by a *tape*: the input bytes of a fuzzer, which take the place of the random draws.
 //!
 //! # Generated input
 //!
 //! A correct cluster never produces most of the input that the library guards against. These worlds generate it:
 //!
-//! | Command | Generates | Requires |
+//! | Subcommand | Generates | Requires |
 //! |---|---|---|
 //! | `raft` | any input in any role, membership changes, snapshots, invalid messages and damaged state | Raft's invariants, one reply for each request, and progress afterwards |
 //! | `metadata` | invalid and delayed commands, failing processes and damaged snapshots, beside the real controller | The metadata accepts exactly what a model does. The cluster converges, and can evacuate a node. |
@@ -15,12 +16,12 @@
 //! | `calls` | late, duplicated and arbitrary outcomes, for `ClientMachine` | Each request ends once. A command that may have been applied is never reported as rejected. |
 //! | `nodes` | floods beyond each limit, mutated messages, and stores and jobs that stall or fail | Each request has one reply, no rejected command is applied, and nothing corrupt is installed. |
 //! | `clusters` | wrong peers, DNS records and binaries, recovered disks, and any request about members and tokens | Logs never mix, a node halts only with a cause, and each quorum gets a leader. |
-//! | `drills` | restored backups and recovered copies beside production, also on its retired hosts, and real recoveries | A cluster in which no member's place has been taken loses neither availability nor a member. Lost nodes halt. |
-//! | `disks` | records, outages of racks, drains and new replication factors, on disks of different sizes | Each partition reaches its factor and its best spread if the disks allow it, and then nothing moves. No move fills a disk, and no node halts. |
+//! | `drills` | restored backups and recovered copies beside production, also on its retired hosts, and real recoveries | A cluster loses neither availability nor a member, unless a copy has taken over a member's identity. Lost nodes halt. |
+//! | `disks` | records, outages of racks, drains and new replication factors, on disks of different sizes | Each partition reaches its replication factor and its best spread over racks if the disks allow it, and then nothing moves. No move fills a disk, and no node halts. |
 //! | `damage` | damage and full disks, then scrubs, repairs, salvage, backups and restores | A store returns what was written, or an error that the damage explains. |
-//! | `databases` | long transfers of a state on disk, with power losses, scarce space and slow readers | Each answer comes from whole rows at its index. Recoveries and restores agree. |
+//! | `databases` | long transfers of a state on disk, with power losses, scarce space and slow readers | Each answer matches the state at its log index, without torn rows. Recoveries and restores agree. |
 //! | `machines` | a log of commands at each feature level, for two replicas | The replica that restores snapshots equals the other, and both follow a model. |
-//! | `inputs` | names, addresses, grants, settings, secrets, certificates, the arguments of calls, and flight recordings | Each is accepted exactly if an independent rule says so. Secrets are redacted, and recordings replay. |
+//! | `inputs` | names, addresses, grants, settings, secrets, certificates, the arguments of calls, and flight recordings | Each is accepted if and only if an independent model accepts it. Secrets are redacted, and recordings replay. |
 //!
 //! A quarter of the seeds of `raft` and an eighth of those of `nodes` also forge messages that no receiver can detect.
 //! These runs require neither agreement nor progress. `nodes` allows the rejection of any request, and `records` checks
@@ -59,15 +60,15 @@ use rivven_cluster::sorted_map::SortedMap;
 /// The result of one run.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Outcome {
-    /// Hash of all events, or 0 if the run has no trace.
+    /// Fingerprint of the run, which shows whether a seed repeats exactly. It is 0 in worlds that compute none.
     pub trace: u64,
-    /// The coverage marks.
+    /// The rare situations that the run has reached.
     pub marks: MarkCounts,
     /// The invariant that was violated, if any.
     pub violation: Option<String>,
 }
 
-/// How often each coverage mark was reached.
+/// How often each coverage mark was reached. A mark names a rare situation that some seed should produce.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct MarkCounts(SortedMap<&'static str, u64>);
 
@@ -81,9 +82,9 @@ impl MarkCounts {
         self.add(mark, condition.into());
     }
 
-    /// Lists these marks even if they were not reached.
+    /// Adds those of `marks` that were not reached, with a count of 0.
     fn including(mut self, marks: &[impl Copy + Into<&'static str>]) -> MarkCounts {
-        for mark in marks.iter() {
+        for mark in marks {
             self.add(*mark, 0);
         }
         self

@@ -1,11 +1,15 @@
 //! Applies commands to the metadata, and checks the effect of each.
+//!
+//! A replica is *complete* if it has every committed record: it is in the ISR, or an eligible leader replica (KIP-966).
 
 use rivven_cluster::id::{LogIndex, NodeId};
-use rivven_cluster::partition::metadata::{Command, Delta, FenceReason, Metadata, Outcome, Refusal};
+use rivven_cluster::partition::metadata::{
+    Alteration, Command, Delta, FenceReason, Metadata, Outcome, Refusal,
+};
 
 use super::validity::{complete_replicas, is_valid};
 
-/// The metadata, and its position in the log of commands.
+/// Stands in for the Raft log: it gives each command the next index, and keeps only the resulting metadata.
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) metadata: Metadata,
@@ -14,6 +18,7 @@ pub(super) struct Log {
 }
 
 impl Log {
+    /// Applies and checks a command. Returns its result, and the changes that the metadata reports.
     pub(super) fn apply(&mut self, command: &Command) -> (Result<Outcome, Refusal>, Vec<Delta>) {
         let previous_metadata = self.metadata.clone();
         self.last_index = self.last_index.next();
@@ -25,19 +30,15 @@ impl Log {
         );
         if let Err(refusal) = &result {
             assert_eq!(deltas, [], "{command:?} was rejected: {refusal}");
-            // A message must not recommend an empty range of values.
+            // Some errors name the allowed values as "1 to N". That range must not be empty.
             assert!(!refusal.to_string().contains("1 to 0"), "the advice cannot be followed: {refusal}");
         } else {
             assert_eq!(self.metadata.check(), Ok(()), "{command:?}");
             self.check_partitions(&previous_metadata, command, &deltas);
         }
         if let Command::AlterPartitions(alterations) = command {
-            let mut unbatched_log = Log { metadata: previous_metadata, last_index: self.last_index };
-            let mut single_results = Vec::new();
-            for alteration in alterations {
-                let (single_result, _) = unbatched_log.apply(&Command::AlterPartition(alteration.clone()));
-                single_results.push(single_result);
-            }
+            let unbatched_log = Log { metadata: previous_metadata, last_index: self.last_index };
+            let single_results = unbatched_log.apply_one_by_one(alterations);
             assert_eq!(
                 result,
                 Ok(Outcome::Each(single_results)),
@@ -47,8 +48,20 @@ impl Log {
         (result, deltas)
     }
 
-    /// Epochs grow with each change. A replica becomes complete only if its leader says so or a loss is reported, and the
-    /// last complete replica is dropped only if it may have lost records (KIP-966).
+    /// Applies each ISR change of a batch as a command of its own, and returns the results.
+    fn apply_one_by_one(mut self, alterations: &[Alteration]) -> Vec<Result<Outcome, Refusal>> {
+        let mut results = Vec::new();
+        for alteration in alterations {
+            let (result, _deltas) = self.apply(&Command::AlterPartition(alteration.clone()));
+            results.push(result);
+        }
+        results
+    }
+
+    /// Checks how an accepted command has changed the existing partitions.
+    ///
+    /// Epochs grow with each change. A replica becomes complete only through its leader's proposal, or with a report of
+    /// possible data loss. The last complete replica is dropped only if it may have lost records.
     fn check_partitions(&self, previous_metadata: &Metadata, command: &Command, deltas: &[Delta]) {
         let lossy_node = node_with_possible_data_loss(previous_metadata, command);
         let is_from_leader = matches!(command, Command::AlterPartition(_) | Command::AlterPartitions(_));
@@ -57,12 +70,10 @@ impl Log {
             let require = |condition: bool, rule: &str| {
                 assert!(condition, "{rule}: {command:?} turned {old_partition:?} into {new_partition:?}")
             };
+            let has_changed = new_partition != old_partition;
+            require(deltas.contains(&Delta::Partition(id)) == has_changed, "the deltas are wrong");
             require(
-                deltas.contains(&Delta::Partition(id)) == (new_partition != old_partition),
-                "the deltas are wrong",
-            );
-            require(
-                new_partition == old_partition || new_partition.epoch > old_partition.epoch,
+                !has_changed || new_partition.epoch > old_partition.epoch,
                 "the partition epoch did not grow",
             );
             require(
@@ -86,16 +97,16 @@ impl Log {
         }
     }
 
-    /// Checks which partitions are reported as lost if `node` is removed together with `other_removed_nodes`.
+    /// Checks how many partitions are reported to lose their last complete replica if `node` is removed together with
+    /// `other_removed_nodes`.
     pub(super) fn check_losses(&self, node: NodeId, other_removed_nodes: &[NodeId]) {
+        let survives = |replica: NodeId| !other_removed_nodes.contains(&replica);
         let lost_partitions = self.metadata.all_partitions().filter(|(_, partition)| {
             let complete_nodes = complete_replicas(partition);
-            complete_nodes.contains(&node)
-                && complete_nodes
-                    .iter()
-                    .all(|replica| *replica == node || other_removed_nodes.contains(replica))
+            let has_surviving_copy =
+                complete_nodes.iter().any(|&replica| replica != node && survives(replica));
+            complete_nodes.contains(&node) && !has_surviving_copy
         });
-        let survives = |replica| !other_removed_nodes.contains(&replica);
         let reported_partitions = self.metadata.partitions_lost_with(node, survives);
         assert_eq!(
             reported_partitions.count(),
@@ -112,6 +123,7 @@ fn node_with_possible_data_loss(previous_metadata: &Metadata, command: &Command)
     }
     let Command::RegisterNode(registration) = command else { return None };
     let node_record = previous_metadata.node(registration.node)?;
+    // A token identifies a disk, and a boot ID a process. `ended` is the node epoch that ended with a clean shutdown.
     let has_other_disk = registration.token != node_record.token;
     let has_restarted = registration.boot != node_record.boot;
     let has_crashed = has_restarted && registration.ended != Some(node_record.epoch);

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The metadata must accept exactly the valid commands and the consistent snapshots. After the faults end, the
-//! controller must restore every partition, evacuate a node that is draining or lost, and replace an unfit leader.
+//! controller must restore every partition, evacuate a node that is draining or lost, and move leadership off
+//! a degraded node.
 
 mod commands;
 mod limits;
@@ -25,23 +26,24 @@ use self::world::World;
 use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Maximum number of commands of one tape.
+/// Maximum number of commands that are generated from one fuzzer input.
 const COMMANDS_MAX: usize = 500;
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `verbose`, prints each command and its result.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut world = World::new(Seed::new(seed).stream("metadata", 0), verbose);
     let violation = caught(|| world.run()).err();
-    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
+    Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
 }
 
-/// Applies metadata commands generated from a tape. Returns the number of accepted commands.
+/// Applies metadata commands generated from `tape`, the input of a fuzzer. Returns the number of accepted commands.
 ///
 /// # Panics
 ///
 /// Panics if the metadata violates an invariant.
 pub fn play_tape(tape: &[u8]) -> usize {
+    // The draws come from the tape, and from a fixed seed once the tape is used up.
     let mut rng = Seed::new(0).stream("metadata", 0).behind(tape);
     let mut log = Log::default();
     let mut accepted_count = 0;
@@ -49,7 +51,8 @@ pub fn play_tape(tape: &[u8]) -> usize {
         if rng.tape_left() == 0 {
             break;
         }
-        let (result, _) = log.apply(&commands::random_command(&mut rng, &log.metadata, log.last_index));
+        let command = commands::random_command(&mut rng, &log.metadata, log.last_index);
+        let (result, _deltas) = log.apply(&command);
         if result.is_ok() {
             accepted_count += 1;
         }

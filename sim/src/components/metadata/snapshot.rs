@@ -14,7 +14,10 @@ use serde::{Deserialize, Serialize};
 use super::commands::{random_below, random_node, random_nodes};
 use super::validity::{is_replica_set, is_valid_spec};
 
-/// The encoding of [`Metadata`], without its checks.
+/// Highest valid partition epoch, which is `i64::MAX`.
+const PARTITION_EPOCH_MAX: u64 = u64::MAX / 2;
+
+/// The fields of [`Metadata`]. It has the same encoding, but is not validated when it is decoded.
 #[derive(Deserialize, Serialize)]
 struct Snapshot {
     feature_level: u16,
@@ -39,10 +42,12 @@ pub(super) fn check_damaged(rng: &mut Stream, metadata: &Metadata) -> bool {
 }
 
 impl Snapshot {
+    /// Makes one random change, usually to one of the first four partitions. The result may still be consistent.
     fn damage(&mut self, rng: &mut Stream) {
         let mut partitions = self.topics.values_mut().flat_map(|topic| &mut topic.partitions);
         let Some(partition) = partitions.nth(random_below(rng, 4)) else {
-            self.names.insert(format!("topic{}", rng.below(4)), TopicId::new(0));
+            let unknown_topic = TopicId::new(0);
+            self.names.insert(format!("topic{}", rng.below(4)), unknown_topic);
             return;
         };
         match rng.below(10) {
@@ -51,9 +56,10 @@ impl Snapshot {
             2 => partition.in_sync = random_subset(rng, &partition.replicas),
             3 => partition.eligible = random_subset(rng, &partition.replicas),
             4 => partition.doubted = random_subset(rng, &partition.replicas),
+            // Any node, or no leader if the drawn list is empty.
             5 => partition.leader = random_nodes(rng).pop(),
             // The highest valid epoch, or the one after it.
-            6 => partition.epoch = PartitionEpoch::new(u64::MAX / 2 + rng.below(2)),
+            6 => partition.epoch = PartitionEpoch::new(PARTITION_EPOCH_MAX + rng.below(2)),
             7 => _ = self.names.pop_first(),
             _ => {
                 let original = random_subset(rng, &partition.replicas);
@@ -74,6 +80,7 @@ impl Snapshot {
     }
 
     fn is_valid_partition(&self, topic: &Topic, partition: &Partition) -> bool {
+        // In the terms of KIP-966, `in_sync` is the ISR, `eligible` the ELR, and `doubted` the last known ELR.
         let Partition { replicas, in_sync, eligible, doubted, .. } = partition;
         let is_active =
             |node| self.nodes.get(node).is_some_and(|node_record| node_record.state == NodeState::Active);
@@ -81,16 +88,18 @@ impl Snapshot {
         let listed_nodes = status_lists.concat();
         let has_valid_leader = match partition.leader {
             Some(leader) => in_sync.contains(&leader),
+            // An active replica in either list would have been elected.
             None => !in_sync.iter().chain(eligible).any(is_active),
         };
         let has_valid_replicas =
             is_replica_set(replicas) && replicas.iter().all(|node| self.nodes.contains_key(node));
         let are_lists_sorted = status_lists.iter().all(|nodes| nodes.is_sorted());
-        let are_lists_disjoint_replicas =
-            replicas.iter().filter(|node| listed_nodes.contains(node)).count() == listed_nodes.len();
-        let may_have_eligible = in_sync.len() < usize::from(topic.spec.min_in_sync);
-        let has_valid_isr = in_sync.iter().all(is_active) && (eligible.is_empty() || may_have_eligible);
-        let has_valid_epoch = i64::try_from(partition.epoch.value()).is_ok();
+        let lists_only_replicas = listed_nodes.iter().all(|node| replicas.contains(node));
+        let lists_no_node_twice = BTreeSet::from_iter(&listed_nodes).len() == listed_nodes.len();
+        let has_valid_lists = are_lists_sorted && lists_only_replicas && lists_no_node_twice;
+        let is_under_min_isr = in_sync.len() < usize::from(topic.spec.min_in_sync);
+        let has_valid_isr = in_sync.iter().all(is_active) && (eligible.is_empty() || is_under_min_isr);
+        let has_valid_epoch = partition.epoch.value() <= PARTITION_EPOCH_MAX;
         let has_valid_reassignment = partition.reassignment.as_ref().is_none_or(|reassignment| {
             let involved_nodes =
                 BTreeSet::from_iter(reassignment.original.iter().chain(&reassignment.target));
@@ -100,8 +109,7 @@ impl Snapshot {
         });
         has_valid_leader
             && has_valid_replicas
-            && are_lists_sorted
-            && are_lists_disjoint_replicas
+            && has_valid_lists
             && has_valid_isr
             && has_valid_epoch
             && has_valid_reassignment

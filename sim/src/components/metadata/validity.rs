@@ -5,12 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use rivven_cluster::id::{NodeId, PartitionId};
+use rivven_cluster::id::{LogIndex, NodeId, PartitionId};
 use rivven_cluster::partition::metadata::command::Registration;
 use rivven_cluster::partition::metadata::{
-    Alteration, Command, Election, FenceReason, Metadata, NodeState, Partition, PlanPart, TopicSpec,
+    Alteration, Command, Election, FenceReason, Metadata, NodeRecord, NodeState, Partition, PlanPart,
+    TopicSpec,
 };
 use rivven_cluster::partition::planner::Change;
+use rivven_cluster::primitives::to_usize;
 
 /// Feature level from which new replicas avoid draining nodes, and a new partition needs only a majority of active ones.
 const DRAIN_AWARE_LEVEL: u16 = 7;
@@ -18,80 +20,90 @@ const DRAIN_AWARE_LEVEL: u16 = 7;
 /// Maximum length of the name of a topic.
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 
+/// Returns whether the metadata must accept a command.
+///
+/// The node, topic or partition that the command names must exist, and be in the epoch that the command expects.
 pub(super) fn is_valid(metadata: &Metadata, command: &Command) -> bool {
-    evaluate(metadata, command) == Some(true)
-}
-
-/// Returns `None` if the subject of the command does not exist in the expected epoch.
-fn evaluate(metadata: &Metadata, command: &Command) -> Option<bool> {
     let node_in_epoch = |node, epoch| metadata.node(node).filter(|record| record.epoch == epoch);
-    let partition_in_epoch = |id, epoch| metadata.partition(id).filter(|record| record.epoch == epoch);
-    Some(match *command {
+    let partition_in_epoch = |id, epoch| metadata.partition(id).filter(|partition| partition.epoch == epoch);
+    match *command {
         Command::RegisterNode(ref registration) => can_register(metadata, registration),
         Command::FenceNode { node, epoch, seen, reason } => {
-            let record = node_in_epoch(node, epoch)?;
-            let adds_disk_failure = reason == FenceReason::Disk && record.reason != FenceReason::Disk;
-            let changes_nothing = record.state == NodeState::Fenced && !adds_disk_failure;
-            record.changed == seen || changes_nothing
+            node_in_epoch(node, epoch).is_some_and(|record| can_fence(record, seen, reason))
         }
         Command::UnfenceNode { node, epoch, seen, applied } => {
-            let record = node_in_epoch(node, epoch)?;
-            // A node epoch is the index of the node's registration.
-            let has_applied_registration = applied.value() >= epoch.value();
-            let is_current = record.changed == seen && has_applied_registration;
-            record.state == NodeState::Active || (record.state == NodeState::Fenced && is_current)
+            node_in_epoch(node, epoch).is_some_and(|record| can_unfence(record, seen, applied))
         }
         Command::BeginShutdown { node, epoch, seen } => {
-            let record = node_in_epoch(node, epoch)?;
+            let Some(record) = node_in_epoch(node, epoch) else { return false };
             record.state == NodeState::ShuttingDown || (is_active(metadata, node) && record.changed == seen)
         }
         Command::SetDraining { node, seen, is_draining } => {
-            let record = metadata.node(node)?;
+            let Some(record) = metadata.node(node) else { return false };
             record.changed == seen || record.is_draining == is_draining
         }
         Command::SetShare { node, seen, weight, ref rack } => {
-            let record = metadata.node(node)?;
+            let Some(record) = metadata.node(node) else { return false };
             let changes_nothing = record.weight == weight && record.rack == *rack;
             weight > 0 && (record.changed == seen || changes_nothing)
         }
         Command::DeregisterNode { node, epoch } => {
-            node_in_epoch(node, epoch)?.state == NodeState::Fenced
-                && metadata.partitions_of(node).count() == 0
+            let Some(record) = node_in_epoch(node, epoch) else { return false };
+            record.state == NodeState::Fenced && metadata.partitions_of(node).count() == 0
         }
         Command::CreateTopic { ref spec, ref assignments } => match metadata.topic_named(&spec.name) {
+            // Creating the same topic again is idempotent.
             Some((_, topic)) => topic.spec == *spec && topic.partitions.len() == assignments.len(),
             None => is_valid_spec(spec) && can_assign(metadata, spec, assignments),
         },
         Command::DeleteTopic { topic } => metadata.topic(topic).is_some(),
-        Command::AddPartitions { topic, from, ref assignments } => {
-            let topic = metadata.topic(topic)?;
-            topic.partitions.len().try_into() == Ok(from) && can_assign(metadata, &topic.spec, assignments)
+        Command::AddPartitions { topic, from: first_new_number, ref assignments } => {
+            let Some(topic) = metadata.topic(topic) else { return false };
+            topic.partitions.len() == to_usize(first_new_number)
+                && can_assign(metadata, &topic.spec, assignments)
         }
         Command::ConfigureTopic { topic, version, min_in_sync, .. } => {
-            let topic = metadata.topic(topic)?;
-            topic.version == version
-                && min_in_sync.is_none_or(|minimum| (1..=topic.spec.replicas).contains(&minimum))
+            let Some(topic) = metadata.topic(topic) else { return false };
+            let valid_minimums = 1..=topic.spec.replicas;
+            topic.version == version && min_in_sync.is_none_or(|minimum| valid_minimums.contains(&minimum))
         }
-        Command::AlterPartition(ref alteration) => {
-            can_alter_isr(metadata, partition_in_epoch(alteration.partition, alteration.epoch)?, alteration)
-        }
+        Command::AlterPartition(ref alteration) => partition_in_epoch(alteration.partition, alteration.epoch)
+            .is_some_and(|partition| can_alter_isr(metadata, partition, alteration)),
         // A batch is always accepted, and has a result for each alteration.
         Command::AlterPartitions(_) => true,
-        Command::ElectLeader { partition, epoch, election } => {
-            can_elect(metadata, partition_in_epoch(partition, epoch)?, election)
+        Command::ElectLeader { partition: id, epoch, election } => {
+            partition_in_epoch(id, epoch).is_some_and(|partition| can_elect(metadata, partition, election))
         }
-        Command::StartReassignment { partition, epoch, ref target } => {
-            target.len() >= usize::from(metadata.topic(partition.topic)?.spec.min_in_sync)
-                && can_reassign(metadata, partition, partition_in_epoch(partition, epoch)?, target)
+        Command::StartReassignment { partition: id, epoch, ref target } => {
+            let Some(topic) = metadata.topic(id.topic) else { return false };
+            let Some(partition) = partition_in_epoch(id, epoch) else { return false };
+            target.len() >= usize::from(topic.spec.min_in_sync)
+                && can_reassign(metadata, id, partition, target)
         }
-        Command::CancelReassignment { partition, epoch } => {
-            let record = partition_in_epoch(partition, epoch)?;
-            can_reassign(metadata, partition, record, &record.reassignment.as_ref()?.original)
+        Command::CancelReassignment { partition: id, epoch } => {
+            let Some(partition) = partition_in_epoch(id, epoch) else { return false };
+            let Some(reassignment) = &partition.reassignment else { return false };
+            can_reassign(metadata, id, partition, &reassignment.original)
         }
         Command::SubmitPlan { part, ref changes, .. } => can_submit_plan(metadata, part, changes),
-        Command::CancelPlan { plan } | Command::FinishPlan { plan } => metadata.plan()?.id == plan,
+        Command::CancelPlan { plan } | Command::FinishPlan { plan } => {
+            metadata.plan().is_some_and(|active_plan| active_plan.id == plan)
+        }
         Command::SetFeatureLevel { from, to } => can_set_feature_level(metadata, from, to),
-    })
+    }
+}
+
+fn can_fence(record: &NodeRecord, seen: LogIndex, reason: FenceReason) -> bool {
+    let adds_disk_failure = reason == FenceReason::Disk && record.reason != FenceReason::Disk;
+    let changes_nothing = record.state == NodeState::Fenced && !adds_disk_failure;
+    record.changed == seen || changes_nothing
+}
+
+fn can_unfence(record: &NodeRecord, seen: LogIndex, applied_index: LogIndex) -> bool {
+    // A node epoch is the log index of the node's registration.
+    let has_applied_registration = applied_index.value() >= record.epoch.value();
+    let is_current = record.changed == seen && has_applied_registration;
+    record.state == NodeState::Active || (record.state == NodeState::Fenced && is_current)
 }
 
 fn can_set_feature_level(metadata: &Metadata, from: u16, to: u16) -> bool {
@@ -99,6 +111,7 @@ fn can_set_feature_level(metadata: &Metadata, from: u16, to: u16) -> bool {
     if to == current_level {
         return true;
     }
+    // `features` is the highest level that a node supports.
     let Some(supported_level) = metadata.nodes().map(|(_, node_record)| node_record.features).min() else {
         return false;
     };
@@ -107,12 +120,13 @@ fn can_set_feature_level(metadata: &Metadata, from: u16, to: u16) -> bool {
 
 fn can_register(metadata: &Metadata, registration: &Registration) -> bool {
     let may_register = match metadata.node(registration.node) {
-        // The same process repeats its registration.
+        // The same process (`boot`) on the same disk (`token`) repeats its registration.
         Some(node_record)
             if node_record.token == registration.token && node_record.boot == registration.boot =>
         {
             true
         }
+        // A new process replaces a fenced one, whose node epoch it must name in `known`.
         Some(node_record) => {
             registration.known == Some(node_record.epoch) && node_record.state == NodeState::Fenced
         }
@@ -165,10 +179,13 @@ fn can_elect(metadata: &Metadata, partition: &Partition, election: Election) -> 
     }
 }
 
-/// New replicas must be on active nodes, and the replicas that are dropped must leave enough complete copies.
+/// New replicas must be on active nodes. Changing the target of a reassignment drops the replicas that only the previous
+/// target had, which must leave enough complete copies.
 fn can_reassign(metadata: &Metadata, id: PartitionId, partition: &Partition, target: &[NodeId]) -> bool {
-    let original_replicas =
-        partition.reassignment.as_ref().map_or(&partition.replicas, |reassignment| &reassignment.original);
+    let original_replicas = match &partition.reassignment {
+        Some(reassignment) => &reassignment.original,
+        None => &partition.replicas,
+    };
     let remaining_replicas = [target, original_replicas].concat();
     let mut active_complete_replicas = complete_replicas(partition);
     active_complete_replicas.retain(|node| is_active(metadata, *node));
@@ -180,17 +197,20 @@ fn can_reassign(metadata: &Metadata, id: PartitionId, partition: &Partition, tar
     let is_valid_target = is_replica_set(target) && are_new_nodes_active && avoids_draining_nodes;
     let remaining_complete_count =
         active_complete_replicas.iter().filter(|node| remaining_replicas.contains(node)).count();
-    let keeps_enough_copies =
-        remaining_complete_count >= active_complete_replicas.len().min(min_in_sync.into());
-    is_valid_target && partition.keeps_everything(&remaining_replicas) && keeps_enough_copies
+    let required_complete_count = active_complete_replicas.len().min(usize::from(min_in_sync));
+    let keeps_committed_records = partition.keeps_everything(&remaining_replicas);
+    is_valid_target && keeps_committed_records && remaining_complete_count >= required_complete_count
 }
 
+/// A reassignment plan is submitted in parts, which must arrive in order.
 fn can_submit_plan(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> bool {
     let is_next_part = match part {
-        PlanPart::First { last } => metadata.plan().is_none() && last == metadata.last_plan(),
-        PlanPart::Further { plan, from } => metadata.plan().is_some_and(|active_plan| {
-            let is_open = !active_plan.is_complete && !active_plan.is_cancelled;
-            active_plan.id == plan && is_open && active_plan.changes.len().try_into() == Ok(from)
+        PlanPart::First { last: previous_plan } => {
+            metadata.plan().is_none() && previous_plan == metadata.last_plan()
+        }
+        PlanPart::Further { plan, from: submitted_count } => metadata.plan().is_some_and(|active_plan| {
+            let accepts_parts = !active_plan.is_complete && !active_plan.is_cancelled;
+            active_plan.id == plan && accepts_parts && active_plan.changes.len() == to_usize(submitted_count)
         }),
     };
     let earlier_changes: &[Change] = match metadata.plan() {

@@ -3,7 +3,7 @@
 use core::num::NonZeroU16;
 use core::time::Duration;
 
-use rivven_cluster::id::{BootId, NodeEpoch, NodeId, PartitionId, Token};
+use rivven_cluster::id::{BootId, LogIndex, NodeEpoch, NodeId, PartitionId, Token};
 use rivven_cluster::knobs::{Knob, Knobs};
 use rivven_cluster::partition::controller::{self, Controller, Heartbeat, NodeObservation, Settings};
 use rivven_cluster::partition::metadata::command::Registration;
@@ -23,7 +23,10 @@ use super::marks::Mark;
 use super::validity::{is_active, is_valid};
 use super::{limits, snapshot};
 use crate::components::MarkCounts;
+use crate::kit::runtime::choice::pick;
 
+/// Number of operator commands that build the initial metadata.
+const SETUP_COMMAND_COUNT: u32 = 20;
 /// Number of heartbeat intervals with faults.
 const FAULTY_TICKS: u32 = 120;
 /// Number of heartbeat intervals within which the cluster must converge afterwards.
@@ -40,7 +43,7 @@ pub(super) struct World {
     controller: Controller,
     /// The running processes, each as the registration that its heartbeats carry.
     processes: SortedMap<NodeId, Registration>,
-    /// Time of the last heartbeat that the controller received in each node epoch.
+    /// Time of the last heartbeat that the controller received in each node epoch, which is unique among all nodes.
     last_heartbeats: SortedMap<NodeEpoch, Instant>,
     /// Commands that were proposed, and may still be applied.
     commands_in_flight: Vec<Command>,
@@ -53,7 +56,7 @@ impl World {
             unfence_hold_max: Duration::from_secs(rng.below(4)),
             replace_after: Duration::from_secs(rng.between(1, 15)),
             plan_patience: Duration::from_secs(rng.between(2, 10)),
-            limits: Limits { per_node: 1 << rng.below(2), total: 1 << rng.below(4) },
+            limits: Limits { per_node: *pick(&mut rng, &[1, 2]), total: *pick(&mut rng, &[1, 2, 4, 8]) },
             ..Settings::default()
         };
         let now = Instant::from_nanos(0);
@@ -72,14 +75,16 @@ impl World {
     }
 
     pub(super) fn run(&mut self) {
+        // Knobs lower the library's batch sizes, here to a power of two up to 32, so that a small cluster exceeds them.
         let knobs = [Knob::PlanPart, Knob::PartitionsPerStep]
             .map(|knob| (knob, NonZeroU16::new(1 << self.rng.below(6)).expect("not zero")));
         let _knobs_guard = Knobs::from_iter(knobs).enter();
-        for _ in 0..20 {
+        for _ in 0..SETUP_COMMAND_COUNT {
             self.send_operator_command();
         }
+        // Start from a converged cluster, without retiring a node.
         self.heal(None);
-        let commands_per_tick_max = 1 << self.rng.below(4);
+        let commands_per_tick_max = *pick(&mut self.rng, &[1, 2, 4, 8]);
         for _ in 0..FAULTY_TICKS {
             self.tick();
             self.take_random_action();
@@ -90,7 +95,7 @@ impl World {
         }
         let retired_node = random_node(&mut self.rng);
         let has_replicas = self.log.metadata.partitions_of(retired_node).next().is_some();
-        self.marks.add(Mark::Evacuated, has_replicas.into());
+        self.marks.add_if(Mark::Evacuated, has_replicas);
         self.heal(Some(retired_node));
         snapshot::check_round_trip(&self.log.metadata);
         if self.rng.chance(1, 32) {
@@ -100,25 +105,30 @@ impl World {
         self.check_unfit_leader_resigns();
     }
 
-    /// Drains some nodes, and reports one node to the controller as unfit to lead. That node must stop leading each
-    /// partition that has another in-sync replica.
+    /// Drains some nodes, and reports one node to the controller as unfit (too degraded to lead). That node must stop
+    /// leading each partition that has another in-sync replica.
     fn check_unfit_leader_resigns(&mut self) {
         let unfit_node = random_node(&mut self.rng);
         for node in random_nodes(&mut self.rng) {
-            let seen = self.log.metadata.node(node).map(|record| record.changed).unwrap_or_default();
-            self.apply(&Command::SetDraining { node, seen, is_draining: true });
+            self.apply(&Command::SetDraining { node, seen: self.record_version(node), is_draining: true });
         }
         for _ in 0..HEALING_TICKS {
             self.controller.set_unfit(self.now, unfit_node);
             self.tick();
             self.deliver_all();
-            let awaits_new_leader =
-                |record: &Partition| record.leader == Some(unfit_node) && record.in_sync != [unfit_node];
-            if !self.log.metadata.all_partitions().any(|(_, record)| awaits_new_leader(record)) {
+            let awaits_new_leader = |partition: &Partition| {
+                partition.leader == Some(unfit_node) && partition.in_sync != [unfit_node]
+            };
+            if !self.log.metadata.all_partitions().any(|(_, partition)| awaits_new_leader(partition)) {
                 return;
             }
         }
         panic!("node {unfit_node} is unfit, and still leads a partition with another in-sync replica");
+    }
+
+    /// Returns the version of a node's record, which commands about the node must name. It is 0 for an unregistered node.
+    fn record_version(&self, node: NodeId) -> LogIndex {
+        self.log.metadata.node(node).map(|node_record| node_record.changed).unwrap_or_default()
     }
 
     /// Applies a random fault or operation, or runs a random check of the metadata.
@@ -149,6 +159,7 @@ impl World {
     /// Sends a late heartbeat of an earlier process, or a heartbeat of an outdated process on another disk.
     fn send_stale_heartbeat(&mut self, node: NodeId) {
         let Some(mut registration) = self.processes.get(&node).cloned() else { return };
+        // A boot ID identifies a process, a token its disk, and `features` is the highest feature level that it supports.
         registration.boot = BootId::new(registration.boot.value().saturating_sub(1));
         if self.rng.chance(1, 2) {
             registration.token = Token::new(registration.token.value() + 1);
@@ -157,14 +168,13 @@ impl World {
         self.send_heartbeat(registration);
     }
 
-    /// Starts a process on the registered disk. The previous start may have ended before it was registered.
+    /// Starts a new process on the node's registered disk, or on its first disk if the node is not registered.
     fn restart_process(&mut self, node: NodeId) {
         let node_record = self.log.metadata.node(node);
-        let first_disk = Token::new(1);
-        let token = node_record.map_or(first_disk, |node_record| node_record.token);
-        let boot = BootId::new(
-            node_record.map_or(0, |node_record| node_record.boot.value()) + self.rng.between(1, 3),
-        );
+        let token = node_record.map_or(Token::new(1), |node_record| node_record.token);
+        let previous_boot = node_record.map(|node_record| node_record.boot).unwrap_or_default();
+        // A skipped boot ID stands for a process that ended before it was registered.
+        let boot = BootId::new(previous_boot.value() + self.rng.between(1, 3));
         let registration = Registration {
             is_durable: self.rng.chance(3, 4),
             features: FEATURE_LEVEL,
@@ -200,7 +210,9 @@ impl World {
         self.commands_in_flight.push(Command::CreateTopic { spec, assignments });
     }
 
-    /// Removes the followers of all partitions whose topics allow it, so that the controller must add replicas.
+    /// Proposes to reassign each partition to its leader alone, so that the controller must add replicas again.
+    ///
+    /// The metadata rejects the command if there is no leader, or if the topic requires more than one in-sync replica.
     fn shrink_to_leaders(&mut self) {
         for (partition_id, partition) in self.log.metadata.all_partitions() {
             let target = match partition.leader {
@@ -234,25 +246,29 @@ impl World {
             self.send_heartbeat(registration);
         }
         let metadata = &self.log.metadata;
-        let observation = |_| NodeObservation { is_member: true, token: None, hint: None };
-        for command in self.controller.review(self.now, metadata, &observation).commands {
+        // Every node is a Raft member, and only its heartbeats reveal its health.
+        let observe_node = |_| NodeObservation { is_member: true, token: None, hint: None };
+        for command in self.controller.review(self.now, metadata, &observe_node).commands {
             assert!(self.is_justified(&command), "the controller proposed {command:?}");
             self.commands_in_flight.push(command);
         }
         if let Some(plan) = metadata.plan() {
-            let is_refused = |_| false;
+            // The plan is finished exactly if each of its changes is done or skipped as stale.
+            let is_refused = |_partition| false;
             let schedule = controller::schedule(plan, metadata, self.settings.limits, is_refused);
-            assert_eq!(schedule.is_finished(), schedule.done + schedule.stale.len() == plan.changes.len());
+            let settled_count = schedule.done + schedule.stale.len();
+            assert_eq!(schedule.is_finished(), settled_count == plan.changes.len());
         }
-        for (id, record) in metadata.all_partitions() {
+        for (id, partition) in metadata.all_partitions() {
             if self.rng.chance(1, 3)
-                && let Some(command) = self.repair_command(id, record)
+                && let Some(command) = self.repair_command(id, partition)
             {
                 self.commands_in_flight.push(command);
             }
         }
     }
 
+    /// Passes a heartbeat to the controller. Only a heartbeat of the registered process counts as a sign of life.
     fn send_heartbeat(&mut self, registration: Registration) {
         if let Some(node_record) = self.log.metadata.node(registration.node)
             && node_record.token == registration.token
@@ -297,12 +313,12 @@ impl World {
         let node_epoch_of = |node| metadata.node(node).expect("replicas are on registered nodes").epoch;
         let mut active_replicas =
             partition.replicas.iter().copied().filter(|node| is_active(metadata, *node));
-        let Partition { leader_epoch, epoch, .. } = *partition;
+        let Partition { leader_epoch, epoch: partition_epoch, .. } = *partition;
         let Some(leader) = partition.leader else {
             let candidate = active_replicas.next()?;
             return Some(Command::ElectLeader {
                 partition: partition_id,
-                epoch,
+                epoch: partition_epoch,
                 election: Election::Unclean(candidate),
             });
         };
@@ -313,7 +329,7 @@ impl World {
             leader,
             node_epoch: node_epoch_of(leader),
             leader_epoch,
-            epoch,
+            epoch: partition_epoch,
             in_sync,
             is_recovered: true,
             voids_earlier: false,
@@ -346,19 +362,20 @@ impl World {
         self.controller.note(self.now, command, &result, &deltas, &self.log.metadata);
         self.marks.add(if result.is_ok() { Mark::Accepted } else { Mark::Rejected }, 1);
         let may_have_lost_records = deltas.iter().any(|delta| matches!(delta, Delta::MayHaveLost(_)));
-        self.marks.add(Mark::Unclean, may_have_lost_records.into());
+        self.marks.add_if(Mark::Unclean, may_have_lost_records);
     }
 
-    /// Restarts all nodes, and drains or stops `retired_node`, if there is one. The cluster must converge.
+    /// Restarts all nodes and ends their drains, and then requires the cluster to converge.
+    ///
+    /// `retired_node` is drained or stopped instead, so its replicas must move to other nodes.
     fn heal(&mut self, retired_node: Option<NodeId>) {
         self.deliver_all();
         for node in (1..=NODE_COUNT).filter_map(NodeId::new) {
             self.restart_process(node);
-            let version = self.log.metadata.node(node).map(|record| record.changed);
-            let is_registered = version.is_some();
+            let is_registered = self.log.metadata.node(node).is_some();
             let is_retired = Some(node) == retired_node;
             let is_draining = is_retired && is_registered && self.rng.chance(1, 2);
-            self.apply(&Command::SetDraining { node, seen: version.unwrap_or_default(), is_draining });
+            self.apply(&Command::SetDraining { node, seen: self.record_version(node), is_draining });
             if is_retired && !is_draining {
                 self.processes.remove(&node);
             }
@@ -387,16 +404,16 @@ impl World {
                 return Some(format!("node {node}: {:?}", metadata.node(*node)));
             }
         }
-        for (id, record) in metadata.all_partitions() {
+        for (id, partition) in metadata.all_partitions() {
             let spec = &metadata.topic(id.topic).expect("the partition exists").spec;
             let is_fully_replicated =
-                record.reassignment.is_none() && record.in_sync.len() >= usize::from(spec.replicas);
-            let is_evacuated = retired_node.is_none_or(|node| !record.replicas.contains(&node));
-            let has_preferred_leader = record.leader == Some(record.replicas[0]);
+                partition.reassignment.is_none() && partition.in_sync.len() >= usize::from(spec.replicas);
+            let is_evacuated = retired_node.is_none_or(|node| !partition.replicas.contains(&node));
+            let has_preferred_leader = partition.leader == Some(partition.replicas[0]);
             let is_restored = is_fully_replicated && has_preferred_leader && is_evacuated;
-            let has_running_replica = record.replicas.iter().any(|node| self.processes.contains_key(node));
+            let has_running_replica = partition.replicas.iter().any(|node| self.processes.contains_key(node));
             if !is_restored && has_running_replica {
-                return Some(format!("partition {id}: {record:?} of {spec:?}"));
+                return Some(format!("partition {id}: {partition:?} of {spec:?}"));
             }
         }
         metadata.plan().map(|plan| format!("plan {}", plan.id))

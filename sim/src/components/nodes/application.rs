@@ -11,23 +11,25 @@ use rivven_cluster::{KeyValue, StateMachine};
 
 /// A query on which the state machine panics.
 pub(super) const PANICKING_QUERY: &[u8] = b"panic";
-/// A command whose answer has a mebibyte.
+/// A command whose answer has [`LARGE_ANSWER_BYTES`].
 pub(super) const LARGE_ANSWER_COMMAND: &[u8] = b"verbose";
+const LARGE_ANSWER_BYTES: usize = 1 << 20;
 
-/// The indexes at which any node has applied each command.
+/// The log indexes at which each command was applied. The state machines of all nodes share this map with the checker.
 pub(super) type AppliedCommands = Arc<Mutex<SortedMap<Bytes, BTreeSet<LogIndex>>>>;
 
 /// The differences from a plain [`KeyValue`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Behavior {
-    /// Whether the state machine runs in jobs, instead of inline.
+    /// Whether the state machine runs in background jobs, instead of on the node's event loop.
     pub(super) is_offloaded: bool,
-    /// Whether it implements `freeze_query`.
+    /// Whether it implements `freeze_query`, which lets the node compute an answer on another thread.
     pub(super) freezes_queries: bool,
-    /// Whether it refuses to swap its state for a decoded snapshot.
+    /// Whether `exchange` refuses a snapshot that was decoded in the background, so that the node must `restore` it.
     pub(super) declines_decoded_state: bool,
 }
 
+/// The state machine of each node.
 pub(super) struct Application {
     key_value: KeyValue,
     behavior: Behavior,
@@ -46,13 +48,13 @@ impl StateMachine for Application {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        let feature_level = 1;
-        self.apply_in(&Context::new(index, feature_level), command)
+        let lowest_feature_level = 1;
+        self.apply_in(&Context::new(index, lowest_feature_level), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
         if command == LARGE_ANSWER_COMMAND {
-            return vec![0; 1 << 20].into();
+            return vec![0; LARGE_ANSWER_BYTES].into();
         }
         let mut applied_commands = self.applied_commands.lock().expect("no command panics");
         applied_commands.entry(Bytes::copy_from_slice(command)).or_default().insert(context.index);
@@ -69,6 +71,7 @@ impl StateMachine for Application {
 
     fn query(&self, query: &[u8]) -> Bytes {
         if query == PANICKING_QUERY {
+            // Unlike `panic!`, this does not run the panic hook, so the expected panic is not reported.
             std::panic::resume_unwind(Box::new("the query asks for a panic"));
         }
         self.key_value.query(query)

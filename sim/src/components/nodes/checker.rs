@@ -4,20 +4,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_cluster::id::{LogIndex, RequestId};
+use rivven_cluster::id::{LogIndex, NodeId, RequestId};
 use rivven_cluster::node::{CallId, Event, Message, OpaqueReply, Rejection, Reply, SnapshotMessage};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::application::AppliedCommands;
 use super::marks::Mark;
-use crate::cluster::world::identities::node_id;
 use crate::components::MarkCounts;
 use crate::components::envelope::ExportResult;
 
-/// Maximum number of open exports of a node.
+/// Maximum number of open exports of a node. An export is a copy of the node's state, which a backup reads in fragments.
 const EXPORTS_MAX: usize = 4;
-/// Time for which an idle export certainly stays open.
+/// Time for which an export stays open at least, even if it is never read.
 const EXPORT_LIFETIME_MIN: Duration = Duration::from_secs(10);
 
 /// What the reply to a request must be. A node may reject any request.
@@ -28,30 +27,33 @@ pub(super) enum Expected {
     Answer(Bytes),
     /// A reply that agrees with whether this command was applied. No other request has the same command.
     Outcome(Bytes),
-    /// An answer about the export with this key.
-    Export(u64),
+    /// An answer about the export with this ID.
+    Export(ExportId),
 }
+
+/// The ID that a caller has chosen for an export.
+type ExportId = u64;
 
 #[derive(Default)]
 pub(super) struct Checker {
     pub(super) verbose: bool,
     pub(super) marks: MarkCounts,
     pub(super) applied_commands: AppliedCommands,
-    /// The client sessions that were opened, oldest first.
+    /// The IDs of the client sessions that were opened, oldest first.
     pub(super) sessions: Vec<LogIndex>,
     /// Number of requests that have succeeded.
     pub(super) success_count: usize,
-    /// What is expected of each request without a reply, by the number of its node and its ID.
-    pub(super) expected_replies: SortedMap<(u64, RequestId), Expected>,
+    /// The expected reply to each request that its node has not answered yet.
+    pub(super) expected_replies: SortedMap<(NodeId, RequestId), Expected>,
     /// Whether messages are corrupted in ways that no node can detect.
     pub(super) corrupts_messages: bool,
     /// The unique commands with their replies, which are checked at the end of a run.
     command_replies: Vec<(Bytes, Reply)>,
-    /// The start times of the exports that are certainly open, by node and by the key of the export.
-    open_exports: SortedMap<u64, SortedMap<u64, Instant>>,
+    /// The exports that are certainly still open, with the times at which they were opened.
+    open_exports: SortedMap<NodeId, SortedMap<ExportId, Instant>>,
     /// The forwarded proposals that a leader has accepted or rejected.
     answered_forwards: BTreeSet<CallId>,
-    /// The greatest length that a sender has announced for the snapshot at each index.
+    /// The greatest length in bytes that a sender has announced for the snapshot at each index.
     snapshot_lengths: SortedMap<LogIndex, u64>,
 }
 
@@ -60,16 +62,22 @@ impl Checker {
         Checker { corrupts_messages, ..Checker::default() }
     }
 
-    /// Forgets what has ended with the process of a node.
-    pub(super) fn forget_process(&mut self, node: u64) {
+    /// Forgets the pending requests and the open exports of a node whose process has ended.
+    pub(super) fn forget_process(&mut self, node: NodeId) {
         self.expected_replies.retain(|(request_node, _), _| *request_node != node);
         self.open_exports.remove(&node);
     }
 
-    pub(super) fn check_reply(&mut self, now: Instant, node: u64, request_id: RequestId, reply: OpaqueReply) {
+    pub(super) fn check_reply(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        request_id: RequestId,
+        reply: OpaqueReply,
+    ) {
         let round_tripped = OpaqueReply::decode(&reply.encode()).expect("a client can decode each reply");
         let reply = Reply::from(reply);
-        // A status omits the counters that earlier releases do not know.
+        // The encoding of a status omits the counters that earlier releases do not know.
         assert!(
             matches!(reply, Reply::Status(_)) || reply == round_tripped.into(),
             "{reply:?} changes on the wire"
@@ -84,15 +92,18 @@ impl Checker {
             (Expected::Outcome(command), reply) => self.command_replies.push((command, reply)),
             (Expected::Export(export_id), reply) => self.check_export(now, node, export_id, &reply),
             (Expected::Anything, _) | (_, Reply::Rejected(_)) => {}
-            (Expected::Answer(expected), Reply::Answer { answer, .. }) if answer == expected => {}
+            (Expected::Answer(expected_answer), Reply::Answer { answer, .. })
+                if answer == expected_answer => {}
             (expected, reply) => panic!("the reply to request {request_id} is {reply:?}, not {expected:?}"),
         }
     }
 
+    /// Updates the sessions, the success count and the coverage marks.
     fn record_reply(&mut self, reply: &Reply) {
         if let Reply::Opened { session } = reply {
             self.sessions.push(*session);
         }
+        // `Done` answers a proposal, and `Told` a produce or consume request.
         let has_succeeded = matches!(
             reply,
             Reply::Done { .. } | Reply::Answer { .. } | Reply::Opened { .. } | Reply::Told { .. }
@@ -100,13 +111,13 @@ impl Checker {
         if has_succeeded {
             self.success_count += 1;
         }
-        self.marks.add(Mark::Busy, matches!(reply, Reply::Rejected(Rejection::Busy)).into());
-        self.marks.add(Mark::Denied, matches!(reply, Reply::Rejected(Rejection::Denied(_))).into());
+        self.marks.add_if(Mark::Busy, matches!(reply, Reply::Rejected(Rejection::Busy)));
+        self.marks.add_if(Mark::Denied, matches!(reply, Reply::Rejected(Rejection::Denied(_))));
     }
 
-    fn check_export(&mut self, now: Instant, node: u64, export_id: u64, reply: &Reply) {
+    fn check_export(&mut self, now: Instant, node: NodeId, export_id: ExportId, reply: &Reply) {
         let exports = self.open_exports.entry(node).or_default();
-        // Any request may have closed the export with its key, and idle exports may have expired.
+        // The request may have closed its own export, and older exports may have expired.
         exports
             .retain(|other_id, opened_at| *other_id != export_id && now < *opened_at + EXPORT_LIFETIME_MIN);
         let Reply::Answer { answer, .. } = reply else { return };
@@ -115,30 +126,30 @@ impl Checker {
             exports.insert(export_id, now);
             assert!(exports.len() <= EXPORTS_MAX, "node {node} has too many exports");
         }
-        self.marks.add(Mark::Exported, (result == ExportResult::Fragment).into());
+        self.marks.add_if(Mark::Exported, result == ExportResult::Fragment);
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages have no rule")]
-    pub(super) fn check_message(&mut self, node: u64, message: &Message) {
+    pub(super) fn check_message(&mut self, node: NodeId, message: &Message) {
         if self.corrupts_messages {
             return;
         }
         match message {
-            // A leader has accepted or rejected the proposal of another node.
-            Message::Forwarded { call, reply } if call.node != node_id(node) && **reply != Reply::Unknown => {
-                let is_first = self.answered_forwards.insert(*call);
-                assert!(is_first, "node {node} handles {call:?} twice");
+            // A leader answers a proposal that another node has forwarded. `Reply::Unknown` neither accepts nor rejects it.
+            Message::Forwarded { call, reply } if call.node != node && **reply != Reply::Unknown => {
+                let is_first_answer = self.answered_forwards.insert(*call);
+                assert!(is_first_answer, "node {node} handles {call:?} twice");
             }
-            Message::Transfer(SnapshotMessage::Part { parcel, .. }) => {
-                let announced_length = self.snapshot_lengths.entry(parcel.at.index).or_default();
-                *announced_length = parcel.length.max(*announced_length);
+            Message::Transfer(SnapshotMessage::Part { parcel: snapshot, .. }) => {
+                let announced_length = self.snapshot_lengths.entry(snapshot.at.index).or_default();
+                *announced_length = snapshot.length.max(*announced_length);
             }
             Message::Transfer(SnapshotMessage::Received { at, until: received_bytes, is_done, .. }) => {
                 assert!(
                     *received_bytes <= self.snapshot_lengths[&at.index],
                     "node {node} accepts bytes beyond a snapshot"
                 );
-                self.marks.add(Mark::Transferred, (*is_done && *received_bytes > 0).into());
+                self.marks.add_if(Mark::Transferred, *is_done && *received_bytes > 0);
             }
             _ => {}
         }
@@ -150,7 +161,7 @@ impl Checker {
         }
         let is_unreadable = matches!(event, Event::SnapshotUnreadable { .. });
         assert!(self.corrupts_messages || !is_unreadable, "a corrupt snapshot has reached the state machine");
-        self.marks.add(Mark::Repaired, matches!(event, Event::RecordsRepaired { .. }).into());
+        self.marks.add_if(Mark::Repaired, matches!(event, Event::RecordsRepaired { .. }));
     }
 
     /// Checks that each command was applied at most once, and as its reply says.

@@ -14,27 +14,31 @@ pub(super) struct Disk {
     pub(super) is_failing: bool,
     /// Whether there is no space for snapshots.
     pub(super) is_full: bool,
-    /// Whether an operation has failed since the last start.
+    /// Whether a write has failed since the process started, which allows the node to halt.
     pub(super) has_failed: bool,
-    /// Whether a repair has brought other records than those that were written.
+    /// Whether the node has tried to repair a batch with a copy that differs from the original.
     pub(super) has_wrong_repair: bool,
     /// Partitions that are unreadable until their next repair.
     pub(super) unreadable_partitions: Vec<PartitionId>,
-    /// Result of the next step of the scrub.
+    /// Damage that the next step of the scrub, the background verification of the store, will report.
     pub(super) scrub_findings: Scrubbed,
 }
 
 impl Disk {
-    fn fail_if(&mut self, should_fail: bool) -> Result<(), StorageError> {
-        self.has_failed |= should_fail;
-        if should_fail { Err(simulated_error()) } else { Ok(()) }
+    fn fail(&mut self) -> Result<(), StorageError> {
+        self.has_failed = true;
+        Err(simulated_error())
     }
 
-    /// Compares the copies of a repair with the batches that were written, and makes the partition readable.
+    /// Compares the `copies` from another replica with the batches that were written, and makes the partition readable.
     fn repair(&mut self, partition: PartitionId, copies: &[Batch]) -> Result<UpkeepResult, StorageError> {
         for copy in copies {
+            // Even with a limit of 0 bytes, a read returns its first batch.
             let read = Read { partition, from: copy.first, until: copy.end(), bytes: 0 };
-            if self.memory.read(&read)?.first().is_some_and(|original| original != copy) {
+            let stored_batches = self.memory.read(&read)?;
+            if let Some(original) = stored_batches.first()
+                && original != copy
+            {
                 self.has_wrong_repair = true;
             }
         }
@@ -49,12 +53,15 @@ impl Storage for Disk {
     fn recover(&mut self) -> Result<Durable, StorageError> {
         self.has_failed = false;
         let mut durable = self.memory.recover()?;
-        durable.logs = durable.logs.with_room(Room { lacks_snapshot: self.is_full, ..Room::default() });
+        let disk_space = Room { lacks_snapshot: self.is_full, ..Room::default() };
+        durable.logs = durable.logs.with_room(disk_space);
         Ok(durable)
     }
 
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        self.fail_if(self.is_failing)?;
+        if self.is_failing {
+            return self.fail();
+        }
         self.memory.write(batch)
     }
 
@@ -65,8 +72,12 @@ impl Storage for Disk {
         self.memory.read(read)
     }
 
+    /// Stores nothing, because the later [`WriteBatch`] that installs the snapshot contains all of it.
     fn save(&mut self, _snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.fail_if(self.is_failing || self.is_full)
+        if self.is_failing || self.is_full {
+            return self.fail();
+        }
+        Ok(())
     }
 
     fn regains_room(&mut self) -> bool {
@@ -74,13 +85,14 @@ impl Storage for Disk {
     }
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        // The store does not measure its free space.
         if matches!(task, Upkeep::Measure { .. }) {
             return Ok(UpkeepResult::Declined);
         }
         if let Upkeep::Repair { partition, batches } = task {
             return self.repair(*partition, batches);
         }
-        // Any other task is a step of the scrub, which covers the whole store.
+        // Any other task is a step of the scrub. One step covers the whole store, so it ends the pass.
         self.scrub_findings.ends_pass = true;
         Ok(UpkeepResult::Scrubbed(std::mem::take(&mut self.scrub_findings)))
     }

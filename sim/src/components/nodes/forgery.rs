@@ -1,7 +1,7 @@
 //! Variants of genuine messages that a node can recognize as invalid or repeated, so that all rules still hold.
 
 use bytes::Bytes;
-use rivven_cluster::id::{BootId, LeaderEpoch, NodeEpoch, Offset, PartitionId, Term, TopicId};
+use rivven_cluster::id::{BootId, LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, Term, TopicId};
 use rivven_cluster::node::{CallId, Message, Reply, SnapshotMessage};
 use rivven_cluster::partition::replica::io::{Batch, Fetch};
 use rivven_cluster::partition::replicas::io::Message as ReplicaMessage;
@@ -12,19 +12,23 @@ use super::settings::NON_MEMBER;
 use crate::cluster::world::identities::node_id;
 use crate::kit::runtime::choice::pick;
 
-/// Leader epoch that marks the messages of a repair.
+/// Leader epoch of a fetch with which a node asks another replica for a copy of damaged records.
 const REPAIR_EPOCH: LeaderEpoch = LeaderEpoch::new(u64::MAX);
-/// Number of forwarded commands that exceeds what a leader remembers.
+/// Call number of an item of `Forwards` that is not a proposal, but names the sender of the following proposals.
+const SENDER_ITEM_NUMBER: u64 = 0;
+/// Number of copies that a burst makes of a snapshot chunk or an ISR change.
+const BURST_COPY_COUNT: usize = 50;
+/// Number of forwarded commands in a flood. It exceeds the 16,384 that a leader remembers to detect duplicates.
 const FLOOD_FORWARD_COUNT: u64 = 16_400;
 /// Maximum length of the name of a rack.
 pub(super) const RACK_BYTES_MAX: usize = 255;
 
-/// A change to a part of a snapshot.
+/// A change to a chunk of a snapshot.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum ChunkMutation {
     HugeLength,
     FlippedBit,
-    /// Many copies of the part arrive, at random offsets.
+    /// Many copies of the chunk arrive, at random offsets.
     Scattered,
     OffsetBeyondEnd,
     Halved,
@@ -32,6 +36,7 @@ enum ChunkMutation {
 }
 
 impl ChunkMutation {
+    /// Draws a mutation. The width of each range is its weight.
     fn random(rng: &mut Stream) -> ChunkMutation {
         match rng.below(60) {
             0 => ChunkMutation::HugeLength,
@@ -44,38 +49,40 @@ impl ChunkMutation {
     }
 }
 
-/// Returns the variants of a message that arrive before it.
+/// Returns forged variants of a message, which are delivered before the genuine one.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages are only repeated")]
-pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec<Message> {
+pub(super) fn variants(rng: &mut Stream, from: NodeId, mut message: Message) -> Vec<Message> {
     match &mut message {
         Message::Transfer(transfer) => {
             let mutation = ChunkMutation::random(rng);
-            let count = if mutation == ChunkMutation::Scattered { 50 } else { 1 };
-            return (0..count)
+            let copy_count = if mutation == ChunkMutation::Scattered { BURST_COPY_COUNT } else { 1 };
+            return (0..copy_count)
                 .map(|_| Message::Transfer(mutate_transfer(rng, mutation, transfer.clone())))
                 .collect();
         }
         Message::Beat(heartbeat) if rng.chance(1, 2) => heartbeat.registration.node = node_id(NON_MEMBER),
         Message::Beat(heartbeat) => heartbeat.registration.rack = Some("r".repeat(RACK_BYTES_MAX + 1)),
+        // A batch of ISR changes gets many duplicates, or a leader that is not a member.
         Message::Alterations(alterations) if rng.chance(1, 2) => {
-            *alterations = vec![alterations[0].clone(); 50]
+            *alterations = vec![alterations[0].clone(); BURST_COPY_COUNT];
         }
         Message::Alterations(alterations) => alterations[0].leader = node_id(NON_MEMBER),
         Message::Forwards { wanted: proposals, .. } => {
             let (call, proposal) = &mut proposals[0];
-            // An item with the call number 0 only names a sender. This variant names none.
-            if call.number == 0 {
+            // The name of the sender becomes undecodable.
+            if call.number == SENDER_ITEM_NUMBER {
                 *proposal = Proposal::Command("no sender".into());
             }
         }
         Message::Forward { call, proposal, .. } if call.boot == BootId::new(1) => {
-            // The copy claims to be from an earlier process. It may arrive before or after the first call of the
-            // current process.
+            // The sender runs its first process, and the copy claims to be from an even earlier one. It may arrive before
+            // or after the first genuine call.
             call.boot = BootId::default();
             *proposal = Proposal::Command(Bytes::new());
         }
         Message::Forwarded { call, reply } => {
-            call.node = node_id(from);
+            // The reply names a call of its own sender, so the receiver must not match it to a pending call.
+            call.node = from;
             **reply = Reply::Expired;
         }
         Message::Records(ReplicaMessage::Fetched(deliveries)) => {
@@ -84,6 +91,7 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
                 if fetch.leader_epoch != REPAIR_EPOCH {
                     continue;
                 }
+                // Half of the responses also name the wrong offset.
                 fetch.at = fetch.at.plus(rng.below(2));
                 mutate_repair_batches(rng, &mut delivery.records);
             }
@@ -95,25 +103,27 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
     vec![message]
 }
 
+/// Applies `mutation` to a chunk. An acknowledgment instead claims far more bytes than the snapshot has.
 fn mutate_transfer(
     rng: &mut Stream,
     mutation: ChunkMutation,
     mut message: SnapshotMessage,
 ) -> SnapshotMessage {
     match &mut message {
-        SnapshotMessage::Part { parcel, offset, bytes } => match mutation {
-            ChunkMutation::HugeLength => parcel.length = u64::MAX,
+        SnapshotMessage::Part { parcel: snapshot, offset, bytes } => match mutation {
+            ChunkMutation::HugeLength => snapshot.length = u64::MAX,
             ChunkMutation::FlippedBit => *bytes = flip_bit(rng, bytes),
-            ChunkMutation::Scattered => *offset = rng.below(parcel.length + 1),
-            ChunkMutation::OffsetBeyondEnd => *offset = *pick(rng, &[parcel.length, u64::MAX]),
+            ChunkMutation::Scattered => *offset = rng.below(snapshot.length + 1),
+            ChunkMutation::OffsetBeyondEnd => *offset = *pick(rng, &[snapshot.length, u64::MAX]),
             ChunkMutation::Halved => *bytes = bytes.slice(..bytes.len() / 2),
             ChunkMutation::Emptied => bytes.clear(),
         },
-        SnapshotMessage::Received { until, .. } => *until = u64::MAX - rng.below(2),
+        SnapshotMessage::Received { until: received_bytes, .. } => *received_bytes = u64::MAX - rng.below(2),
     }
     message
 }
 
+/// Corrupts the first batch of a repair, or repeats all batches.
 fn mutate_repair_batches(rng: &mut Stream, batches: &mut Vec<Batch>) {
     let Some(batch) = batches.first_mut() else { return };
     match rng.below(6) {
@@ -141,15 +151,19 @@ pub(super) fn stray_fetch(rng: &mut Stream) -> Message {
         leader_epoch: *pick(rng, &[LeaderEpoch::default(), REPAIR_EPOCH]),
         at: Offset::new(rng.draw()),
         last_epoch: None,
-        knows: Default::default(),
+        // The high watermark and the log start that the follower knows.
+        knows: (Offset::default(), Offset::default()),
     };
-    Message::Records(ReplicaMessage::Fetch(vec![(PartitionId { topic: TopicId::new(1), number: 0 }, fetch)]))
+    let unknown_partition = PartitionId { topic: TopicId::new(1), number: 0 };
+    Message::Records(ReplicaMessage::Fetch(vec![(unknown_partition, fetch)]))
 }
 
-/// Returns more empty commands than a leader remembers, and then the first one again, from an earlier store of a node.
-pub(super) fn flood_of_forwards(rng: &mut Stream, from: u64, term: Term) -> Message {
+/// Forwards more empty commands than a leader remembers, and then the first one again.
+pub(super) fn flood_of_forwards(rng: &mut Stream, from: NodeId, term: Term) -> Message {
+    // With a random boot ID, the calls seem to come from another disk of the node, and do not displace its genuine calls.
     let boot = BootId::new(rng.draw());
-    let calls =
-        (1..=FLOOD_FORWARD_COUNT).chain([1]).map(|number| CallId { node: node_id(from), boot, number });
-    Message::Forwards { term, wanted: calls.map(|call| (call, Proposal::Command(Bytes::new()))).collect() }
+    let call_numbers = (1..=FLOOD_FORWARD_COUNT).chain([1]);
+    let proposals =
+        call_numbers.map(|number| (CallId { node: from, boot, number }, Proposal::Command(Bytes::new())));
+    Message::Forwards { term, wanted: proposals.collect() }
 }

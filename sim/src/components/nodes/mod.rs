@@ -1,6 +1,6 @@
 //! Three complete nodes with small limits, under requests and messages that well-behaved programs do not send.
 //!
-//! Callers of every rank send every kind of request, alone and in floods. Messages are replayed, misdirected and
+//! Callers of every role send every kind of request, alone and in floods. Messages are replayed, misdirected and
 //! mutated. Stores and jobs stall and fail. No node may panic, or halt without a fault of its disk. Each request has
 //! exactly one reply, a rejected command is never applied, and the nodes converge once the faults end.
 //!
@@ -26,10 +26,12 @@ use self::world::World;
 use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Maximum number of steps that a tape decides.
+/// Maximum number of steps that are generated from one fuzzer input.
 const STEPS_MAX: usize = 500;
+/// Number of bytes of a fuzzer input for each step that is taken.
+const TAPE_BYTES_PER_STEP: usize = 2;
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `verbose`, prints the actions, replies and events.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("nodes", 0);
@@ -43,21 +45,24 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         let mut world = World::new(rng, settings, corrupts_messages);
         world.checker.verbose = verbose;
         Run::new(&mut world).execute();
+        // The next random number depends on how many the run has drawn, so it serves as a fingerprint.
         Outcome { trace: world.rng.draw(), marks: world.checker.marks.including(Mark::ALL), violation: None }
     });
     result.unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
 }
 
-/// Runs the steps of a fuzzer's tape, and returns the number of requests that succeeded.
+/// Takes steps generated from `tape`, the input of a fuzzer. Returns the number of requests that succeeded.
 ///
 /// # Panics
 ///
 /// Panics if a node panics or violates a rule of the world.
 pub fn play_tape(tape: &[u8]) -> usize {
+    // The draws come from the tape, and from a fixed seed once the tape is used up.
     let mut rng = Seed::new(0).stream("node", 0).behind(tape);
     let corrupts_messages = rng.chance(1, 2);
     let mut world = World::new(rng, Settings::default(), corrupts_messages);
-    for _ in 0..(tape.len() / 2).min(STEPS_MAX) {
+    let step_count = (tape.len() / TAPE_BYTES_PER_STEP).min(STEPS_MAX);
+    for _ in 0..step_count {
         world.step();
     }
     world.checker.success_count

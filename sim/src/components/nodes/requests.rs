@@ -1,10 +1,10 @@
-//! The requests of seeded runs: every kind, from callers of every rank, alone or in floods.
+//! The requests of seeded runs: every kind, from callers of every role, alone or in floods.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_cluster::access::{Change, Principal, Revocation, Sender};
-use rivven_cluster::id::{LeaderEpoch, LogIndex, PartitionId, RequestId, TopicId};
+use rivven_cluster::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, RequestId, TopicId};
 use rivven_cluster::kv::{self, Range};
 use rivven_cluster::node::{Caller, Input, NodeInput, Request};
 use rivven_cluster::partition::metadata::{Command, FenceReason, Recovery, TopicSpec};
@@ -15,7 +15,8 @@ use rivven_cluster::session::{Proposal, Ticket};
 
 use super::application::{LARGE_ANSWER_COMMAND, PANICKING_QUERY};
 use super::checker::Expected;
-use super::settings::{NODE_COUNT, NON_MEMBER};
+use super::settings::NON_MEMBER;
+use super::steps::REUSED_TICKET_COUNT;
 use super::world::World;
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
@@ -28,12 +29,17 @@ const ENDED_SESSIONS_MAX: usize = 1024;
 /// The member among the callers that [`random_principal`] draws.
 const CALLING_MEMBER: u64 = 1;
 
-/// Draws a request for the node with this number, and says what the reply must be.
-type Generator = fn(&mut World, u64) -> (Request, Expected);
+/// The lowest request ID that a caller must not use.
+const RESERVED_ID_MIN: u64 = 1 << 63;
+/// A reserved request ID near the end of the range that carries the results of jobs.
+const HIGH_JOB_ID: u64 = (3 << 62) - 2;
+
+/// Draws a request for a node, and says what the reply must be.
+type Generator = fn(&mut World, NodeId) -> (Request, Expected);
 
 struct RequestKind {
     generate: Generator,
-    /// A number of requests that exceeds a limit of this kind.
+    /// Number of requests in a flood, which is meant to exceed one of the node's limits.
     flood_size: u64,
 }
 
@@ -64,33 +70,35 @@ const OPERATOR_REQUESTS: &[RequestKind] = &[
     RequestKind { generate: evict, flood_size: 2 },
 ];
 
-/// Sends requests of one kind to a node, without draining it.
-pub(super) fn send(world: &mut World, node: u64) {
+/// Sends one request or a flood of one kind to a node, without carrying out the node's outputs.
+pub(super) fn send(world: &mut World, node: NodeId) {
     let needs_operator = world.rng.chance(1, 3);
     let kind = pick(&mut world.rng, if needs_operator { OPERATOR_REQUESTS } else { CLIENT_REQUESTS });
-    // Large floods are slow, so they are rare.
+    // Large floods are slow, so the chance of a flood falls with its size, from about 40 % to 2 %.
     let is_flood = world.rng.chance(10, 25 + kind.flood_size / 2);
-    let count = if is_flood { kind.flood_size } else { 1 };
+    let request_count = if is_flood { kind.flood_size } else { 1 };
     let caller = if world.rng.chance(2, 3) { Caller::Operator.into() } else { random_principal(world) };
-    for _ in 0..count {
+    let is_operator = caller.role() == Caller::Operator;
+    let is_member = caller.role() == Caller::Node(node_id(CALLING_MEMBER));
+    for _ in 0..request_count {
         let (request, mut expected) = (kind.generate)(world, node);
-        let is_export_by_member =
-            request.is_export() && caller.role() == Caller::Node(node_id(CALLING_MEMBER));
-        if needs_operator && caller.role() != Caller::Operator && !is_export_by_member {
+        let is_export = request.is_export();
+        let is_authorized = !needs_operator || is_operator || (is_export && is_member);
+        if !is_authorized {
             expected = Expected::Rejection;
         }
-        let is_export = request.is_export();
-        world.submit(node, Sender::new(caller, None), request, expected);
-        // An export request produces an output at once, so the node must not offer an image of its state now.
-        assert!(
-            !is_export || world.processes.node(node).image().is_none(),
-            "an image would lose a reply or a job"
-        );
+        world.submit(node, without_certificate(caller), request, expected);
+        // An image is the state with which a flight recording begins. A node must not offer one while it has pending
+        // outputs, and an export request produces an output at once.
+        if is_export {
+            assert!(world.processes.node(node).image().is_none(), "an image would lose a reply or a job");
+        }
     }
 }
 
-/// Creates what most requests need: a topic with records, and the history for watches, which a transaction begins.
-pub(super) fn populate(world: &mut World, node: u64) {
+/// Creates what most requests need: a topic with records, and the change history for watches, which the first
+/// transaction enables.
+pub(super) fn populate(world: &mut World, node: NodeId) {
     let (topic_creation, _) = create_topic(world, node);
     let requests = [
         topic_creation,
@@ -103,13 +111,13 @@ pub(super) fn populate(world: &mut World, node: u64) {
     }
 }
 
-/// Sends a forbidden request under an ID that is reserved for the inputs of the driver.
-pub(super) fn impersonate_driver(world: &mut World, node: u64) {
-    // The lowest ID of the reserved range, and a high one.
-    let reserved_id = RequestId::new(*pick(&mut world.rng, &[1 << 63, (3 << 62) - 2]));
+/// Sends a request under an ID that is reserved for the inputs of the driver. The node must reject it.
+pub(super) fn impersonate_driver(world: &mut World, node: NodeId) {
+    let reserved_id = RequestId::new(*pick(&mut world.rng, &[RESERVED_ID_MIN, HIGH_JOB_ID]));
     let forbidden_requests =
         [envelope::request(envelope::SPACE_IS_AVAILABLE, &()), Request::HandOver { to: None }];
     let request = pick(&mut world.rng, &forbidden_requests).clone();
+    // Either a harmless request of an operator, or a forbidden request of a client.
     let input = if world.rng.chance(1, 2) {
         NodeInput::request(reserved_id, Caller::Operator, Request::Status.into())
     } else {
@@ -120,61 +128,63 @@ pub(super) fn impersonate_driver(world: &mut World, node: u64) {
     world.handle_and_drain(node, input);
 }
 
-/// Lets more clients call than a node must remember. It must still know the last 4096 clients.
-pub(super) fn flood_with_clients(world: &mut World, node: u64) {
-    let client_named = |number| principal_named(&format!("c{number}.client"));
-    for number in 0..4200 {
-        world.submit(node, Sender::new(client_named(number), None), Request::Record, Expected::Rejection);
+/// Lets more clients call than the 4096 that a node must remember, and asks whether it has seen a recent one.
+pub(super) fn flood_with_clients(world: &mut World, node: NodeId) {
+    const CLIENT_COUNT: u64 = 4200;
+    const RECENT_CLIENT_COUNT: u64 = 4000;
+    let numbered_client = |number| principal_named(&format!("c{number}.client"));
+    for number in 0..CLIENT_COUNT {
+        // `Record` asks for a flight recording, which a node always rejects.
+        world.submit(
+            node,
+            without_certificate(numbered_client(number)),
+            Request::Record,
+            Expected::Rejection,
+        );
     }
-    let recent_client = client_named(world.rng.between(200, 4199));
-    let request = envelope::has_seen_request(&Revocation::Name(recent_client));
-    world.submit(
-        node,
-        Caller::Operator.into(),
-        request,
-        Expected::Answer(envelope::encode(envelope::HAS_SEEN, &true)),
-    );
+    let recent_number = world.rng.between(CLIENT_COUNT - RECENT_CLIENT_COUNT, CLIENT_COUNT - 1);
+    let request = envelope::has_seen_request(&Revocation::Name(numbered_client(recent_number)));
+    world.submit(node, Caller::Operator.into(), request, expect_seen(true));
 }
 
-/// Sends commands whose answers are too large for one step of the node.
-pub(super) fn flood_with_large_answers(world: &mut World, node: u64) {
-    // Each answer has one mebibyte.
+/// Sends 18 commands with answers of 1 MiB each, which exceeds the 16 MiB that a node produces in one turn.
+pub(super) fn flood_with_large_answers(world: &mut World, node: NodeId) {
     for _ in 0..18 {
         let request = Request::Propose(Proposal::Command(LARGE_ANSWER_COMMAND.into()));
         world.submit(node, Caller::Operator.into(), request, Expected::Anything);
     }
 }
 
-fn read_metadata(_: &mut World, _: u64) -> (Request, Expected) {
+fn read_metadata(_: &mut World, _: NodeId) -> (Request, Expected) {
     (Request::Metadata, Expected::Anything)
 }
 
-fn follow_metadata(world: &mut World, node: u64) -> (Request, Expected) {
+fn follow_metadata(world: &mut World, node: NodeId) -> (Request, Expected) {
     (Request::FollowMetadata { after: world.processes.applied_index(node) }, Expected::Anything)
 }
 
-fn any_request(world: &mut World, node: u64) -> (Request, Expected) {
+fn any_request(world: &mut World, node: NodeId) -> (Request, Expected) {
     (world.random_request(node), Expected::Anything)
 }
 
-fn produce_or_consume(world: &mut World, node: u64) -> (Request, Expected) {
+fn produce_or_consume(world: &mut World, node: NodeId) -> (Request, Expected) {
     (world.random_partition_request(node), Expected::Anything)
 }
 
-fn stale_query(_: &mut World, _: u64) -> (Request, Expected) {
+fn stale_query(_: &mut World, _: NodeId) -> (Request, Expected) {
     (Request::QueryStale { query: "a".into() }, Expected::Anything)
 }
 
 /// Draws a command that no other request has.
-fn put(world: &mut World, _: u64) -> (Request, Expected) {
-    let request_number = world.processes.last_request_id.value();
+fn put(world: &mut World, _: NodeId) -> (Request, Expected) {
+    let unique_number = world.processes.last_request_id.value();
     let key = Bytes::from(*pick(&mut world.rng, &["a", "b", "c"]));
-    let command = kv::Command::Put { key, value: request_number.to_string().into() }.encode();
+    let command = kv::Command::Put { key, value: unique_number.to_string().into() }.encode();
     let expected = Expected::Outcome(command.clone());
     let proposal = match world.checker.sessions.last() {
-        // `World::random_request` uses the ticket numbers below 4.
+        // The ticket's sequence number must not collide with those that `World::random_request` draws.
         Some(&session) => Proposal::Once {
-            ticket: Ticket { session, number: request_number + 4, oldest: request_number },
+            ticket: Ticket { session, number: REUSED_TICKET_COUNT + unique_number, oldest: unique_number },
             command,
         },
         None => Proposal::Command(command),
@@ -182,43 +192,41 @@ fn put(world: &mut World, _: u64) -> (Request, Expected) {
     (Request::Propose(proposal), expected)
 }
 
-fn open_session(world: &mut World, _: u64) -> (Request, Expected) {
+fn open_session(world: &mut World, _: NodeId) -> (Request, Expected) {
     let lifetime = Duration::from_secs(world.rng.between(300, 500));
     (Request::Propose(Proposal::Open { lifetime }), Expected::Anything)
 }
 
-fn watch(world: &mut World, node: u64) -> (Request, Expected) {
-    let watch =
+fn watch(world: &mut World, node: NodeId) -> (Request, Expected) {
+    let query =
         kv::Query::Watch { range: Range::key(Bytes::from("a")), after: world.processes.applied_index(node) };
-    (Request::QueryStale { query: watch.encode() }, Expected::Anything)
+    (Request::QueryStale { query: query.encode() }, Expected::Anything)
 }
 
 /// Draws an exchange, which is a batch of requests for partitions. It is tagged as a read or a write at random, and must
 /// be rejected if the tag contradicts its request.
-fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
+fn exchange(world: &mut World, node: NodeId) -> (Request, Expected) {
     let (partition, partition_request) =
         if let Request::Ask { partition, ask, .. } = world.random_partition_request(node) {
             (partition, ask)
         } else {
+            // No topic exists yet.
             (PartitionId { topic: TopicId::new(1), number: 0 }, PartitionRequest::Offsets)
         };
     let tag = *pick(&mut world.rng, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
     let is_produce = matches!(partition_request, PartitionRequest::Produce(_));
     let does_tag_match = is_produce == (tag == envelope::WRITE_EXCHANGE);
-    let requests = vec![(
-        world.processes.last_request_id,
-        partition,
-        LeaderEpoch::new(world.rng.below(3)),
-        Question::Plain(partition_request),
-    )];
-    let session = world.rng.below(3);
+    let question_id = world.processes.last_request_id;
+    let leader_epoch = LeaderEpoch::new(world.rng.below(3));
+    let questions = vec![(question_id, partition, leader_epoch, Question::Plain(partition_request))];
+    let exchange_session_id = world.rng.below(3);
     let reply_bytes_max = 1000_u32;
-    let wait = Duration::from_secs(1);
-    let request = envelope::request(tag, &(session, reply_bytes_max, wait, requests));
+    let wait_max = Duration::from_secs(1);
+    let request = envelope::request(tag, &(exchange_session_id, reply_bytes_max, wait_max, questions));
     (request, if does_tag_match { Expected::Anything } else { Expected::Rejection })
 }
 
-fn create_topic(world: &mut World, _: u64) -> (Request, Expected) {
+fn create_topic(world: &mut World, _: NodeId) -> (Request, Expected) {
     let replication_factor = *pick(&mut world.rng, &[2, 3]);
     let spec = TopicSpec {
         name: format!("topic-{}", world.rng.below(2)),
@@ -234,14 +242,16 @@ fn create_topic(world: &mut World, _: u64) -> (Request, Expected) {
     )
 }
 
-fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
+/// Draws a request for diagnosis or maintenance.
+fn inspect(world: &mut World, node: NodeId) -> (Request, Expected) {
     let request = match world.rng.below(10) {
+        // The node has no flight recorder.
         0 => return (Request::Record, Expected::Rejection),
         1 => return (Request::Query { query: PANICKING_QUERY.into() }, Expected::Rejection),
         2 => Request::Explain { node: node_id(world.rng.between(1, NON_MEMBER)) },
         3 => Request::Metadata,
         4 => Request::snapshot(),
-        // The rate 0 disables the scrub.
+        // The rate is in bytes per second, and 0 disables the scrub.
         5 => Request::scrub_rate(if world.rng.below(2) == 0 { 0 } else { 1 << 28 }),
         6 => envelope::request(*pick(&mut world.rng, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
         7 => envelope::request(envelope::AWAIT_APPLIED, &world.processes.applied_index(node).next()),
@@ -250,21 +260,25 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
     (request, Expected::Anything)
 }
 
-fn export(world: &mut World, _: u64) -> (Request, Expected) {
-    // Many requests share the key 0, so that they continue one export. There are more keys than a node may keep open.
+/// Draws a request that opens, reads or closes an export, the copy of the state that a backup reads in fragments.
+fn export(world: &mut World, _: NodeId) -> (Request, Expected) {
+    // Many requests share the ID 0, so that they continue one export. There are more IDs than a node may keep open.
     let export_id = *pick(&mut world.rng, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
     let begin = ExportRequest::Begin { includes: LogIndex::new(world.rng.below(30)) };
-    let read = ExportRequest::Read(*pick(&mut world.rng, &[0, 0, 1, 2, u64::MAX]));
+    let fragment_number = *pick(&mut world.rng, &[0, 0, 1, 2, u64::MAX]);
+    let read = ExportRequest::Read(fragment_number);
     let request = *pick(&mut world.rng, &[begin, begin, begin, read, read, ExportRequest::End]);
     (envelope::request(envelope::EXPORT, &(export_id, request)), Expected::Export(export_id))
 }
 
-fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
+/// Draws a change of a caller's access, and first sends a read of that caller which races with the change.
+fn change_policy(world: &mut World, node: NodeId) -> (Request, Expected) {
     let subject = random_principal(world);
-    // This read is admitted before the change, and answered after it.
+    // The node admits this read before the change, and answers it afterwards.
     let own_grants = envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS);
-    world.submit(node, Sender::new(subject, None), own_grants, Expected::Anything);
+    world.submit(node, without_certificate(subject), own_grants, Expected::Anything);
     let change = match world.rng.below(5) {
+        // The caller is left without any grants.
         0 | 1 => Change::Restrict(subject, Vec::new()),
         2 => Change::Unrestrict(subject),
         3 => Change::Revoke(Revocation::Name(subject)),
@@ -274,32 +288,45 @@ fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
 }
 
 /// Fences or deregisters a node, which may be running.
-fn evict(world: &mut World, receiver: u64) -> (Request, Expected) {
-    let node = node_id(world.rng.between(1, NODE_COUNT + 1));
+fn evict(world: &mut World, receiver: NodeId) -> (Request, Expected) {
+    let node = world.random_node();
     let record = world.processes.node(receiver).metadata().node(node);
-    let (epoch, seen) = record.map(|record| (record.epoch, record.changed)).unwrap_or_default();
+    // Zeros stand in for an unregistered node, about which any command is rejected.
+    let epoch = record.map(|record| record.epoch).unwrap_or_default();
+    let record_version = record.map(|record| record.changed).unwrap_or_default();
     let commands = [
-        Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator },
+        Command::FenceNode { node, epoch, seen: record_version, reason: FenceReason::Operator },
         Command::DeregisterNode { node, epoch },
     ];
     let command = pick(&mut world.rng, &commands).clone();
     (Request::Propose(Proposal::Metadata(Box::new(command))), Expected::Anything)
 }
 
-fn end_sessions(world: &mut World, _: u64) -> (Request, Expected) {
+fn end_sessions(world: &mut World, _: NodeId) -> (Request, Expected) {
     let session_count = *pick(&mut world.rng, &[0, 1, ENDED_SESSIONS_MAX + 1]);
-    let sessions = vec![world.checker.sessions.first().copied().unwrap_or_default(); session_count];
-    // The number of a variant of `Release`: at the expiry of the session, or at once.
+    // If no session was opened yet, the ID is 0, which no session has.
+    let oldest_session = world.checker.sessions.first().copied().unwrap_or_default();
+    let sessions = vec![oldest_session; session_count];
+    // The encoding of a `Release`: 0 ends a session at its expiry, and 1 at once.
     let release_variant = world.rng.below(2);
     let expected = if session_count > ENDED_SESSIONS_MAX { Expected::Rejection } else { Expected::Anything };
     (envelope::request(envelope::END_SESSIONS, &(sessions, release_variant)), expected)
 }
 
 /// Asks whether a node has seen the operator who asks, or a client that never calls.
-fn ask_if_caller_was_seen(world: &mut World, _: u64) -> (Request, Expected) {
+fn ask_if_caller_was_seen(world: &mut World, _: NodeId) -> (Request, Expected) {
     let is_seen = world.rng.chance(1, 2);
     let subject = Revocation::Name(principal_named(if is_seen { "operator" } else { "absent.client" }));
-    (envelope::has_seen_request(&subject), Expected::Answer(envelope::encode(envelope::HAS_SEEN, &is_seen)))
+    (envelope::has_seen_request(&subject), expect_seen(is_seen))
+}
+
+/// Returns the expected answer to the question whether a node has seen a caller.
+fn expect_seen(is_seen: bool) -> Expected {
+    Expected::Answer(envelope::encode(envelope::HAS_SEEN, &is_seen))
+}
+
+fn without_certificate(principal: Principal) -> Sender {
+    Sender::new(principal, None)
 }
 
 fn random_principal(world: &mut World) -> Principal {

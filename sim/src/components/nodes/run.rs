@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rivven_cluster::StateMachine as _;
-use rivven_cluster::id::{Offset, PartitionId, ReadId, TopicId};
+use rivven_cluster::id::{NodeId, Offset, PartitionId, ReadId, TopicId};
 use rivven_cluster::node::{
     BackgroundJob, Caller, Input, Message, NodeInput, NodeJob, OpaqueMessage, Request,
 };
@@ -15,16 +15,18 @@ use super::requests;
 use super::settings::{NODE_COUNT, NON_MEMBER};
 use super::world::{Packet, World};
 use crate::cluster::world::identities::node_id;
-use crate::components::driver::Driver as _;
+use crate::components::driver::{Driver as _, three_node_ids};
 use crate::kit::runtime::choice::pick;
 
 /// Number of actions in a run.
 const ACTION_COUNT: usize = 200;
-/// Time between two timeouts of the nodes.
+/// Number of steps in one [`Action::Steps`].
+const STEPS_PER_ACTION: usize = 40;
+/// Interval at which the clock advances and the timers of the nodes fire.
 const TICK: Duration = Duration::from_millis(50);
-/// Number of message delays in one tick.
+/// Number of times in one tick that all packets in flight are delivered.
 const DELIVERY_ROUNDS_PER_TICK: usize = 6;
-/// Time without faults in which each request has its reply, or the nodes converge. It exceeds their longest backoff.
+/// Time after the faults to answer all requests, and again to converge. It exceeds the longest backoff of a node.
 const HEALING_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum number of messages that are kept for replays. A further message replaces a random one.
 const REPLAY_POOL_MAX: usize = 200;
@@ -33,7 +35,7 @@ const DAMAGED_RANGES_MAX: u64 = 16_384;
 
 /// Number of ticks at the start of most runs in which a node is asked to create a topic and records.
 const POPULATING_TICKS: usize = 30;
-/// Maximum number of messages in one replay.
+/// Maximum number of messages that one [`Action::Replay`] delivers.
 const MESSAGES_PER_REPLAY_MAX: usize = 20;
 /// Rate at which a scrub reads.
 const SCRUB_BYTES_PER_SECOND: u64 = 1 << 28;
@@ -45,20 +47,25 @@ pub(super) struct Run<'a> {
     world: &'a mut World,
     /// Whether random faults happen. They end when the run heals.
     injects_faults: bool,
-    /// The node that has an outage, and the kind of that outage; `None` if no node has one.
-    outage: Option<(u64, Subsystem)>,
+    /// The current outage. There is at most one at a time.
+    outage: Option<Outage>,
     /// Earlier messages, for replays.
     replay_pool: Vec<ReplayableMessage>,
 }
 
 #[derive(Clone)]
 struct ReplayableMessage {
-    from: u64,
-    to: u64,
+    from: NodeId,
+    to: NodeId,
     message: Message,
 }
 
-/// The part of a node that makes no progress.
+/// A subsystem of one node that makes no progress.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Outage {
+    node: NodeId,
+    subsystem: Subsystem,
+}
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Subsystem {
     Network,
@@ -75,13 +82,18 @@ enum Action {
     Wait,
     /// The current outage ends, and mostly another one begins.
     Outage,
+    /// Earlier messages arrive again.
     Replay,
+    /// A scrub finds damaged records.
     Damage,
+    /// An input arrives that the node has not asked for.
     StrayInput,
     Restart,
+    /// The node shuts down gracefully, and is then restarted.
     Leave,
     /// The clock jumps by seconds or minutes, as if all processes had been paused.
     Pause,
+    /// The leader receives more than a fixed limit allows.
     Flood,
 }
 
@@ -92,12 +104,13 @@ impl Run<'_> {
 
     pub(super) fn execute(&mut self) {
         if self.world.rng.chance(3, 4) {
-            for node in (1..=NODE_COUNT).cycle().take(POPULATING_TICKS) {
+            for node in three_node_ids().into_iter().cycle().take(POPULATING_TICKS) {
                 requests::populate(self.world, node);
                 self.tick();
             }
         }
         for _ in 0..ACTION_COUNT {
+            // The width of each range is the weight of its action.
             let action = match self.world.rng.below(200) {
                 0..100 => Action::Requests,
                 100..110 => Action::Steps,
@@ -111,7 +124,7 @@ impl Run<'_> {
                 196..199 => Action::Pause,
                 _ => Action::Flood,
             };
-            let random_node = self.world.rng.between(1, NODE_COUNT + 1);
+            let random_node = self.world.random_node();
             let node = match self.leader() {
                 Some(leader) if self.world.rng.chance(1, 3) => leader,
                 _ => random_node,
@@ -129,12 +142,12 @@ impl Run<'_> {
         }
     }
 
-    fn perform(&mut self, action: Action, node: u64) {
+    fn perform(&mut self, action: Action, node: NodeId) {
         let world = &mut *self.world;
         match action {
             Action::Requests => requests::send(world, node),
             Action::Steps => {
-                for _ in 0..40 {
+                for _ in 0..STEPS_PER_ACTION {
                     world.step();
                 }
             }
@@ -144,11 +157,11 @@ impl Run<'_> {
                 }
             }
             Action::Outage => {
-                let outage = *pick(
+                let subsystem = *pick(
                     &mut world.rng,
                     &[Subsystem::Network, Subsystem::Network, Subsystem::Store, Subsystem::Jobs],
                 );
-                self.outage = if world.rng.chance(2, 3) { Some((node, outage)) } else { None };
+                self.outage = if world.rng.chance(2, 3) { Some(Outage { node, subsystem }) } else { None };
             }
             Action::Replay => self.replay(node),
             Action::Damage => self.damage(node),
@@ -166,7 +179,7 @@ impl Run<'_> {
         }
     }
 
-    fn leader(&self) -> Option<u64> {
+    fn leader(&self) -> Option<NodeId> {
         self.world.processes.leaders().first().copied()
     }
 
@@ -181,10 +194,11 @@ impl Run<'_> {
     fn deliver_round(&mut self) {
         for Packet { from, to, bytes } in std::mem::take(&mut self.world.packets_in_flight) {
             if !self.has_outage(from, Subsystem::Network) && !self.has_outage(to, Subsystem::Network) {
-                self.deliver(from, to, OpaqueMessage::decode(&bytes).expect("a node has encoded it").into());
+                let message = OpaqueMessage::decode(&bytes).expect("a node has encoded it");
+                self.deliver(from, to, message.into());
             }
         }
-        for node in 1..=NODE_COUNT {
+        for node in three_node_ids() {
             self.world.drain(node);
             if !self.has_outage(node, Subsystem::Store) {
                 for _ in 0..self.world.backlog_mut(node).tasks.len() {
@@ -200,73 +214,75 @@ impl Run<'_> {
         }
     }
 
-    fn has_outage(&self, node: u64, outage: Subsystem) -> bool {
-        self.outage == Some((node, outage))
+    fn has_outage(&self, node: NodeId, subsystem: Subsystem) -> bool {
+        self.outage == Some(Outage { node, subsystem })
     }
 
-    /// Decides at random whether a fault happens now.
-    fn draw_fault_one_in(&mut self, one_in: u64) -> bool {
-        self.injects_faults && self.world.rng.chance(1, one_in)
+    /// Decides whether a fault happens now, with a chance of 1 in `denominator`.
+    fn draw_fault_one_in(&mut self, denominator: u64) -> bool {
+        self.injects_faults && self.world.rng.chance(1, denominator)
     }
 
     /// Delivers a message. With a fault, forged variants arrive before it, and it is kept for replays.
-    fn deliver(&mut self, from: u64, to: u64, message: Message) {
+    fn deliver(&mut self, from: NodeId, to: NodeId, message: Message) {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
         if self.draw_fault_one_in(if is_frequent { 20 } else { 3 }) {
             for variant in forgery::variants(&mut self.world.rng, from, message.clone()) {
-                self.world.processes.handle(to, NodeInput::message(node_id(from), variant.into()));
+                self.world.processes.handle(to, NodeInput::message(from, variant.into()));
             }
             if self.replay_pool.len() == REPLAY_POOL_MAX {
                 self.replay_pool.swap_remove(self.world.draw_below(REPLAY_POOL_MAX));
             }
             self.replay_pool.push(ReplayableMessage { from, to, message: message.clone() });
         }
-        self.world.processes.handle(to, NodeInput::message(node_id(from), message.into()));
+        self.world.processes.handle(to, NodeInput::message(from, message.into()));
     }
 
-    /// Runs a job. With a fault, the driver cannot run it, and may report that twice.
-    fn run_job(&mut self, node: u64, job: NodeJob) {
-        if job.uses_state_machine() || !self.draw_fault_one_in(5) {
-            return self.world.handle_and_drain(node, job.run());
-        }
-        let Some(failure_report) = job.observe().map(BackgroundJob::failed) else {
-            return self.world.handle_and_drain(node, job.run());
+    /// Runs a job. With a fault, reports once or twice that the job could not be run.
+    fn run_job(&mut self, node: NodeId, job: NodeJob) {
+        let should_fail = !job.uses_state_machine() && self.draw_fault_one_in(5);
+        // Only background jobs can be reported as failed.
+        let failure_report = if should_fail { job.observe().map(BackgroundJob::failed) } else { None };
+        let Some(failure_report) = failure_report else {
+            self.world.handle_and_drain(node, job.run());
+            return;
         };
+        // A job must be dropped before its failure is reported.
         drop(job);
-        let report_count = 1 + self.world.draw_below(2);
+        let report_count = *pick(&mut self.world.rng, &[1, 2]);
         for _ in 0..report_count {
             self.world.processes.handle(node, failure_report.clone().into());
         }
         self.world.drain(node);
     }
 
-    /// Delivers earlier messages again: as they were, from a node that is no member, or to the wrong node.
-    fn replay(&mut self, wrong_recipient: u64) {
+    /// Delivers earlier messages again: as they were, from a non-member, or to `wrong_recipient`.
+    fn replay(&mut self, wrong_recipient: NodeId) {
         for _ in 0..self.replay_pool.len().min(MESSAGES_PER_REPLAY_MAX) {
             let ReplayableMessage { mut from, mut to, message } =
                 pick(&mut self.world.rng, &self.replay_pool).clone();
             let misdirection_roll = self.world.draw_below(4);
-            let keeps_route =
+            // The receiver of these messages could not detect a wrong sender or recipient.
+            let must_keep_route =
                 matches!(message, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. });
-            if !keeps_route {
+            if !must_keep_route {
                 match misdirection_roll {
-                    0 => from = NON_MEMBER,
+                    0 => from = node_id(NON_MEMBER),
                     1 if from != wrong_recipient => to = wrong_recipient,
                     _ => {}
                 }
             }
             self.world.tolerates_alarms = true;
-            self.world.handle_and_drain(to, NodeInput::message(node_id(from), message.into()));
+            self.world.handle_and_drain(to, NodeInput::message(from, message.into()));
             self.world.tolerates_alarms = false;
         }
     }
 
     /// Lets the scrub of a node find damage.
-    fn damage(&mut self, node: u64) {
+    fn damage(&mut self, node: NodeId) {
         let world = &mut *self.world;
-        let partition =
-            world.processes.node(node).metadata().all_partitions().next().map(|(partition, _)| partition);
-        if let Some(partition) = partition {
+        let first_partition = world.processes.node(node).metadata().all_partitions().next().map(|(id, _)| id);
+        if let Some(partition) = first_partition {
             let start = Offset::new(world.rng.below(3));
             let end = start.plus(world.rng.between(1, 9));
             world.disk_mut(node).scrub_findings.damaged.push((partition, start..end));
@@ -284,17 +300,17 @@ impl Run<'_> {
         );
     }
 
-    /// Passes an input about a read or a partition that the node does not know.
-    fn send_stray_input(&mut self, node: u64) {
+    /// Passes an input about a disk read or a partition that the node does not know, or a request with a reserved ID.
+    fn send_stray_input(&mut self, node: NodeId) {
         let read_id = ReadId::new(self.world.rng.draw());
         let input = match self.world.draw_below(4) {
             0 => Input::Read { id: read_id, batches: Vec::new() },
             1 => Input::ReadFailed { id: read_id, reason: "a simulated fault".to_owned() },
-            2 => Input::Message {
-                from: node_id(next_node(node)),
-                message: forgery::stray_fetch(&mut self.world.rng),
-            },
-            _ => return requests::impersonate_driver(self.world, node),
+            2 => Input::Message { from: next_node(node), message: forgery::stray_fetch(&mut self.world.rng) },
+            _ => {
+                requests::impersonate_driver(self.world, node);
+                return;
+            }
         };
         self.world.handle_and_drain(node, input.into());
     }
@@ -306,13 +322,16 @@ impl Run<'_> {
         match world.draw_below(10) {
             0 => requests::flood_with_clients(world, leader),
             1 => requests::flood_with_large_answers(world, leader),
+            // More forwarded commands than the leader remembers.
             2 => {
                 let term = world.processes.node(leader).standing().expect("it leads").term;
                 let from = next_node(leader);
                 let message = forgery::flood_of_forwards(&mut world.rng, from, term);
-                world.handle_and_drain(leader, NodeInput::message(node_id(from), message.into()));
+                world.handle_and_drain(leader, NodeInput::message(from, message.into()));
+                // Lose the thousands of replies.
                 world.packets_in_flight.clear();
             }
+            // One more damaged range than the leader remembers.
             3 => {
                 let partition = PartitionId { topic: TopicId::new(1), number: 0 };
                 // The ranges have gaps between them, so that the node cannot merge them.
@@ -326,26 +345,27 @@ impl Run<'_> {
         self.world.drain(leader);
     }
 
-    fn check_limits(&self, node: u64) {
+    fn check_limits(&self, node: NodeId) {
         let machine = self.world.processes.node(node);
         assert!(
             machine.health().integrity.damaged_batches <= DAMAGED_RANGES_MAX,
             "node {node} remembers too much damage"
         );
         for (registered_node, record) in machine.metadata().nodes() {
-            let is_valid = registered_node != node_id(NON_MEMBER)
-                && record.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
+            let is_member = registered_node != node_id(NON_MEMBER);
+            let has_valid_rack = record.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
             assert!(
-                is_valid || self.world.checker.corrupts_messages,
+                (is_member && has_valid_rack) || self.world.checker.corrupts_messages,
                 "an invalid heartbeat has registered node {registered_node}"
             );
         }
     }
 
+    /// Ends the faults, and checks that all requests are answered and that the nodes reach the same state.
     fn heal(&mut self) {
         self.injects_faults = false;
         self.outage = None;
-        for node in 1..=NODE_COUNT {
+        for node in three_node_ids() {
             self.world.disk_mut(node).is_full = false;
         }
         let are_all_answered = self.run_until(|run| run.world.checker.expected_replies.is_empty());
@@ -353,15 +373,15 @@ impl Run<'_> {
         // A node cannot install a snapshot above `snapshot_state_bytes_max`, so the operator raises that limit.
         if self.world.settings.limits.snapshot_state_bytes_max < SUFFICIENT_STATE_BYTES {
             self.world.settings.limits.snapshot_state_bytes_max = SUFFICIENT_STATE_BYTES;
-            for node in 1..=NODE_COUNT {
+            for node in three_node_ids() {
                 self.world.restart(node);
             }
         }
         assert!(self.run_until(Run::has_caught_up), "the nodes do not catch up with a leader");
-        let first_machine = self.world.processes.node(1);
+        let first_machine = self.world.processes.node(node_id(1));
         for (node, process) in &self.world.processes.running {
-            let (_, policy) = process.machine.policy();
-            let (_, first_policy) = first_machine.policy();
+            let (_version, policy) = process.machine.policy();
+            let (_version, first_policy) = first_machine.policy();
             let has_same_state = process.machine.state_machine().snapshot()
                 == first_machine.state_machine().snapshot()
                 && process.machine.metadata() == first_machine.metadata()
@@ -372,7 +392,7 @@ impl Run<'_> {
         self.world.checker.marks.add(Mark::Converged, 1);
     }
 
-    /// Lets time pass, and returns whether the goal is reached in time.
+    /// Lets time pass until `is_reached` holds. Returns whether it does so within [`HEALING_TIMEOUT`].
     fn run_until(&mut self, is_reached: fn(&Self) -> bool) -> bool {
         let deadline = self.world.processes.now + HEALING_TIMEOUT;
         while !is_reached(self) && self.world.processes.now < deadline {
@@ -381,10 +401,11 @@ impl Run<'_> {
         is_reached(self)
     }
 
+    /// Returns whether every node has applied the leader's whole log, and has no jobs left.
     fn has_caught_up(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let leader_last_index = self.world.processes.node(leader).indexes().map(|indexes| indexes.last);
-        (1..=NODE_COUNT).all(|node| {
+        three_node_ids().into_iter().all(|node| {
             self.world.backlogs[&node].jobs.is_empty()
                 && self.world.processes.node(node).indexes().map(|indexes| indexes.applied)
                     == leader_last_index
@@ -392,7 +413,7 @@ impl Run<'_> {
     }
 }
 
-/// Returns the node with the next number. The first node follows the last.
-fn next_node(node: u64) -> u64 {
-    node % NODE_COUNT + 1
+/// Returns the node with the next ID. The first node follows the last.
+fn next_node(node: NodeId) -> NodeId {
+    node_id(node.value() % NODE_COUNT + 1)
 }

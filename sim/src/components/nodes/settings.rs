@@ -3,26 +3,28 @@
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use rivven_cluster::id::NodeId;
 use rivven_cluster::knobs::{Knob, Knobs};
 use rivven_cluster::node::{Config, Limits, Partitioning};
 use rivven_cluster::raft::Timing;
 use rivven_cluster::rng::Stream;
 
 use super::application::Behavior;
-use crate::cluster::world::identities::node_id;
 use crate::components::driver;
 use crate::kit::runtime::choice::pick;
 
-/// Number of nodes.
+/// Number of nodes. Their IDs begin at 1.
 pub(super) const NODE_COUNT: u64 = 3;
-/// A node that is never a member.
+/// The ID of a node that is never a member.
 pub(super) const NON_MEMBER: u64 = 9;
 
-/// The configuration of all nodes. Tapes use the default.
+/// The configuration of all nodes. The fuzzer uses the default.
 #[derive(Debug)]
 pub(super) struct Settings {
     pub(super) limits: Limits,
+    /// The optional methods that the state machine implements.
     pub(super) behavior: Behavior,
+    /// The settings for replicated partitions, or `None` if the nodes host none.
     partitioning: Option<Partitioning>,
 }
 
@@ -32,6 +34,7 @@ impl Default for Settings {
             snapshot_entries: 20,
             retained_entries: 4,
             snapshot_part_bytes: 200,
+            // Bootstrap at once, without listening for an existing cluster.
             founding_delay: Duration::ZERO,
             ..Limits::default()
         };
@@ -40,6 +43,7 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Draws limits that are often small enough for a short run to exceed. A value that is listed twice is drawn more often.
     pub(super) fn random(rng: &mut Stream) -> Settings {
         let defaults = Settings::default().limits;
         let limits = Limits {
@@ -66,21 +70,24 @@ impl Settings {
             declines_decoded_state: rng.chance(1, 2),
         };
         let mut partitioning = Partitioning::default();
+        // Without a cache of recent records, reads go to the disk.
         partitioning.replicas.tail_bytes = 0;
         partitioning.settings.beat_interval = Duration::from_millis(200);
-        Settings { limits, behavior, partitioning: rng.chance(3, 4).then_some(partitioning) }
+        let hosts_partitions = rng.chance(3, 4);
+        Settings { limits, behavior, partitioning: hosts_partitions.then_some(partitioning) }
     }
 
-    pub(super) fn config(&self, node: u64) -> Config {
+    pub(super) fn config(&self, node: NodeId) -> Config {
         let election_timeout = Duration::from_millis(150)..Duration::from_millis(300);
         Config {
             timing: Timing { election_timeout, ..Timing::default() },
             partitioning: self.partitioning.clone(),
-            ..driver::config(node_id(node), self.limits)
+            ..driver::config(node, self.limits)
         }
     }
 }
 
+/// Lowers a random subset of the library's internal batch and history sizes to 1.
 pub(super) fn random_knobs(rng: &mut Stream) -> Knobs {
     let mut knobs =
         vec![Knob::ComparedBytes, Knob::PartitionsPerStep, Knob::MetadataHistory, Knob::WatchesPerStep];

@@ -1,9 +1,9 @@
-//! The single steps that a tape or a seed chooses from. The order of the draws gives the fuzz corpus its meaning.
+//! The single steps that the fuzzer or a seed chooses from. The fuzz corpus depends on the order of the draws.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_cluster::id::{LogIndex, Offset, PartitionId};
+use rivven_cluster::id::{LogIndex, NodeId, Offset, PartitionId};
 use rivven_cluster::kv::{self, Command, Range};
 use rivven_cluster::node::{Caller, LinkState, NodeInput, Request};
 use rivven_cluster::partition::records::{self, Record};
@@ -17,13 +17,17 @@ use super::world::{Packet, World};
 use crate::cluster::workload::admin;
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::{Driver as _, address, link_up_input};
+use crate::kit::runtime::choice::pick;
 
-/// Maximum number of messages in flight. If there are more, the oldest are lost.
+/// Maximum number of packets in flight. If there are more, the oldest are lost.
 const PACKETS_IN_FLIGHT_MAX: usize = 96;
+/// Number of sequence numbers that [`World::random_request`] draws from. With so few, many commands look like retries.
+pub(super) const REUSED_TICKET_COUNT: u64 = 4;
 
 impl World {
+    /// Takes one random step. The width of each range is the weight of its step.
     pub(super) fn step(&mut self) {
-        let node = self.rng.below(NODE_COUNT) + 1;
+        let node = self.random_node();
         match self.draw_below(64) {
             0..=3 => {
                 let millis = self.rng.between(1, 60);
@@ -46,7 +50,7 @@ impl World {
         self.packets_in_flight.drain(..excess_count);
     }
 
-    /// Delivers a message once, repeatedly, corrupted or not at all.
+    /// Delivers a packet, usually the oldest. It may also be lost, be corrupted, or stay in flight as a duplicate.
     fn deliver_with_faults(&mut self) {
         if self.packets_in_flight.is_empty() {
             return;
@@ -83,9 +87,10 @@ impl World {
     }
 
     /// Takes the link from a node to a random peer down, and brings it up again.
-    fn flap_link(&mut self, node: u64) {
-        let skipped_nodes = self.rng.below(NODE_COUNT - 1);
-        let peer = node_id((node + skipped_nodes) % NODE_COUNT + 1);
+    fn flap_link(&mut self, node: NodeId) {
+        // Count on from the next node, wrapping around, so that the peer is never the node itself.
+        let skipped_count = self.rng.below(NODE_COUNT - 1);
+        let peer = node_id((node.value() + skipped_count) % NODE_COUNT + 1);
         self.handle_and_drain(
             node,
             NodeInput::link(address(peer), LinkState::Down { reason: "a cable".to_owned() }),
@@ -95,30 +100,32 @@ impl World {
     }
 
     /// Sends a request of a client or an operator to a node.
-    fn send_request(&mut self, node: u64) {
+    fn send_request(&mut self, node: NodeId) {
         let request = self.random_request(node);
         let caller = if self.draw_below(2) == 0 { Caller::Client } else { Caller::Operator };
         self.submit(node, caller.into(), request, Expected::Anything);
         self.drain(node);
     }
 
-    pub(super) fn random_request(&mut self, node: u64) -> Request {
-        let key = Bytes::from(vec![b'a' + u8::try_from(self.draw_below(4)).expect("a few")]);
+    pub(super) fn random_request(&mut self, node: NodeId) -> Request {
+        let key = Bytes::from(*pick(&mut self.rng, &["a", "b", "c", "d"]));
         let command = Command::Put { key: key.clone(), value: key.clone() }.encode();
         match self.draw_below(13) {
             0..=2 => Request::Propose(Proposal::Command(command)),
             3 => Request::Propose(Proposal::Open { lifetime: Duration::from_secs(2) }),
             4 => match self.checker.sessions.last() {
                 Some(session) => {
-                    let number = self.rng.below(4);
-                    let ticket = Ticket { session: *session, number, oldest: number };
+                    let sequence_number = self.rng.below(REUSED_TICKET_COUNT);
+                    let ticket =
+                        Ticket { session: *session, number: sequence_number, oldest: sequence_number };
                     Request::Propose(Proposal::Once { ticket, command })
                 }
                 None => Request::Members,
             },
             5 => Request::Query { query: key },
             6 => Request::Entries { from: LogIndex::new(self.rng.below(40)), limit: 10 },
-            7 => Request::HandOver { to: Some(node_id(self.rng.below(NODE_COUNT) + 1)) },
+            // A leadership transfer.
+            7 => Request::HandOver { to: Some(self.random_node()) },
             8 => Request::FollowMetadata { after: LogIndex::new(self.rng.below(60)) },
             9 => match admin::draw_command(self.processes.node(node).metadata(), &mut self.rng) {
                 Some(command) => Request::Propose(Proposal::Metadata(Box::new(command))),
@@ -133,13 +140,14 @@ impl World {
         }
     }
 
-    pub(super) fn random_partition_request(&mut self, node: u64) -> Request {
+    /// Draws a produce or consume request for the first partition, or returns a status request if the node knows no topic.
+    pub(super) fn random_partition_request(&mut self, node: NodeId) -> Request {
         let metadata = self.processes.node(node).metadata();
         let Some((topic, _)) = metadata.topics().next() else { return Request::Status };
         let partition = PartitionId { topic, number: 0 };
         let record = Record { key: None, value: Bytes::from_static(b"a record") };
         let partition_request = if self.draw_below(2) == 0 {
-            let acks = [Acks::None, Acks::Leader, Acks::All][self.draw_below(3)];
+            let acks = *pick(&mut self.rng, &[Acks::None, Acks::Leader, Acks::All]);
             let timeout = Duration::from_secs(1);
             PartitionRequest::Produce(Produce {
                 acks,
@@ -153,6 +161,7 @@ impl World {
                 from: Offset::new(self.rng.below(9)),
                 bytes: 100,
                 wait: Duration::ZERO,
+                // Only the leader may serve the read.
                 from_anybody: false,
             })
         };

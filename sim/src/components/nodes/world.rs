@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rivven_cluster::access::Sender;
 use rivven_cluster::formation::FormationState;
+use rivven_cluster::id::NodeId;
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
     Event, NodeInput, NodeJob, NodeMachine, NodeOutput, OpaqueMessage, Peer, Request, StartError, Storage,
@@ -19,7 +20,7 @@ use super::checker::{Checker, Expected};
 use super::disk::Disk;
 use super::settings::{NODE_COUNT, Settings};
 use crate::cluster::world::identities::node_id;
-use crate::components::driver::{Driver, Processes, link_up_input, recipient};
+use crate::components::driver::{Driver, Processes, link_up_input, recipient, three_node_ids};
 use crate::kit::runtime::choice::below;
 
 /// Time in which a cluster without faults elects a leader.
@@ -27,15 +28,14 @@ const WARM_UP_DURATION: Duration = Duration::from_millis(350);
 
 pub(super) struct World {
     pub(super) rng: Stream,
-    /// The running processes. Here and in the maps below, the key is the number of a node.
-    pub(super) processes: Processes<u64, Application>,
-    pub(super) backlogs: SortedMap<u64, Backlog>,
-    disks: SortedMap<u64, Disk>,
-    /// Messages in flight.
+    /// The clock and the running processes.
+    pub(super) processes: Processes<NodeId, Application>,
+    pub(super) backlogs: SortedMap<NodeId, Backlog>,
+    disks: SortedMap<NodeId, Disk>,
     pub(super) packets_in_flight: VecDeque<Packet>,
     /// Number of processes that were started. It seeds the next process.
     start_count: u64,
-    /// Whether the current input may have the wrong sender or recipient.
+    /// Whether a node may raise an alarm about an impossible message, because the current input may be misdirected.
     pub(super) tolerates_alarms: bool,
     pub(super) settings: Settings,
     pub(super) checker: Checker,
@@ -44,8 +44,8 @@ pub(super) struct World {
 /// An encoded message in flight.
 #[derive(Clone)]
 pub(super) struct Packet {
-    pub(super) from: u64,
-    pub(super) to: u64,
+    pub(super) from: NodeId,
+    pub(super) to: NodeId,
     pub(super) bytes: Vec<u8>,
 }
 
@@ -54,6 +54,12 @@ pub(super) struct Packet {
 pub(super) struct Backlog {
     pub(super) tasks: VecDeque<StoreTask>,
     pub(super) jobs: VecDeque<NodeJob>,
+}
+
+impl Backlog {
+    fn is_empty(&self) -> bool {
+        self.tasks.is_empty() && self.jobs.is_empty()
+    }
 }
 
 impl World {
@@ -69,10 +75,10 @@ impl World {
             settings,
             checker: Checker::new(corrupts_messages),
         };
-        for node in 1..=NODE_COUNT {
+        for node in three_node_ids() {
             world.start_process(node).expect("an empty disk is sound");
         }
-        // Random steps would need most of a tape to elect a leader.
+        // Usually begin with a leader, since random steps would need most of a fuzzer's input to elect one.
         if !world.rng.chance(1, 4) {
             world.warm_up();
         }
@@ -80,7 +86,7 @@ impl World {
     }
 
     /// Starts a process on the disk of a node, and carries out its first outputs.
-    fn start_process(&mut self, node: u64) -> Result<(), StartError> {
+    fn start_process(&mut self, node: NodeId) -> Result<(), StartError> {
         let config = self.settings.config(node);
         let application = Application::new(self.settings.behavior, self.checker.applied_commands.clone());
         self.checker.forget_process(node);
@@ -102,10 +108,11 @@ impl World {
     /// Runs the cluster without faults.
     fn warm_up(&mut self) {
         while self.processes.now < Instant::ORIGIN + WARM_UP_DURATION {
-            let is_busy = |backlog: &Backlog| !backlog.tasks.is_empty() || !backlog.jobs.is_empty();
             if let Some(Packet { from, to, bytes }) = self.packets_in_flight.pop_front() {
                 self.receive(from, to, &bytes);
-            } else if let Some(node) = (1..=NODE_COUNT).find(|node| is_busy(&self.backlogs[node])) {
+            } else if let Some(node) =
+                three_node_ids().into_iter().find(|node| !self.backlogs[node].is_empty())
+            {
                 let should_fail = false;
                 self.complete_next_work(node, should_fail);
             } else {
@@ -114,44 +121,49 @@ impl World {
         }
     }
 
-    pub(super) fn backlog_mut(&mut self, node: u64) -> &mut Backlog {
+    pub(super) fn backlog_mut(&mut self, node: NodeId) -> &mut Backlog {
         self.backlogs.entry(node).or_default()
     }
 
+    /// Draws from `0..bound`.
     pub(super) fn draw_below(&mut self, bound: usize) -> usize {
         below(&mut self.rng, bound)
     }
 
-    pub(super) fn disk_mut(&mut self, node: u64) -> &mut Disk {
+    pub(super) fn random_node(&mut self) -> NodeId {
+        node_id(self.rng.between(1, NODE_COUNT + 1))
+    }
+
+    pub(super) fn disk_mut(&mut self, node: NodeId) -> &mut Disk {
         self.disks.entry(node).or_default()
     }
 
-    /// Passes a request to a node, without draining it.
-    pub(super) fn submit(&mut self, node: u64, from: Sender, request: Request, expected: Expected) {
+    /// Passes a request to a node, without carrying out the node's outputs.
+    pub(super) fn submit(&mut self, node: NodeId, from: Sender, request: Request, expected: Expected) {
         let input = self.processes.register_request(node, from, request);
         self.checker.expected_replies.insert((node, self.processes.last_request_id), expected);
         self.processes.handle(node, input);
     }
 
-    /// Moves the clock in one jump, and then gives each node a turn.
+    /// Moves the clock in one jump, and then lets each node fire its timers.
     pub(super) fn advance_clock(&mut self, duration: Duration) {
         self.processes.now = self.processes.now + duration;
-        for node in 1..=NODE_COUNT {
+        for node in three_node_ids() {
             self.run_turn(node);
         }
     }
 
-    pub(super) fn receive(&mut self, from: u64, to: u64, bytes: &[u8]) {
+    pub(super) fn receive(&mut self, from: NodeId, to: NodeId, bytes: &[u8]) {
         match OpaqueMessage::decode(bytes) {
-            Ok(message) => self.handle_and_drain(to, NodeInput::message(node_id(from), message)),
+            Ok(message) => self.handle_and_drain(to, NodeInput::message(from, message)),
             Err(error) => assert!(self.checker.corrupts_messages, "no message is corrupted, but: {error}"),
         }
     }
 
     /// Completes the next task of a node's store, or else its next job. If `should_fail` is set, the disk fails meanwhile.
-    pub(super) fn complete_next_work(&mut self, node: u64, should_fail: bool) {
+    pub(super) fn complete_next_work(&mut self, node: NodeId, should_fail: bool) {
         self.disk_mut(node).is_failing = should_fail;
-        let result = match self.backlog_mut(node).tasks.pop_front() {
+        let completion = match self.backlog_mut(node).tasks.pop_front() {
             Some(task) => Some(self.run_task(node, task)),
             None => self.backlog_mut(node).jobs.pop_front().map(NodeJob::run),
         };
@@ -160,21 +172,22 @@ impl World {
             self.checker.corrupts_messages || !self.disk_mut(node).has_wrong_repair,
             "node {node} repairs records with a wrong copy"
         );
-        if let Some(result) = result {
-            self.handle_and_drain(node, result);
+        if let Some(completion) = completion {
+            self.handle_and_drain(node, completion);
         }
     }
 
     /// Ends the process, and starts another one on its disk. The write in progress may reach the disk or not.
-    pub(super) fn restart(&mut self, node: u64) {
+    pub(super) fn restart(&mut self, node: NodeId) {
         let completes_write = self.draw_below(2) == 0;
         let task_in_progress = self.backlog_mut(node).tasks.pop_front();
         if completes_write && let Some(task) = task_in_progress {
+            // The process has ended, so the result is lost.
             drop(task.run(self.disk_mut(node)));
         }
         if let Err(error) = self.start_process(node) {
             assert!(self.checker.corrupts_messages, "what an honest node wrote makes no sense: {error}");
-            // The driver of a node quarantines the files.
+            // As in production, the node gets an empty store that records the damage of the previous one.
             let mut disk = Disk::default();
             let damage_marker =
                 WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
@@ -186,15 +199,15 @@ impl World {
 }
 
 impl Driver for World {
-    type Host = u64;
+    type Host = NodeId;
     type Machine = Application;
 
-    fn processes(&mut self) -> &mut Processes<u64, Application> {
+    fn processes(&mut self) -> &mut Processes<NodeId, Application> {
         &mut self.processes
     }
 
     /// Returns the next output of a node. If there is none, checks the node's invariants.
-    fn poll(&mut self, node: u64) -> Option<NodeOutput> {
+    fn poll(&mut self, node: NodeId) -> Option<NodeOutput> {
         let machine = &mut self.processes.process_mut(node).machine;
         let output = machine.poll();
         if output.is_none() {
@@ -205,13 +218,13 @@ impl Driver for World {
 
     /// Carries out and checks an output. A node that stops is restarted.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
-    fn handle_output(&mut self, node: u64, output: NodeOutput) {
+    fn handle_output(&mut self, node: NodeId, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => {
-                if let Some(to) = recipient(&to) {
+                if let Some(peer) = recipient(&to) {
                     self.packets_in_flight.push_back(Packet {
                         from: node,
-                        to: to.value(),
+                        to: peer,
                         bytes: message.encode(),
                     });
                 }
@@ -241,7 +254,7 @@ impl Driver for World {
         }
     }
 
-    fn run_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
+    fn run_task(&mut self, node: NodeId, task: StoreTask) -> NodeInput {
         task.run(self.disk_mut(node))
     }
 }

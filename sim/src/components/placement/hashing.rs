@@ -3,13 +3,18 @@
 use std::collections::BTreeSet;
 
 use rivven_cluster::partition::{HashRing, Moved, RackPolicy, Rendezvous, RingError, RingNode, hash};
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 
+use crate::kit::runtime::choice::pick;
+
 /// Number of membership changes in one run.
 const CHANGE_COUNT: usize = 16;
-/// Maximum number of points of one node on a ring.
+/// Maximum number of points (virtual nodes) of one node on a ring.
 const NODE_POINTS_MAX: u32 = 1 << 20;
+/// A number of replicas with which a lookup ranks all nodes.
+const ALL_NODES: usize = usize::MAX;
 
 /// A ring, a rendezvous set, and the nodes that both should have.
 #[derive(Clone)]
@@ -23,7 +28,7 @@ struct Fixture {
 
 /// Changes the membership, and looks up keys after each change. Returns how many of them changed their owner.
 pub(super) fn run(rng: &mut Stream, verbose: bool) -> u64 {
-    let points_per_weight = 1 << rng.below(4);
+    let points_per_weight = *pick(rng, &[1, 2, 4, 8]);
     let mut fixture = Fixture {
         points_per_weight,
         nodes: SortedMap::new(),
@@ -41,20 +46,26 @@ pub(super) fn run(rng: &mut Stream, verbose: bool) -> u64 {
         let keys: Vec<u64> = (0..rng.below(12)).map(|_| random_key(rng)).collect();
         let moved_ranges = fixture.ring.diff(&previous.ring);
         for &key in &keys {
-            let replica_count = usize::try_from(rng.below(8)).expect("small");
+            let replica_count = to_usize(rng.below(8));
             fixture.check_ring(key, replica_count);
             fixture.check_rendezvous(key, replica_count, &previous);
             let old_owner = previous.ring.owner(key);
             let new_owner = fixture.ring.owner(key);
-            let covering_ranges = moved_ranges.iter().filter(|range| covers(range, hash::place(key)));
-            let reported_moves = covering_ranges.map(|range| (range.from.as_deref(), range.to.as_deref()));
-            let expected_move = if old_owner == new_owner { None } else { Some((old_owner, new_owner)) };
-            assert!(reported_moves.eq(expected_move), "{moved_ranges:?} is wrong for key {key}");
-            if old_owner != new_owner {
+            // The key lies in exactly one of the moved ranges if its owner has changed, and otherwise in none.
+            let reported_moves: Vec<_> = moved_ranges
+                .iter()
+                .filter(|range| covers(range, hash::place(key)))
+                .map(|range| (range.from.as_deref(), range.to.as_deref()))
+                .collect();
+            let has_moved = old_owner != new_owner;
+            let expected_moves = if has_moved { vec![(old_owner, new_owner)] } else { Vec::new() };
+            assert_eq!(reported_moves, expected_moves, "{moved_ranges:?} is wrong for key {key}");
+            if has_moved {
                 moved_key_count += 1;
             }
         }
-        fixture.check_bounded_loads(&keys, rng.below(500));
+        let slack_permille = rng.below(500);
+        fixture.check_bounded_loads(&keys, slack_permille);
     }
     moved_key_count
 }
@@ -62,7 +73,7 @@ pub(super) fn run(rng: &mut Stream, verbose: bool) -> u64 {
 impl Fixture {
     fn change_membership(&mut self, rng: &mut Stream) {
         if rng.chance(1, 500) {
-            // Together, these nodes have more points than a ring can hold.
+            // Together, these nodes have more than the `u32::MAX` points that a ring can hold.
             let weight = NODE_POINTS_MAX / self.points_per_weight;
             let heavy_nodes = (0..=u32::MAX / NODE_POINTS_MAX).map(|id| RingNode {
                 id: id.to_string(),
@@ -82,16 +93,18 @@ impl Fixture {
         let new_nodes: Vec<RingNode> = (0..rng.between(1, 3)).map(|_| random_node(rng)).collect();
         let mut nodes = self.nodes.clone();
         let mut rendezvous = self.rendezvous.clone();
-        // The nodes are added one by one to copies. The ring must add all of them, or fail with the first error.
-        let expected = new_nodes.iter().try_for_each(|node| {
+        // The ring adds all nodes or none. Adding them to the copies one by one finds the error that it must return.
+        let mut expected = Ok(());
+        for node in &new_nodes {
             let is_valid = node.weight > 0 && !nodes.contains_key(&node.id);
-            if is_valid {
-                nodes.insert(node.id.clone(), node.clone());
-            }
             let result = rendezvous.add(node.clone());
             assert_eq!(result.is_ok(), is_valid, "adding {node:?}: {result:?}");
-            result
-        });
+            if !is_valid {
+                expected = result;
+                break;
+            }
+            nodes.insert(node.id.clone(), node.clone());
+        }
         assert_eq!(self.ring.add_nodes(new_nodes), expected);
         if expected.is_ok() {
             self.nodes = nodes;
@@ -101,22 +114,21 @@ impl Fixture {
 
     /// Rings are equal if they have the same nodes and number of points, regardless of their histories.
     fn check_equality(&self, rng: &mut Stream, previous: &Fixture) {
-        let points_per_weight = self.points_per_weight << rng.below(2);
+        let points_per_weight = self.points_per_weight * *pick(rng, &[1, 2]);
         let mut rebuilt_ring = HashRing::new(points_per_weight);
         assert_eq!(rebuilt_ring.add_nodes(previous.nodes.values().cloned()), Ok(()));
-        assert_eq!(
-            self.ring == rebuilt_ring,
-            points_per_weight == self.points_per_weight && self.nodes == previous.nodes
-        );
+        let should_be_equal = points_per_weight == self.points_per_weight && self.nodes == previous.nodes;
+        assert_eq!(self.ring == rebuilt_ring, should_be_equal);
     }
 
     fn check_ring(&self, key: u64, replica_count: usize) {
         let mut ranking: Vec<&str> = self.nodes.keys().map(String::as_str).collect();
+        let key_position = hash::place(key);
         // The nodes are ordered by the clockwise distance from the key to their nearest point.
         ranking.sort_by_cached_key(|id| {
             let node_hash = hash::node(id);
             let point_numbers = 0..self.points_per_weight * self.nodes[*id].weight;
-            point_numbers.map(|number| hash::point(node_hash, number).wrapping_sub(hash::place(key))).min()
+            point_numbers.map(|number| hash::point(node_hash, number).wrapping_sub(key_position)).min()
         });
         assert_eq!(self.ring.owner(key), ranking.first().copied(), "owner of key {key}");
         for policy in [RackPolicy::Ignore, RackPolicy::Spread] {
@@ -127,10 +139,10 @@ impl Fixture {
         }
     }
 
-    /// Checks that a node ranks before one with a higher score only if it has more weight, and that a membership change
-    /// keeps the order of the other nodes.
+    /// Checks that the nodes rank by descending score, except where the earlier one has more weight, and that a membership
+    /// change keeps the order of the other nodes.
     fn check_rendezvous(&self, key: u64, replica_count: usize, previous: &Fixture) {
-        let mut ranking = self.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
+        let mut ranking = self.rendezvous.replicas(key, ALL_NODES, RackPolicy::Ignore);
         assert_eq!(ranking.len(), self.nodes.len());
         assert_eq!(self.rendezvous.owner(key), ranking.first().copied(), "owner of key {key}");
         let score = |id: &str| hash::score(key, hash::node(id));
@@ -143,13 +155,13 @@ impl Fixture {
                 self.expected_replicas(&ranking, replica_count, policy)
             );
         }
-        let mut previous_ranking = previous.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
+        let mut previous_ranking = previous.rendezvous.replicas(key, ALL_NODES, RackPolicy::Ignore);
         previous_ranking.retain(|id| self.nodes.contains_key(*id));
         ranking.retain(|id| previous.nodes.contains_key(*id));
         assert_eq!(ranking, previous_ranking, "a membership change reordered other nodes");
     }
 
-    /// Returns the replicas of a key that prefers the nodes in this order.
+    /// Returns the first `replica_count` nodes of `ranking`. To spread over racks, nodes in a used rack come last.
     fn expected_replicas<'a>(
         &self,
         ranking: &[&'a str],
@@ -173,21 +185,23 @@ impl Fixture {
         preferred.into_iter().chain(fallbacks).take(replica_count).collect()
     }
 
-    /// No node exceeds its bound, and a key passes only nodes that have reached theirs.
+    /// Checks hashing with bounded loads: no node exceeds its bound, and a key skips only nodes that have reached theirs.
+    ///
+    /// A node's bound is its weighted share of the keys, plus `slack_permille` thousandths of that share, rounded up.
     fn check_bounded_loads(&self, keys: &[u64], slack_permille: u64) {
         let result = self.ring.assign_bounded(keys, slack_permille);
         assert_eq!(result.is_err(), self.nodes.is_empty() && !keys.is_empty(), "{result:?}");
         let Ok(owners) = result else { return };
         assert_eq!(owners.len(), keys.len());
         let total_weight: u64 = self.nodes.values().map(|node| u64::from(node.weight)).sum();
-        let capacity_permille = u64::try_from(keys.len()).expect("few") * (1000 + slack_permille);
-        let load_bound_of =
-            |id: &str| (capacity_permille * u64::from(self.nodes[id].weight)).div_ceil(total_weight * 1000);
-        let load_of =
-            |id: &str| u64::try_from(owners.iter().filter(|owner| **owner == id).count()).expect("few");
+        let load_bound_of = |id: &str| {
+            let weighted_key_count = to_u64(keys.len()) * u64::from(self.nodes[id].weight);
+            (weighted_key_count * (1000 + slack_permille)).div_ceil(total_weight * 1000)
+        };
+        let load_of = |id: &str| to_u64(owners.iter().filter(|owner| **owner == id).count());
         for (key, owner) in keys.iter().zip(&owners) {
             assert!(load_of(owner) <= load_bound_of(owner), "{owner} exceeds its bound");
-            let ranking = self.ring.replicas(*key, usize::MAX, RackPolicy::Ignore);
+            let ranking = self.ring.replicas(*key, ALL_NODES, RackPolicy::Ignore);
             for skipped_node in ranking.iter().take_while(|id| *id != owner) {
                 assert_eq!(
                     load_of(skipped_node),
@@ -209,9 +223,9 @@ fn random_node(rng: &mut Stream) -> RingNode {
     RingNode { id: random_id(rng), weight: u32::try_from(rng.below(6)).expect("small"), rack }
 }
 
-/// Returns an ID whose length is near the limit for hashing without an allocation.
+/// Draws one of ten IDs. Their lengths lie on both sides of the limit for hashing without an allocation.
 fn random_id(rng: &mut Stream) -> String {
-    "n".repeat(usize::try_from(rng.between(50, 60)).expect("small"))
+    "n".repeat(to_usize(rng.between(50, 60)))
 }
 
 /// Returns a key that is often on or next to a point of a node.
@@ -222,8 +236,13 @@ fn random_key(rng: &mut Stream) -> u64 {
     let first_point = hash::point(hash::node(&random_id(rng)), 0);
     // The position is that point, or one before or after it.
     let position = first_point.wrapping_add(rng.below(3)).wrapping_sub(1);
-    // `hash::place` is the finalizer of MurmurHash3. Inverting it gives the key at that position.
+    key_at(position)
+}
+
+/// Returns the key with this position on the ring, by inverting `hash::place`, the finalizer of MurmurHash3.
+fn key_at(position: u64) -> u64 {
     let mut key = position ^ (position >> 33);
+    // The inverses of the finalizer's two multipliers, modulo 2^64.
     for inverse in [0x9CB4_B2F8_1293_37DB, 0x4F74_430C_22A5_4005] {
         key = key.wrapping_mul(inverse);
         key ^= key >> 33;

@@ -10,7 +10,7 @@ use rivven_cluster::rng::Seed;
 use super::{MarkCounts, Outcome};
 use crate::kit::runtime::panics::caught;
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `verbose`, prints the generated input.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut rng = Seed::new(seed).stream("placement", 0);
@@ -23,19 +23,21 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut marks = MarkCounts::default();
     let result = caught(|| {
         let changed_partition_count = planner::check_plan(&nodes, placements.clone());
-        marks.add("a plan changed a partition", u64::from(changed_partition_count > 0));
+        marks.add_if("a plan changed a partition", changed_partition_count > 0);
         planner::check_rejection(&mut rng, nodes, placements);
-        marks.add("a key changed its owner", hashing::run(&mut rng, verbose));
+        let moved_key_count = hashing::run(&mut rng, verbose);
+        marks.add("a key changed its owner", moved_key_count);
     });
-    Outcome { trace: 0, marks, violation: result.err() }
+    Outcome { marks, violation: result.err(), ..Outcome::default() }
 }
 
-/// Plans the placement of nodes and partitions generated from a tape. Returns the number of partitions that change.
+/// Plans a cluster generated from `tape`, the input of a fuzzer. Returns the number of partitions that change.
 ///
 /// # Panics
 ///
 /// Panics if the plan violates an invariant.
 pub fn play_tape(tape: &[u8]) -> usize {
+    // The draws come from the tape, and from a fixed seed once the tape is used up.
     let mut rng = Seed::new(0).stream("planner", 0).behind(tape);
     let nodes = planner::random_nodes(&mut rng);
     planner::check_plan(&nodes, planner::random_placements(&mut rng))

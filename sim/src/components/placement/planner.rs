@@ -1,4 +1,6 @@
 //! Generates input for the planner, and checks its plans.
+//!
+//! A node's `standing` says whether it `Takes` new replicas, only `Keeps` its current ones, or `Leaves` and loses all.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +9,10 @@ use rivven_cluster::partition::hash;
 use rivven_cluster::partition::planner::{Placement, Plan, PlanError, PlanNode, PlanNodeState, plan};
 use rivven_cluster::rng::Stream;
 
-/// Varies the input in ways that tapes do not: sparse node IDs, scarce capacity, and too many racks for the exact search.
+/// Varies the input in ways that fuzzing does not: sparse node IDs, scarce capacity, and very many racks.
 pub(super) fn vary_input(rng: &mut Stream, nodes: &mut Vec<PlanNode>, placements: &mut [Placement]) {
     if rng.chance(1, 4) {
+        // Spread the IDs far apart, keeping their order.
         let replicas = placements.iter_mut().flat_map(|placement| &mut placement.replicas);
         for id in replicas.chain(nodes.iter_mut().map(|node| &mut node.id)) {
             *id = NodeId::new(id.value() << 40).expect("not zero");
@@ -21,7 +24,8 @@ pub(super) fn vary_input(rng: &mut Stream, nodes: &mut Vec<PlanNode>, placements
             node.capacity = rng.chance(1, 2).then(|| u32::try_from(rng.below(12)).expect("small"));
         }
     }
-    // A thousand leaving nodes, each in a rack of its own, add too many racks for the exact search.
+    // A thousand leaving nodes, each in a rack of its own, make the problem so large that the planner skips its
+    // search for the fewest moves.
     if placements.len() >= 20 && rng.chance(1, 16) {
         for id in (100..1100).filter_map(NodeId::new) {
             let rack = Some(format!("rack{id}"));
@@ -30,7 +34,7 @@ pub(super) fn vary_input(rng: &mut Stream, nodes: &mut Vec<PlanNode>, placements
     }
 }
 
-/// Adds one defect to valid input. The planner must name it.
+/// Adds one defect to valid input. The planner must reject the input with the matching error.
 pub(super) fn check_rejection(rng: &mut Stream, mut nodes: Vec<PlanNode>, mut placements: Vec<Placement>) {
     let expected_error = match rng.below(4) {
         0 => {
@@ -61,8 +65,7 @@ pub(super) fn check_rejection(rng: &mut Stream, mut nodes: Vec<PlanNode>, mut pl
 pub(super) fn check_plan(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize {
     let first_plan = plan(nodes, &placements).expect("the arguments do not contradict themselves");
     check_feasible(&first_plan, nodes);
-    let replica_counts_before: Vec<u32> =
-        nodes.iter().map(|node| count_replicas_on(node.id, &placements)).collect();
+    let original_placements = placements.clone();
     let reversed_nodes: Vec<PlanNode> = nodes.iter().rev().cloned().collect();
     let reversed_placements: Vec<Placement> = placements.iter().rev().cloned().collect();
     assert_eq!(
@@ -78,10 +81,13 @@ pub(super) fn check_plan(nodes: &[PlanNode], mut placements: Vec<Placement>) -> 
         assert_eq!(placement.replicas, change.from);
         placement.replicas.clone_from(&change.to);
     }
-    for (node, count_before) in nodes.iter().zip(replica_counts_before) {
-        let capacity = node.capacity.unwrap_or(u32::MAX);
+    for node in nodes {
+        let Some(capacity) = node.capacity else { continue };
+        // A node that is above its capacity may stay there, but must not gain replicas.
+        let count_before = count_replicas_on(node.id, &original_placements);
+        let count_after = count_replicas_on(node.id, &placements);
         assert!(
-            count_replicas_on(node.id, &placements) <= capacity.max(count_before),
+            count_after <= capacity || count_after <= count_before,
             "{node:?} was given more than it takes"
         );
     }
@@ -125,6 +131,7 @@ fn check_feasible(plan: &Plan, nodes: &[PlanNode]) {
             }
         }
     }
+    // The certificate is the plan's own report. `moves_bound` is a lower bound on the moves.
     let certificate = &plan.certificate;
     assert_eq!(certificate.moves, move_count, "{plan:?}");
     assert!(certificate.moves >= certificate.moves_bound, "{certificate:?}");
@@ -144,10 +151,11 @@ fn random_node(rng: &mut Stream, id: NodeId, rack_count: u64) -> PlanNode {
         _ => PlanNodeState::Takes,
     };
     let capacity = rng.chance(1, 8).then(|| u32::try_from(rng.below(10)).expect("small"));
-    let burden = if rng.chance(1, 8) { rng.below(100) } else { 0 };
+    // The number of replicas on the node that are not part of the plan.
+    let external_load = if rng.chance(1, 8) { rng.below(100) } else { 0 };
     let has_rack = rack_count > 1 && !rng.chance(1, 8);
     let rack = has_rack.then(|| format!("rack{}", rng.below(rack_count)));
-    PlanNode { id, weight, rack, standing: state, capacity, burden }
+    PlanNode { id, weight, rack, standing: state, capacity, burden: external_load }
 }
 
 /// Returns partitions whose replicas are anywhere: on removed nodes, twice on one node, or more than there should be.
@@ -157,6 +165,7 @@ pub(super) fn random_placements(rng: &mut Stream) -> Vec<Placement> {
         let replication_factor = u16::try_from(rng.between(1, 6)).expect("small");
         for number in 0..u32::try_from(rng.between(1, 20)).expect("small") {
             let replica_count = if rng.chance(1, 3) { 0 } else { rng.below(6) };
+            // `random_nodes` draws the IDs 1 to 9 at most, so higher ones stand for removed nodes.
             let replicas =
                 (0..replica_count).map(|_| NodeId::new(rng.between(1, 12)).expect("not zero")).collect();
             let partition = PartitionId { topic: TopicId::new(topic), number };

@@ -13,7 +13,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::marks::Mark;
-use super::member::Member;
+use super::member::{HeldMessage, Member};
 use super::settings::Settings;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::below;
@@ -22,15 +22,19 @@ use crate::kit::runtime::choice::below;
 const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 /// The fault level at which every step may be a fault.
 pub(super) const FAULT_LEVEL_MAX: usize = 3;
+/// Sum of the weights of all steps at fault level 0.
+const BASE_WEIGHT: usize = 61;
+/// Weight that each fault level adds, half of it to timeouts and half to restarts.
+const WEIGHT_PER_FAULT_LEVEL: usize = 6;
 
 pub(super) struct Group {
     pub(super) rng: Stream,
     pub(super) settings: Settings,
-    /// The members in the order of their IDs. A *slot* is an index into this list.
+    /// The members in the order of their IDs, which begin at 1. A `member_index` is a position in this list.
     pub(super) members: Vec<Member>,
-    /// Messages in flight, each with its sender.
-    pub(super) messages_in_flight: Vec<(NodeId, Message)>,
-    /// Slot of the member whose incoming messages are lost; `None` if no member is isolated.
+    /// The network, oldest message first.
+    messages_in_flight: Vec<SentMessage>,
+    /// The member whose incoming messages are lost; `None` if no member is isolated.
     pub(super) isolated_member_index: Option<usize>,
     /// Leader of each term (Raft §5.2).
     leaders: SortedMap<Term, NodeId>,
@@ -38,17 +42,30 @@ pub(super) struct Group {
     pub(super) committed_entries: SortedMap<LogIndex, Entry>,
     /// The committed memberships, oldest first.
     pub(super) committed_memberships: Vec<Membership>,
-    /// ID of the latest proposal or read round.
+    /// Number of the latest proposal or ReadIndex round.
     pub(super) last_request_number: u64,
-    /// How often timers fire and processes end, from 0 to [`FAULT_LEVEL_MAX`].
+    /// How often timers fire early and processes crash, from 0 to [`FAULT_LEVEL_MAX`].
     pub(super) fault_level: usize,
-    /// Whether messages may be falsified in ways that their receiver cannot detect.
+    /// Whether messages may be forged in ways that their receiver cannot detect.
     pub(super) allows_forgery: bool,
-    /// Whether a message was falsified. From then on, the members need not agree.
+    /// Whether a forged message was delivered. From then on, the members need not agree.
     pub(super) has_forged: bool,
     pub(super) verbose: bool,
     /// How often each rare situation has occurred.
     pub(super) marks: MarkCounts,
+}
+
+#[derive(Clone)]
+struct SentMessage {
+    from: NodeId,
+    message: Message,
+}
+
+/// The next timer of a member. Timers are ordered by their time.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct Timer {
+    due_at: Instant,
+    member_index: usize,
 }
 
 impl Group {
@@ -82,21 +99,21 @@ impl Group {
         below(&mut self.rng, bound)
     }
 
-    /// Returns the last index that any member has applied.
+    /// Returns the highest log index that any member has applied.
     pub(super) fn highest_applied_index(&self) -> LogIndex {
         self.committed_entries.last_key_value().map_or(BIRTH.index, |(index, _)| *index)
     }
 
-    /// Takes one step. The order and the bounds of its draws define the meaning of the fuzzer's tapes.
+    /// Takes one random step. The fuzz corpus depends on the order and the bounds of the draws.
     pub(super) fn step_with_faults(&mut self) {
         let member_index = self.draw_below(self.members.len());
-        match self.draw_below(61 + 6 * self.fault_level) {
+        match self.draw_below(BASE_WEIGHT + WEIGHT_PER_FAULT_LEVEL * self.fault_level) {
             0..=2 => self.fire_timer(member_index),
             3..=34 => self.deliver_with_faults(),
             35..=55 => self.complete_write(member_index),
             56..=59 => self.propose(member_index),
             60 => self.restart(member_index),
-            // Each fault level adds three chances of a timeout, and three of a restart.
+            // Only the fault levels above 0 reach these arms.
             roll if roll % 2 == 0 => self.fire_timer(member_index),
             _ => self.restart(member_index),
         }
@@ -113,24 +130,23 @@ impl Group {
         }
         self.drain(member_index);
         if !self.messages_in_flight.is_empty() {
-            let (from, message) = self.messages_in_flight.remove(0);
+            let SentMessage { from, message } = self.messages_in_flight.remove(0);
             self.deliver(from, message);
         } else if self.members.iter().all(|member| member.pending_writes.is_empty()) {
-            let Some((due_at, member_index)) = self.earliest_timer() else { return };
+            let Some(timer) = self.earliest_timer() else { return };
             for member in &mut self.members {
-                member.now = member.now.max(due_at);
+                member.now = member.now.max(timer.due_at);
             }
-            self.fire_timer(member_index);
-            self.drain(member_index);
+            self.fire_timer(timer.member_index);
+            self.drain(timer.member_index);
         }
     }
 
-    /// Returns the earliest deadline of any member, with the slot of that member.
-    fn earliest_timer(&self) -> Option<(Instant, usize)> {
-        let members = self.members.iter().enumerate();
-        members
-            .filter_map(|(member_index, member)| member.raft.deadline().map(|due_at| (due_at, member_index)))
-            .min()
+    fn earliest_timer(&self) -> Option<Timer> {
+        let timers = self.members.iter().enumerate().filter_map(|(member_index, member)| {
+            member.raft.deadline().map(|due_at| Timer { due_at, member_index })
+        });
+        timers.min()
     }
 
     /// Passes an input to a member, without polling it.
@@ -142,6 +158,7 @@ impl Group {
         member.raft.handle(member.now, input);
     }
 
+    /// Advances a member's clock to its next deadline, and fires that timer.
     pub(super) fn fire_timer(&mut self, member_index: usize) {
         let member = &mut self.members[member_index];
         if let Some(due_at) = member.raft.deadline() {
@@ -153,7 +170,7 @@ impl Group {
         }
     }
 
-    /// Delivers a message once, repeatedly or not at all.
+    /// Delivers a message. It may also be lost, get a forged term, or stay in flight as a duplicate.
     fn deliver_with_faults(&mut self) {
         if self.messages_in_flight.is_empty() {
             return;
@@ -165,7 +182,7 @@ impl Group {
         let is_duplicated = roll == 0;
         let is_lost = roll == 1;
         let is_forged = self.allows_forgery && roll == 2;
-        let (from, mut message) = if is_duplicated {
+        let SentMessage { from, mut message } = if is_duplicated {
             self.messages_in_flight[position].clone()
         } else {
             self.messages_in_flight.remove(position)
@@ -192,25 +209,22 @@ impl Group {
     fn complete_write(&mut self, member_index: usize) {
         let member = &mut self.members[member_index];
         let Some(write_number) = member.complete_write() else { return };
-        while let Some((_, message)) =
-            member.held_messages.pop_front_if(|(required_write, _)| *required_write <= write_number)
-        {
-            self.messages_in_flight.push((member.id, message));
+        while let Some(held) = member.held_messages.pop_front_if(|held| held.required_write <= write_number) {
+            self.messages_in_flight.push(SentMessage { from: member.id, message: held.message });
         }
         self.handle(member_index, Input::Persisted(write_number));
     }
 
-    /// Sends a proposal of a client, mostly to a leader.
+    /// Sends a client's proposal. Three of four go to a leader if there is one, and the others to the given member.
     pub(super) fn propose(&mut self, member_index: usize) {
-        // Three of four proposals go to a leader, if there is one.
         let prefers_leader = self.last_request_number % 4 != 3;
-        let member_index = match self.members.iter().position(Member::is_leader) {
+        let recipient_index = match self.members.iter().position(Member::is_leader) {
             Some(leader_index) if prefers_leader => leader_index,
             _ => member_index,
         };
-        let proposal = self.new_proposal(member_index);
-        self.handle(member_index, Input::Propose(vec![proposal]));
-        self.drain(member_index);
+        let proposal = self.new_proposal(recipient_index);
+        self.handle(recipient_index, Input::Propose(vec![proposal]));
+        self.drain(recipient_index);
     }
 
     /// Makes a unique proposal, to which the member then owes a reply.
@@ -241,6 +255,7 @@ impl Group {
         }
         let member = &self.members[member_index];
         assert!(member.pending_requests.is_empty(), "{:?} have no reply", member.pending_requests);
+        // Only a leader has a ReadIndex round in progress, and a new round aborts the previous one.
         let pending_reads_max = if member.is_leader() { 1 } else { 0 };
         assert!(member.pending_reads.len() <= pending_reads_max, "a read round has no reply");
     }
@@ -252,10 +267,12 @@ impl Group {
         }
         match output {
             Output::Persist(persist) => member.pending_writes.push_back(persist),
-            Output::Send { message, after: Some(write_number) } => {
-                member.held_messages.push_back((write_number, message))
+            Output::Send { message, after: Some(required_write) } => {
+                member.held_messages.push_back(HeldMessage { required_write, message });
             }
-            Output::Send { message, after: None } => self.messages_in_flight.push((member.id, message)),
+            Output::Send { message, after: None } => {
+                self.messages_in_flight.push(SentMessage { from: member.id, message });
+            }
             Output::SendSnapshot { to } => _ = member.snapshot_recipients.insert(to),
             Output::Commit(entries) => member.unapplied_entries.extend(entries),
             Output::Appended { ids, .. } | Output::Declined { ids, .. } => {
@@ -274,10 +291,11 @@ impl Group {
                 self.marks.add(Mark::Read, 1);
             }
             Output::ReadLost { round } => {
-                _ = member.pending_reads.remove(&round).expect("a read round has one reply")
+                member.pending_reads.remove(&round).expect("a read round has one reply");
             }
             // After a forged message, the rules below need not hold.
             Output::Standing(_) | Output::Membership(_) | Output::Refused { .. } if self.has_forged => {}
+            // The member's role, term or leader has changed.
             Output::Standing(soft_state) => {
                 if soft_state.role == Role::Leader {
                     let leader = *self.leaders.entry(soft_state.term).or_insert(member.id);
@@ -295,7 +313,11 @@ impl Group {
                     refusal,
                     Refusal::MalformedAppend | Refusal::MalformedBallot | Refusal::MalformedContext
                 );
-                assert!(!is_malformed && !refusal.is_alarming(), "a valid message is rejected: {refusal:?}");
+                let claims_safety_violation = refusal.is_alarming();
+                assert!(
+                    !is_malformed && !claims_safety_violation,
+                    "a valid message is rejected: {refusal:?}"
+                );
             }
         }
     }
@@ -314,7 +336,8 @@ impl Group {
         }
     }
 
-    /// Checks that an applied entry is durable on a quorum and the same on all members, and records it as committed.
+    /// Checks that an applied entry is the same on all members, and durable on a quorum of some committed membership.
+    /// Records the entry as committed.
     fn check_applied(&mut self, entry: Entry) {
         let storing_members =
             self.members.iter().filter(|member| member.has_stored(&entry)).map(|member| member.id).collect();

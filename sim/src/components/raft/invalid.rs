@@ -5,25 +5,26 @@ use rivven_cluster::id::{LogIndex, Term};
 use rivven_cluster::machine::Machine;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{
-    Ballot, Body, Content, Entry, Input, Message, Output, Position, Verdict, admit_first_snapshot,
+    BIRTH, Ballot, Body, Content, Entry, Input, Message, Output, Position, Verdict, admit_first_snapshot,
 };
 
 use super::group::Group;
 use super::marks::Mark;
 use super::member::Member;
-use super::memberships::{random_change, random_decoded_membership};
+use super::memberships::{DecodedMembership, random_change, random_decoded_membership};
 use crate::kit::runtime::choice::pick;
 
 /// Highest index and term that a peer may send.
 const INDEX_AND_TERM_MAX: u64 = 1 << 60;
-/// An increase of the term that a member does not accept at once.
+/// An increase of the term that exceeds what a member accepts in one message.
 const EXCESSIVE_TERM_JUMP: u64 = 1 << 21;
-/// Length of the context of a heartbeat that cannot be decoded.
+/// Length of a context that cannot be decoded. The context of a heartbeat names a ReadIndex round, or is empty.
 const MALFORMED_CONTEXT_BYTES: usize = 1;
 /// Length of a context that can be decoded.
 const VALID_CONTEXT_BYTES: usize = 24;
 
 impl Group {
+    /// Checks that a random member rejects a drawn snapshot, durable state or message if it is invalid.
     pub(super) fn offer_invalid_input(&mut self) {
         let member_index = self.draw_below(self.members.len());
         self.drain(member_index);
@@ -69,7 +70,8 @@ impl Group {
         let message = Message { to: member.id, term: Term::new(soft_state.term.value() + term_jump), body };
         let is_non_member = !member.raft.membership().contains(from);
         let is_invalid = if is_far_ahead {
-            // The receiver moves toward such a term only if the sender is a member, or may be the leader.
+            // Such a message raises the receiver's term if it comes from a member, or is a heartbeat of a possible leader.
+            // Any other must have no effect.
             is_non_member && !matches!(message.body, Body::Heartbeat { .. })
         } else {
             from == member.id || is_impossible(&message, member)
@@ -111,8 +113,9 @@ impl Group {
             8 => Body::TimeoutNow,
             _ => {
                 let mut entries = Vec::new();
-                for offset in 1..=self.rng.below(3) {
-                    let index = LogIndex::new(position.index.value().wrapping_add(offset));
+                let entry_count = self.rng.below(3);
+                for distance in 1..=entry_count {
+                    let index = LogIndex::new(position.index.value().wrapping_add(distance));
                     let content = Content::Change(random_change(&mut self.rng, to_u64(self.members.len())));
                     entries.push(Entry { at: self.position_near(Position { index, ..position }), content });
                 }
@@ -121,15 +124,20 @@ impl Group {
         }
     }
 
+    /// Checks whether a member would admit a drawn snapshot: as its first state when it joins, and from its current leader.
     fn offer_snapshot(&mut self, member_index: usize) {
         let position = self.random_position(member_index);
+        // The term in which the snapshot is sent.
         let term = self.random_position(member_index).term;
-        let (membership, is_membership_consistent) = random_decoded_membership(&mut self.rng);
+        let DecodedMembership { membership, is_consistent } = random_decoded_membership(&mut self.rng);
         let Member { id, raft, .. } = &self.members[member_index];
-        let has_valid_position = (2..=INDEX_AND_TERM_MAX).contains(&position.index.value())
-            && (Term::new(1)..=term).contains(&position.term);
-        let has_valid_membership = is_membership_consistent && membership.contains(*id);
-        let is_valid = has_valid_membership && has_valid_position && term.value() <= INDEX_AND_TERM_MAX;
+        // The log of a new group begins at `BIRTH`.
+        let has_valid_index = BIRTH.index < position.index && position.index.value() <= INDEX_AND_TERM_MAX;
+        let has_valid_terms =
+            (BIRTH.term..=term).contains(&position.term) && term.value() <= INDEX_AND_TERM_MAX;
+        let has_valid_membership = is_consistent && membership.contains(*id);
+        let is_valid = has_valid_index && has_valid_terms && has_valid_membership;
+        // A node joins as a learner.
         let can_join = is_valid && !membership.is_voter(*id);
         let admission = admit_first_snapshot(*id, term, position, &membership);
         assert_eq!(
@@ -161,26 +169,28 @@ impl Group {
         let mut is_membership_consistent = true;
         match self.draw_below(5) {
             0 => {
-                (disk.snapshot.membership, is_membership_consistent) =
-                    random_decoded_membership(&mut self.rng)
+                let decoded = random_decoded_membership(&mut self.rng);
+                disk.snapshot.membership = decoded.membership;
+                is_membership_consistent = decoded.is_consistent;
             }
             1 => disk.hard_state.commit = self.random_position(member_index).index,
             2 => disk.hard_state.term = self.random_position(member_index).term,
             _ => {
-                // The number after that of the last entry selects the snapshot.
-                let entry_number = self.draw_below(disk.entries.len() + 1);
-                let at = match disk.entries.get_mut(entry_number) {
+                // Move one entry, or the snapshot if the draw is past the last entry.
+                let drawn_entry = self.draw_below(disk.entries.len() + 1);
+                let position = match disk.entries.get_mut(drawn_entry) {
                     Some(entry) => &mut entry.at,
                     None => &mut disk.snapshot.at,
                 };
-                *at = self.position_near(*at);
+                *position = self.position_near(*position);
             }
         }
         let fits_hard_state =
             |last: Position| disk.hard_state.commit <= last.index && last.term <= disk.hard_state.term;
         let has_valid_log = disk.snapshot.at.index.value() <= INDEX_AND_TERM_MAX
             && last_position(disk.snapshot.at, &disk.entries).is_some_and(fits_hard_state);
-        let is_valid = is_membership_consistent && has_valid_log && disk.snapshot.membership.has_known(id);
+        let is_or_was_member = disk.snapshot.membership.has_known(id);
+        let is_valid = is_membership_consistent && has_valid_log && is_or_was_member;
         assert_eq!(disk.clone().check(id).is_ok(), is_valid, "recovery from {disk:?}");
         if is_valid {
             let boot_number = 1;
@@ -193,20 +203,21 @@ impl Group {
 
 /// Returns whether a message, whose term is not outdated, contradicts itself or the state of its receiver.
 fn is_impossible(message: &Message, receiver: &Member) -> bool {
-    // Only the start of the log has the index 0 and the term 0.
+    // Only the position before the first entry has the index 0 or the term 0, and it has both.
     let is_malformed = |position: &Position| (position.index.value() == 0) != (position.term.value() == 0);
     let last_index = receiver.raft.indexes().last;
     let is_beyond_leader_log = |index: &LogIndex| receiver.is_leader() && *index > last_index;
     match &message.body {
         Body::Append { previous, entries, .. } => {
-            let last = last_position(*previous, entries);
-            is_malformed(previous)
-                || entries.iter().any(|entry| is_malformed(&entry.at))
-                || last.is_none_or(|last| last.term > message.term || last.index.value() > INDEX_AND_TERM_MAX)
+            let Some(last) = last_position(*previous, entries) else { return true };
+            let has_malformed_position =
+                is_malformed(previous) || entries.iter().any(|entry| is_malformed(&entry.at));
+            has_malformed_position || last.term > message.term || last.index.value() > INDEX_AND_TERM_MAX
         }
-        Body::AppendAccepted { index, commit } => is_beyond_leader_log(index.max(commit)),
+        Body::AppendAccepted { index, commit } => is_beyond_leader_log(index) || is_beyond_leader_log(commit),
         Body::AppendRejected { index, hint, .. } => {
-            !(LogIndex::new(1)..=*index).contains(&hint.index) || hint.term > message.term
+            let is_hint_in_range = (LogIndex::new(1)..=*index).contains(&hint.index);
+            !is_hint_in_range || hint.term > message.term
         }
         Body::Vote(ballot) | Body::PreVote(ballot) => {
             is_malformed(&ballot.last) || is_malformed(&ballot.commit)
@@ -220,7 +231,7 @@ fn is_impossible(message: &Message, receiver: &Member) -> bool {
     }
 }
 
-/// Returns the last position of a log, unless it has a gap or a decreasing term.
+/// Returns the last position of a log whose `entries` follow `start`, or `None` if it has a gap or a decreasing term.
 fn last_position(start: Position, entries: &[Entry]) -> Option<Position> {
     let mut last = start;
     for entry in entries {

@@ -15,23 +15,31 @@ pub(super) struct Member {
     /// Number of the process. It grows with each restart.
     pub(super) boot_number: u64,
     pub(super) raft: Raft,
+    /// The member's own clock.
     pub(super) now: Instant,
+    /// The durable state, from which the next process recovers.
     pub(super) disk: Recovered,
+    /// Writes that have not reached the disk yet, oldest first.
     pub(super) pending_writes: VecDeque<Persist>,
-    /// Messages that wait for a write, each with the number of that write.
-    pub(super) held_messages: VecDeque<(ReadyNumber, Message)>,
-    /// Last entry that the state machine of this process has applied.
+    pub(super) held_messages: VecDeque<HeldMessage>,
+    /// Last index that the state machine of this process has applied.
     pub(super) applied_index: LogIndex,
     /// Committed entries that wait for the state machine.
     pub(super) unapplied_entries: VecDeque<Entry>,
-    /// Whether the state machine is stalled.
+    /// Whether the state machine is stalled, and applies no entries.
     pub(super) is_stalled: bool,
-    /// Requests without a reply.
+    /// Proposals and membership changes that Raft has neither appended nor declined yet.
     pub(super) pending_requests: BTreeSet<RequestId>,
-    /// Read rounds without a reply, each with the last entry that any member had applied at its start.
+    /// Unanswered ReadIndex rounds by their number, each with the highest index that any member had applied at its start.
     pub(super) pending_reads: SortedMap<u64, LogIndex>,
     /// Followers that wait for a snapshot.
     pub(super) snapshot_recipients: BTreeSet<NodeId>,
+}
+
+/// A message that may be sent only after a write is durable.
+pub(super) struct HeldMessage {
+    pub(super) required_write: ReadyNumber,
+    pub(super) message: Message,
 }
 
 impl Member {
@@ -42,7 +50,8 @@ impl Member {
         now: Instant,
         settings: &Settings,
     ) -> Member {
-        let seed = Seed::new(id.value() << 32 | boot_number);
+        // Each process of each member has its own seed.
+        let seed = Seed::new((id.value() << 32) | boot_number);
         let raft = Raft::start(
             id,
             BootId::new(boot_number),
@@ -73,6 +82,7 @@ impl Member {
         self.raft.standing().role == Role::Leader
     }
 
+    /// Returns whether an entry is on the disk, in the log or covered by the snapshot.
     pub(super) fn has_stored(&self, entry: &Entry) -> bool {
         entry.at.index <= self.disk.snapshot.at.index || self.disk.entries.contains(entry)
     }
@@ -84,11 +94,14 @@ impl Member {
             self.disk.snapshot = snapshot;
             self.disk.entries = Vec::new();
         }
+        // New entries replace a conflicting suffix of the log.
         if let Some(first_new_entry) = persist.entries.first() {
             self.disk.entries.retain(|entry| entry.at.index < first_new_entry.at.index);
         }
         self.disk.entries.extend(persist.entries);
-        self.disk.hard_state = persist.hard_state.unwrap_or(self.disk.hard_state);
+        if let Some(hard_state) = persist.hard_state {
+            self.disk.hard_state = hard_state;
+        }
         Some(persist.number)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use rivven_cluster::id::{NodeId, Term};
+use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{BIRTH, Change, MEMBERS_MAX, Membership, Step};
 use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
@@ -20,16 +21,30 @@ enum Status {
     Removed,
 }
 
-/// Maximum number of steps in one change.
-const STEPS_PER_CHANGE_MAX: usize = 16;
-
 type Model = SortedMap<NodeId, Status>;
 
-/// Draws up to five voters and learners, with consecutive IDs. With several learners, the membership is joint.
+/// A membership that was decoded without validation.
+pub(super) struct DecodedMembership {
+    pub(super) membership: Membership,
+    /// Whether a member must accept the membership.
+    pub(super) is_consistent: bool,
+}
+
+/// Maximum number of steps in one change.
+const STEPS_PER_CHANGE_MAX: u64 = 16;
+/// Maximum number of voters and learners with which a group starts.
+const INITIAL_MEMBERS_MAX: u64 = 5;
+/// Number of changes that [`check_changes`] draws.
+const CHANGE_COUNT: u64 = 40;
+/// Number of changes after which [`check_changes`] begins a new term.
+const CHANGES_PER_TERM: u64 = 8;
+
+/// Draws voters and learners with consecutive IDs. Several learners make the membership joint, as any change with several
+/// steps does.
 pub(super) fn random_initial_membership(rng: &mut Stream) -> Membership {
-    let voter_count = rng.between(1, 6);
+    let voter_count = rng.between(1, INITIAL_MEMBERS_MAX + 1);
     let membership = Membership::of_voters((1..=voter_count).map(node_id));
-    let member_count = rng.between(voter_count, 6);
+    let member_count = rng.between(voter_count, INITIAL_MEMBERS_MAX + 1);
     let steps: Vec<Step> = (voter_count + 1..=member_count).map(node_id).map(Step::AddLearner).collect();
     if steps.is_empty() {
         return membership;
@@ -49,9 +64,13 @@ pub(super) fn random_change(rng: &mut Stream, highest_id: u64) -> Change {
         Step::Suspend,
     ];
     match rng.below(16) {
+        // The end of a joint membership.
         0 | 1 => Change::Leave,
         // As many steps as a change may have, or one more.
-        2 => Change::Steps((1..=rng.between(16, 18)).map(|id| Step::Demote(node_id(id))).collect()),
+        2 => {
+            let step_count = STEPS_PER_CHANGE_MAX + rng.below(2);
+            Change::Steps((1..=step_count).map(node_id).map(Step::Demote).collect())
+        }
         _ => {
             let step_count = *pick(rng, &[0, 1, 1, 1, 2, 2, 2, 3]);
             let mut steps = Vec::new();
@@ -65,11 +84,11 @@ pub(super) fn random_change(rng: &mut Stream, highest_id: u64) -> Change {
     }
 }
 
-/// Draws a membership as a disk or a peer may present it, and returns whether it is consistent.
-pub(super) fn random_decoded_membership(rng: &mut Stream) -> (Membership, bool) {
-    // With node 1, 63 other voters just fit into a membership. 65 are too many.
-    let other_voter_count = *pick(rng, &[0, 1, 1, 2, 63, 65]);
-    // These flags select the lists that contain node 1.
+/// Draws a membership as a disk or a peer may present it.
+pub(super) fn random_decoded_membership(rng: &mut Stream) -> DecodedMembership {
+    // The two large counts just fit together with node 1, or are too many even without it.
+    let other_voter_count = *pick(rng, &[0, 1, 1, 2, MEMBERS_MAX - 1, MEMBERS_MAX + 1]);
+    // These flags select the lists that contain node 1. The other voters have the IDs from 2 on.
     let is_voter = rng.chance(1, 3);
     let is_outgoing = rng.chance(1, 3);
     let is_learner = rng.chance(1, 3);
@@ -83,8 +102,10 @@ pub(super) fn random_decoded_membership(rng: &mut Stream) -> (Membership, bool) 
         "learners": list_with(is_learner),
         "learners_next": list_with(is_demoted),
         "removed": list_with(is_removed),
-        "suspended": if is_suspended { json!({ "1": 1 }) } else { json!({}) },
+        // A map from the node to the term of its suspension.
+    "suspended": if is_suspended { json!({ "1": 1 }) } else { json!({}) },
     });
+    // A node has at most one of these statuses.
     let status_count = [is_voter, is_learner, is_demoted, is_removed || is_suspended]
         .into_iter()
         .filter(|is_set| *is_set)
@@ -93,20 +114,22 @@ pub(super) fn random_decoded_membership(rng: &mut Stream) -> (Membership, bool) 
     let is_consistent_with_outgoing = if is_outgoing { !is_learner } else { !is_demoted };
     let has_valid_size = (is_voter || other_voter_count > 0) && other_voter_count < MEMBERS_MAX;
     let is_consistent = status_count <= 1 && is_consistent_with_outgoing && has_valid_size;
-    (serde_json::from_value(encoded).expect("the fields of a membership"), is_consistent)
+    let membership = serde_json::from_value(encoded).expect("the fields of a membership");
+    DecodedMembership { membership, is_consistent }
 }
 
 /// Applies drawn changes to a small or a full membership, and compares the results and the quorums with the model.
 pub(super) fn check_changes(rng: &mut Stream) {
-    let initial_voter_count = *pick(rng, &[1, 2, 3, 4, 64]);
+    let initial_voter_count = *pick(rng, &[1, 2, 3, 4, to_u64(MEMBERS_MAX)]);
     let mut model: Model = (1..=initial_voter_count).map(|id| (node_id(id), Status::Voter)).collect();
     let mut membership = Membership::of_voters(model.keys().copied());
     // The previous voters, while the membership is joint.
     let mut outgoing_voters = None;
-    // Each of the terms 1 to 5 has eight changes.
-    for round in 8..48 {
-        let change = random_change(rng, 2 * initial_voter_count);
-        let term = Term::new(round / 8);
+    for change_number in 0..CHANGE_COUNT {
+        // Half of these IDs belong to no initial member.
+        let highest_id = 2 * initial_voter_count;
+        let change = random_change(rng, highest_id);
+        let term = Term::new(1 + change_number / CHANGES_PER_TERM);
         // `Leave` ends a joint membership. `None` stands for an invalid change.
         let expected_model = match &change {
             Change::Leave if outgoing_voters.is_some() => Some(model.clone()),
@@ -124,22 +147,32 @@ pub(super) fn check_changes(rng: &mut Stream) {
         let voters = nodes_with(&model, Status::Voter);
         assert_eq!(*membership.voters(), voters, "voters after {change:?}");
         assert_eq!(*membership.removed(), nodes_with(&model, Status::Removed), "removed after {change:?}");
-        let mut sampled_nodes = BTreeSet::new();
-        for node in model.keys() {
-            if rng.chance(1, 2) {
-                sampled_nodes.insert(*node);
-            }
-        }
-        let is_majority_of = |electorate: &BTreeSet<NodeId>| {
-            2 * electorate.intersection(&sampled_nodes).count() > electorate.len()
-        };
-        let is_quorum = is_majority_of(&voters) && outgoing_voters.as_ref().is_none_or(is_majority_of);
-        assert_eq!(
-            membership.is_quorum(&sampled_nodes),
-            is_quorum,
-            "{sampled_nodes:?} as a quorum of {membership:?}"
-        );
+        check_random_quorum(rng, &membership, &model, outgoing_voters.as_ref());
     }
+}
+
+/// Checks that a random set of nodes is a quorum exactly if it has a majority of the voters, and of any outgoing voters.
+fn check_random_quorum(
+    rng: &mut Stream,
+    membership: &Membership,
+    model: &Model,
+    outgoing_voters: Option<&BTreeSet<NodeId>>,
+) {
+    let mut sampled_nodes = BTreeSet::new();
+    for node in model.keys() {
+        if rng.chance(1, 2) {
+            sampled_nodes.insert(*node);
+        }
+    }
+    let is_majority_of =
+        |voters: &BTreeSet<NodeId>| 2 * voters.intersection(&sampled_nodes).count() > voters.len();
+    let is_quorum =
+        is_majority_of(&nodes_with(model, Status::Voter)) && outgoing_voters.is_none_or(is_majority_of);
+    assert_eq!(
+        membership.is_quorum(&sampled_nodes),
+        is_quorum,
+        "{sampled_nodes:?} as a quorum of {membership:?}"
+    );
 }
 
 /// Returns the model after the steps, unless they are invalid.
@@ -164,9 +197,10 @@ fn apply_steps(model: &Model, steps: &[Step], term: Term) -> Option<Model> {
     members.extend(&voters);
     // The outgoing voters remain members until the joint membership ends.
     members.extend(nodes_with(model, Status::Voter));
-    let are_steps_well_formed =
-        affected_nodes.len() == steps.len() && (1..=STEPS_PER_CHANGE_MAX).contains(&steps.len());
-    let is_valid = are_steps_well_formed && !voters.is_empty() && members.len() <= MEMBERS_MAX;
+    let has_one_step_per_node = affected_nodes.len() == steps.len();
+    let has_valid_step_count = (1..=STEPS_PER_CHANGE_MAX).contains(&to_u64(steps.len()));
+    let is_valid =
+        has_one_step_per_node && has_valid_step_count && !voters.is_empty() && members.len() <= MEMBERS_MAX;
     is_valid.then_some(next_model)
 }
 

@@ -1,4 +1,4 @@
-//! Simulates a group of up to five Raft machines with drawn settings, without the nodes around them.
+//! Simulates a group of up to five Raft machines with random settings, without the nodes around them.
 //!
 //! Messages are delayed, duplicated and lost, and processes crash. Any member receives any input in any role:
 //! proposals, reads, membership changes, leadership transfers, snapshots and invalid messages.
@@ -25,10 +25,12 @@ use super::Outcome;
 use crate::cluster::world::identities::node_id;
 use crate::kit::runtime::panics::caught;
 
-/// Number of steps of a seed, and maximum number of steps that a tape decides.
+/// Number of steps of a seed, and maximum number of steps that are generated from one fuzzer input.
 const STEP_COUNT: usize = 2000;
+/// Number of bytes of a fuzzer input for each step that is taken.
+const TAPE_BYTES_PER_STEP: usize = 2;
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `verbose`, prints the inputs and outputs of each member.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     caught(|| run(seed, verbose))
@@ -44,6 +46,7 @@ fn run(seed: u64, verbose: bool) -> Outcome {
     let mut group = Group::new(rng, &membership, &settings);
     group.verbose = verbose;
     for _ in 0..STEP_COUNT {
+        // At the highest fault level, no step is free of faults.
         match group.draw_below(16) {
             0 | 1 => group.send_random_input(),
             2 => group.offer_invalid_input(),
@@ -52,13 +55,14 @@ fn run(seed: u64, verbose: bool) -> Outcome {
             _ => group.step_without_faults(),
         }
     }
+    // After a forged message, Raft does not guarantee progress.
     if !group.has_forged {
         group.heal();
     }
-    Outcome { trace: 0, marks: group.marks.including(Mark::ALL), violation: None }
+    Outcome { marks: group.marks.including(Mark::ALL), ..Outcome::default() }
 }
 
-/// Runs three voters with draws from the bytes of a fuzzer, and returns the number of committed entries.
+/// Runs three voters with steps generated from `tape`, the input of a fuzzer. Returns the number of committed entries.
 ///
 /// Timers fire, messages are delayed, duplicated or lost, writes complete, processes crash, and clients propose
 /// commands. For a quarter of the tapes, some messages are also forged.
@@ -67,9 +71,11 @@ fn run(seed: u64, verbose: bool) -> Outcome {
 ///
 /// Panics if an invariant is violated.
 pub fn play_tape(tape: &[u8]) -> usize {
+    // The draws come from the tape, and from a fixed seed once the tape is used up.
     let rng = Seed::new(0).stream("raft", 0).behind(tape);
     let mut group = Group::new(rng, &Membership::of_voters((1..=3).map(node_id)), &Settings::default());
-    for _ in 0..(tape.len() / 2).min(STEP_COUNT) {
+    let step_count = (tape.len() / TAPE_BYTES_PER_STEP).min(STEP_COUNT);
+    for _ in 0..step_count {
         group.step_with_faults();
     }
     group.committed_entries.len()
