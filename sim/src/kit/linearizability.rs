@@ -67,10 +67,10 @@ pub fn linearizable_calls(
     calls: impl IntoIterator<Item = (Range<u64>, RegisterCall)>,
 ) -> Result<Verdict, Undecided> {
     let mut registers: SortedMap<String, Vec<Operation>> = SortedMap::new();
-    for (Range { start: called_at, end: returned_at }, RegisterCall { key, action }) in calls {
+    for (Range { start: invoked_at, end: returned_at }, RegisterCall { key, action }) in calls {
         // A read whose result is unknown proves nothing.
         if !matches!(action, RegisterAction::Read { found: None }) {
-            registers.entry(key).or_default().push(Operation { called_at, returned_at, action });
+            registers.entry(key).or_default().push(Operation { invoked_at, returned_at, action });
         }
     }
     let mut undecided = None;
@@ -78,11 +78,11 @@ pub fn linearizable_calls(
         match Search::new(&operations).run() {
             SearchResult::Linearizable => {}
             SearchResult::NotLinearizable => {
-                let what = format!(
+                let description = format!(
                     "no order of the {} operations on {key:?} explains their results",
                     operations.len()
                 );
-                return Ok(broken(Rule::Linearizability, what));
+                return Ok(broken(Rule::Linearizability, description));
             }
             SearchResult::StepLimitReached => undecided = Some(Undecided { key }),
         }
@@ -96,7 +96,7 @@ pub fn linearizable_calls(
 /// An operation on a register.
 #[derive(Clone, Debug)]
 struct Operation {
-    called_at: u64,
+    invoked_at: u64,
     /// `u64::MAX` if the outcome is unknown. The operation may then take effect at any time after its call, or never.
     returned_at: u64,
     action: RegisterAction,
@@ -108,11 +108,11 @@ struct Search<'a> {
     /// All calls and returns, sorted by time.
     events: Vec<Event>,
     /// For each index in `events`, that of the next event. The list is a circle, whose head has the index `events.len()`.
-    next_event: Vec<usize>,
+    next_index: Vec<usize>,
     /// The same links in the other direction.
-    previous_event: Vec<usize>,
+    previous_index: Vec<usize>,
     /// Index of the return event of each operation.
-    return_events: Vec<usize>,
+    return_indexes: Vec<usize>,
 }
 
 /// The call or the return of an operation.
@@ -138,21 +138,21 @@ impl Search<'_> {
         let mut events = Vec::new();
         for (operation_index, operation) in operations.iter().enumerate() {
             // At the same instant, calls come before returns. Operations that only touch count as concurrent.
-            events.push(Event { at: operation.called_at, is_return: false, operation_index });
+            events.push(Event { at: operation.invoked_at, is_return: false, operation_index });
             events.push(Event { at: operation.returned_at, is_return: true, operation_index });
         }
         events.sort_unstable();
-        let mut return_events = vec![0; operations.len()];
+        let mut return_indexes = vec![0; operations.len()];
         for (index, event) in events.iter().enumerate() {
             if event.is_return {
-                return_events[event.operation_index] = index;
+                return_indexes[event.operation_index] = index;
             }
         }
         let event_count = events.len();
         // The head has the index `event_count`. It comes before the first event and after the last one.
         let next = (1..=event_count).chain([0]).collect();
         let previous = core::iter::once(event_count).chain(0..event_count).collect();
-        Search { operations, events, next_event: next, previous_event: previous, return_events }
+        Search { operations, events, next_index: next, previous_index: previous, return_indexes }
     }
 
     /// Searches for a valid order, with backtracking.
@@ -162,12 +162,12 @@ impl Search<'_> {
         // One bit for each operation that has been placed in the order.
         let mut placed_bitmap = vec![0_u64; self.operations.len().div_ceil(64)];
         // The call event of each placed operation, with the value of the register before it.
-        let mut placed_calls: Vec<(usize, RegisterValue)> = Vec::new();
+        let mut placements: Vec<(usize, RegisterValue)> = Vec::new();
         // The pairs of `placed_bitmap` and `value` that were already tried.
         let mut visited: BTreeSet<(Vec<u64>, RegisterValue)> = BTreeSet::new();
-        let mut cursor = self.next_event[head];
+        let mut cursor = self.next_index[head];
         for _ in 0..STEPS_MAX {
-            let are_all_placed = self.next_event[head] == head || self.operations.is_empty();
+            let are_all_placed = self.next_index[head] == head || self.operations.is_empty();
             if are_all_placed {
                 return SearchResult::Linearizable;
             }
@@ -179,46 +179,46 @@ impl Search<'_> {
                     toggle_bit(&mut placed_bitmap, operation_index);
                     let is_untried = visited.insert((placed_bitmap.clone(), new_value.clone()));
                     if is_untried {
-                        placed_calls.push((cursor, core::mem::replace(&mut value, new_value)));
+                        placements.push((cursor, core::mem::replace(&mut value, new_value)));
                         self.unlink(cursor, operation_index);
-                        cursor = self.next_event[head];
+                        cursor = self.next_index[head];
                         continue;
                     }
                     toggle_bit(&mut placed_bitmap, operation_index);
                 }
-                cursor = self.next_event[cursor];
+                cursor = self.next_index[cursor];
                 continue;
             }
             // This operation has returned before it was placed in the order. Undo the last choice.
-            let Some((call_event, previous_value)) = placed_calls.pop() else {
+            let Some((invocation_index, previous_value)) = placements.pop() else {
                 return SearchResult::NotLinearizable;
             };
-            let operation_index = self.events[call_event].operation_index;
+            let operation_index = self.events[invocation_index].operation_index;
             toggle_bit(&mut placed_bitmap, operation_index);
             value = previous_value;
-            self.relink(call_event, operation_index);
-            cursor = self.next_event[call_event];
+            self.relink(invocation_index, operation_index);
+            cursor = self.next_index[invocation_index];
         }
         SearchResult::StepLimitReached
     }
 
     /// Removes the call and the return of an operation from the list.
-    fn unlink(&mut self, call_event: usize, operation_index: usize) {
-        for index in [call_event, self.return_events[operation_index]] {
-            let previous = self.previous_event[index];
-            let next = self.next_event[index];
-            self.next_event[previous] = next;
-            self.previous_event[next] = previous;
+    fn unlink(&mut self, invocation_index: usize, operation_index: usize) {
+        for index in [invocation_index, self.return_indexes[operation_index]] {
+            let previous = self.previous_index[index];
+            let next = self.next_index[index];
+            self.next_index[previous] = next;
+            self.previous_index[next] = previous;
         }
     }
 
     /// Undoes [`unlink`](Self::unlink).
-    fn relink(&mut self, call_event: usize, operation_index: usize) {
-        for index in [self.return_events[operation_index], call_event] {
-            let previous = self.previous_event[index];
-            let next = self.next_event[index];
-            self.next_event[previous] = index;
-            self.previous_event[next] = index;
+    fn relink(&mut self, invocation_index: usize, operation_index: usize) {
+        for index in [self.return_indexes[operation_index], invocation_index] {
+            let previous = self.previous_index[index];
+            let next = self.next_index[index];
+            self.next_index[previous] = index;
+            self.previous_index[next] = index;
         }
     }
 }
@@ -250,16 +250,16 @@ fn value_after(action: &RegisterAction, previous_value: &RegisterValue) -> Optio
 mod tests {
     use super::*;
 
-    fn read(called_at: u64, returned_at: u64, found: Option<&str>) -> Operation {
+    fn read(invoked_at: u64, returned_at: u64, found: Option<&str>) -> Operation {
         Operation {
-            called_at,
+            invoked_at,
             returned_at,
             action: RegisterAction::Read { found: Some(found.map(str::to_owned)) },
         }
     }
 
-    fn write(called_at: u64, returned_at: u64, value: &str) -> Operation {
-        Operation { called_at, returned_at, action: RegisterAction::Write { value: value.to_owned() } }
+    fn write(invoked_at: u64, returned_at: u64, value: &str) -> Operation {
+        Operation { invoked_at, returned_at, action: RegisterAction::Write { value: value.to_owned() } }
     }
 
     fn search(operations: &[Operation]) -> Option<bool> {
@@ -296,12 +296,12 @@ mod tests {
 
     #[test]
     fn compare_and_set_outcome_must_match_the_previous_value() {
-        let swap = |called_at, expected: Option<&str>, value: &str, stored| {
+        let swap = |invoked_at, expected: Option<&str>, value: &str, stored| {
             let expected = expected.map(str::to_owned);
             let value = value.to_owned();
             Operation {
-                called_at,
-                returned_at: called_at + 1,
+                invoked_at,
+                returned_at: invoked_at + 1,
                 action: RegisterAction::CompareAndSet { expected, value, stored },
             }
         };

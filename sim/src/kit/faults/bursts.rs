@@ -30,7 +30,7 @@ const SEPARATION_MS: u64 = 300;
 /// Duration of a burst, in milliseconds.
 const BURST_DURATION_MS: Range<u64> = 4000..14_000;
 /// Time without new faults between two bursts, in milliseconds.
-const CALM_DURATION_MS: Range<u64> = 1500..5000;
+const PAUSE_DURATION_MS: Range<u64> = 1500..5000;
 /// Shortest time between the starts of two faults of a burst, in milliseconds.
 const GAP_MIN_MS: u64 = 50;
 /// Longest time between the starts of two faults of a burst, for a user's protocol.
@@ -38,17 +38,17 @@ const PROTOCOL_GAP_MAX_MS: u64 = 900;
 /// Longest time between the starts of two faults of a burst, for a cluster or a QUIC network.
 #[cfg(feature = "quic")]
 const CLUSTER_GAP_MAX_MS: u64 = 780;
-/// ID of a window that is not yet part of the plan. [`Plan::try_add`] assigns the real one.
+/// ID of a window that is not yet part of the plan. [`Plan::add_if_allowed`] assigns the real one.
 const UNASSIGNED_ID: u64 = 0;
 
 /// Draws bursts of faults of these kinds for the nodes of any protocol. All faults end before `until_ms`, in milliseconds.
 pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u64) -> Vec<Window> {
-    let possible_kinds = kinds.iter().copied().filter(|kind| node_count >= kind.nodes_min());
+    let possible_kinds = kinds.iter().copied().filter(|kind| node_count >= kind.node_count_min());
     let possible_kinds: Vec<FaultKind> = possible_kinds.collect();
     if possible_kinds.is_empty() {
         return Vec::new();
     }
-    let kinds = random_kinds(&mut rng, &possible_kinds);
+    let kinds = draw_enabled_kinds(&mut rng, &possible_kinds);
     let initial_voter_count = node_count;
     let mut plan = Plan::new(WorldKind::Pure, node_count, initial_voter_count, until_ms);
     plan.add_bursts(&mut rng, &kinds, PROTOCOL_GAP_MAX_MS);
@@ -56,7 +56,7 @@ pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u
 }
 
 /// Draws a random subset of the possible kinds.
-fn random_kinds(rng: &mut Stream, possible_kinds: &[FaultKind]) -> Vec<FaultKind> {
+fn draw_enabled_kinds(rng: &mut Stream, possible_kinds: &[FaultKind]) -> Vec<FaultKind> {
     let enabled_permille = rng.between(150, 800);
     let enabled_kinds = possible_kinds.iter().copied().filter(|kind| {
         let is_enabled = rng.chance(enabled_permille, 1000);
@@ -94,7 +94,7 @@ impl Plan {
         mut rng: Stream,
         is_allowed: impl Fn(FaultKind) -> bool,
     ) -> Vec<Window> {
-        let kinds = random_kinds(&mut rng, &self.kinds(is_allowed));
+        let kinds = draw_enabled_kinds(&mut rng, &self.kinds(is_allowed));
         self.add_bursts(&mut rng, &kinds, CLUSTER_GAP_MAX_MS);
         self.windows
     }
@@ -104,7 +104,9 @@ impl Plan {
     pub(crate) fn kinds(&self, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<FaultKind> {
         let all_kinds = FaultKind::ALL.iter().copied();
         all_kinds
-            .filter(|kind| !kind.is_operation() && is_allowed(*kind) && self.node_count >= kind.nodes_min())
+            .filter(|kind| {
+                !kind.is_operation() && is_allowed(*kind) && self.node_count >= kind.node_count_min()
+            })
             .collect()
     }
 
@@ -118,7 +120,7 @@ impl Plan {
                 self.add_random_fault(rng, kinds, now_ms, burst_end_ms);
                 now_ms += rng.between(GAP_MIN_MS, gap_max_ms);
             }
-            now_ms += rng.between(CALM_DURATION_MS.start, CALM_DURATION_MS.end);
+            now_ms += rng.between(PAUSE_DURATION_MS.start, PAUSE_DURATION_MS.end);
         }
     }
 
@@ -127,13 +129,13 @@ impl Plan {
         &mut self,
         rng: &mut Stream,
         kinds: &[FaultKind],
-        now_ms: u64,
+        begins_ms: u64,
         burst_end_ms: u64,
     ) {
         let kind = *pick(rng, kinds);
         let hits_several_nodes = self.node_count > 1 && rng.chance(1, 6);
         let victim_count = if hits_several_nodes { rng.between(2, self.node_count + 1) } else { 1 };
-        for node in random_nodes(rng, self.node_count, victim_count) {
+        for node in draw_nodes(rng, self.node_count, victim_count) {
             let fault = self.draw(rng, kind, node);
             let acts_slowly = matches!(kind, FaultKind::ClockDrift | FaultKind::DiskFills);
             let duration_max_ms = if acts_slowly { 20_000 } else { 3500 };
@@ -145,25 +147,32 @@ impl Plan {
                 rng.between(DURATION_MIN_MS, duration_max_ms)
             };
             // A fault ends with its burst, unless that would leave it less than the shortest duration.
-            let latest_end_ms = burst_end_ms.max(now_ms + DURATION_MIN_MS);
-            let ends_ms = (now_ms + duration_ms).min(latest_end_ms);
-            self.try_add(Window { id: UNASSIGNED_ID, begins: now_ms, ends: ends_ms, fault });
+            let latest_end_ms = burst_end_ms.max(begins_ms + DURATION_MIN_MS);
+            let ends_ms = (begins_ms + duration_ms).min(latest_end_ms);
+            self.add_if_allowed(Window { id: UNASSIGNED_ID, begins: begins_ms, ends: ends_ms, fault });
             if kind == FaultKind::Removal && rng.chance(2, 3) {
-                self.add_faults_during_removal(rng, node, now_ms, ends_ms);
+                self.add_faults_during_removal(rng, node, begins_ms, ends_ms);
             }
         }
     }
 
     /// Makes a removal unsafe for a while: a minority of other nodes is cut off, or the learner that is to take over is slow.
-    fn add_faults_during_removal(&mut self, rng: &mut Stream, removed_node: u64, now_ms: u64, ends_ms: u64) {
+    fn add_faults_during_removal(
+        &mut self,
+        rng: &mut Stream,
+        removed_node: u64,
+        removal_begins_ms: u64,
+        ends_ms: u64,
+    ) {
         let node_count = self.node_count;
         // These faults begin a few seconds before the removal.
         let lead_time_ms = rng.between(2000, 4000);
-        let begins_ms = now_ms.saturating_sub(lead_time_ms).max(FIRST_FAULT_MS).min(now_ms);
+        let begins_ms =
+            removal_begins_ms.saturating_sub(lead_time_ms).max(FIRST_FAULT_MS).min(removal_begins_ms);
         let has_learner = node_count > self.initial_voter_count;
         if has_learner && rng.chance(1, 2) {
             let learner = node_count;
-            return self.try_add(Window {
+            return self.add_if_allowed(Window {
                 id: UNASSIGNED_ID,
                 begins: begins_ms,
                 ends: ends_ms,
@@ -172,7 +181,7 @@ impl Plan {
         }
         let isolated_count = (node_count - 1) / 2;
         for other_node in nodes_after(removed_node, isolated_count, node_count) {
-            self.try_add(Window {
+            self.add_if_allowed(Window {
                 id: UNASSIGNED_ID,
                 begins: begins_ms,
                 ends: ends_ms,
@@ -182,7 +191,7 @@ impl Plan {
     }
 
     /// Adds a fault, unless it ends too late, collides with another one, or exceeds the fault budget.
-    fn try_add(&mut self, mut window: Window) {
+    fn add_if_allowed(&mut self, mut window: Window) {
         let ends_too_late = window.ends >= self.faults_until_ms;
         if ends_too_late || self.windows.iter().any(|planned| collide(planned, &window)) {
             return;
@@ -228,7 +237,7 @@ impl Plan {
             }
             FaultKind::Partition => {
                 let island_size = rng.between(1, node_count.max(2));
-                Fault::Partition { island: random_nodes(rng, node_count, island_size) }
+                Fault::Partition { island: draw_nodes(rng, node_count, island_size) }
             }
             FaultKind::OneWay => Fault::OneWay { from: node, to: other_node },
             FaultKind::Bridge => {
@@ -323,7 +332,7 @@ fn nodes_after(node: u64, count: u64, node_count: u64) -> impl Iterator<Item = u
 }
 
 /// Draws `count` different nodes, by removing random ones from the list of all.
-fn random_nodes(rng: &mut Stream, node_count: u64, count: u64) -> Vec<u64> {
+fn draw_nodes(rng: &mut Stream, node_count: u64, count: u64) -> Vec<u64> {
     let mut remaining_nodes: Vec<u64> = (1..=node_count).collect();
     for last_index in (count..node_count).rev() {
         let index = rng.below(last_index + 1);
@@ -335,7 +344,7 @@ fn random_nodes(rng: &mut Stream, node_count: u64, count: u64) -> Vec<u64> {
 impl FaultKind {
     /// Returns the smallest number of nodes with which a fault of this kind makes sense.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the guards select groups of kinds")]
-    fn nodes_min(self) -> u64 {
+    fn node_count_min(self) -> u64 {
         use FaultKind::{Bridge, Corruption, Delay, Duplication, Isolation, Loss, Misdelivery};
         use FaultKind::{Reordering, Ring, Truncation};
         match self {

@@ -18,9 +18,9 @@ pub struct Effects {
 
 impl Effects {
     /// Counts an effect of the fault with this ID and kind.
-    pub fn count(&mut self, id: u64, kind: FaultKind) {
+    pub fn count(&mut self, fault_id: u64, kind: FaultKind) {
         *self.by_kind.entry(kind).or_default() += 1;
-        self.effective.insert(id);
+        self.effective.insert(fault_id);
     }
 
     /// Returns the number of effects of a kind.
@@ -34,13 +34,13 @@ impl Effects {
     }
 
     /// Checks that the fault with this ID had an effect.
-    pub fn had(&self, id: u64) -> bool {
-        self.effective.contains(&id)
+    pub fn had(&self, fault_id: u64) -> bool {
+        self.effective.contains(&fault_id)
     }
 
     /// Adds the counts by kind of another run.
-    pub fn add(&mut self, other: &Effects) {
-        for (kind, count) in &other.by_kind {
+    pub fn add(&mut self, other_run: &Effects) {
+        for (kind, count) in &other_run.by_kind {
             *self.by_kind.entry(*kind).or_default() += count;
         }
     }

@@ -416,7 +416,7 @@ impl Fault {
     #[must_use]
     #[expect(clippy::wildcard_enum_match_arm, reason = "the parameters of all other faults have no limits")]
     pub fn has_sound_sizes(&self) -> bool {
-        const HOUR_MS: u64 = 3_600_000;
+        const DURATION_MAX_MS: u64 = 3_600_000;
         // A drift of -1,000,000 ppm would stop the clock.
         const DRIFT_MAX_PPM: i64 = 900_000;
         match self {
@@ -426,17 +426,17 @@ impl Fault {
             | Fault::Truncation { permille }
             | Fault::Misdelivery { permille } => *permille <= 1000,
             Fault::Reordering { permille, most: delay_max_ms } => {
-                *permille <= 1000 && *delay_max_ms <= HOUR_MS
+                *permille <= 1000 && *delay_max_ms <= DURATION_MAX_MS
             }
-            Fault::Delay { most: delay_max_ms } => *delay_max_ms <= HOUR_MS,
+            Fault::Delay { most: delay_max_ms } => *delay_max_ms <= DURATION_MAX_MS,
             Fault::SlowMachine { command: command_ms, query: query_max_ms, .. } => {
-                *command_ms <= HOUR_MS && (1..=HOUR_MS).contains(query_max_ms)
+                *command_ms <= DURATION_MAX_MS && (1..=DURATION_MAX_MS).contains(query_max_ms)
             }
-            Fault::Flapping { period, .. } => (1..=HOUR_MS).contains(period),
-            Fault::OldDisk { age, .. } => (1..=HOUR_MS).contains(age),
-            Fault::ClockJump { ahead, .. } => *ahead <= HOUR_MS,
+            Fault::Flapping { period, .. } => (1..=DURATION_MAX_MS).contains(period),
+            Fault::OldDisk { age, .. } => (1..=DURATION_MAX_MS).contains(age),
+            Fault::ClockJump { ahead, .. } => *ahead <= DURATION_MAX_MS,
             Fault::ClockDrift { ppm, .. } => (-DRIFT_MAX_PPM..=DRIFT_MAX_PPM).contains(ppm),
-            Fault::SlowSync { most: delay_max_ms, .. } => (1..=HOUR_MS).contains(delay_max_ms),
+            Fault::SlowSync { most: delay_max_ms, .. } => (1..=DURATION_MAX_MS).contains(delay_max_ms),
             _ => true,
         }
     }

@@ -116,8 +116,8 @@ impl NetworkFaults {
 
     /// Delays each message from or to one host by this many more microseconds.
     #[must_use]
-    pub fn with_distant(mut self, host: Host, micros: u64) -> NetworkFaults {
-        self.distant_host = Some((host, micros));
+    pub fn with_distant(mut self, host: Host, extra_delay_micros: u64) -> NetworkFaults {
+        self.distant_host = Some((host, extra_delay_micros));
         self
     }
 
@@ -127,12 +127,12 @@ impl NetworkFaults {
     }
 
     /// Starts or ends a fault. Ignores faults that do not hit the network.
-    pub fn set(&mut self, window: &Window, begins: bool) {
+    pub fn set_active(&mut self, window: &Window, is_active: bool) {
         if !window.fault.kind().is_of_network() {
             return;
         }
         self.active.retain(|active| active.id != window.id);
-        if begins {
+        if is_active {
             self.active.push(window.clone());
         }
     }
@@ -142,12 +142,19 @@ impl NetworkFaults {
         &self.active
     }
 
-    /// Decides the fate of a message of `length` bytes that is sent at `now_ns`, in nanoseconds.
+    /// Decides the fate of a message of `message_length` bytes that is sent at `now_ns`, in nanoseconds.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a fault that does not hit this message lets it be")]
-    pub fn fate(&mut self, from: Host, to: Host, length: usize, now_ns: u64, effects: &mut Effects) -> Fate {
+    pub fn fate(
+        &mut self,
+        from: Host,
+        to: Host,
+        message_length: usize,
+        now_ns: u64,
+        effects: &mut Effects,
+    ) -> Fate {
         // The key of the path's random streams. A fault prefixes it with its ID.
         let path_key = from.0 * SENDER_KEY_FACTOR + to.0;
-        let base_delay_micros = self.random_base_delay(from, to, path_key);
+        let base_delay_micros = self.draw_base_delay_micros(from, to, path_key);
         let mut overtakes = false;
         let mut duplicate_delay_micros = None;
         let mut damage = None;
@@ -198,7 +205,17 @@ impl NetworkFaults {
                     misdelivered_to = can_misdeliver.then_some(third_host);
                     can_misdeliver
                 }
-                fault if is_path_cut(fault, from, to, self.node_count, length, window.begins, now_ns) => {
+                fault
+                    if is_path_cut(
+                        fault,
+                        from,
+                        to,
+                        self.node_count,
+                        message_length,
+                        window.begins,
+                        now_ns,
+                    ) =>
+                {
                     record_drop(&mut dropped_by, kind)
                 }
                 _ => false,
@@ -220,7 +237,7 @@ impl NetworkFaults {
     }
 
     /// Draws the delay of a message without faults, in microseconds.
-    fn random_base_delay(&mut self, from: Host, to: Host, path_key: u64) -> u64 {
+    fn draw_base_delay_micros(&mut self, from: Host, to: Host, path_key: u64) -> u64 {
         let distance_micros = match self.distant_host {
             // Exactly one end of the path is the distant host.
             Some((host, micros)) if (from == host) != (to == host) => micros,
@@ -246,7 +263,7 @@ fn is_path_cut(
     from: Host,
     to: Host,
     node_count: u64,
-    length: usize,
+    message_length: usize,
     began_ms: u64,
     now_ns: u64,
 ) -> bool {
@@ -282,7 +299,7 @@ fn is_path_cut(
         }
         Fault::MtuBlackHole { bytes, node } => {
             let is_affected_path = from == *node || to == *node;
-            is_affected_path && to_u64(length) > *bytes
+            is_affected_path && to_u64(message_length) > *bytes
         }
         _ => false,
     }
@@ -299,7 +316,7 @@ mod tests {
     fn network_faults(faults: &[Window]) -> NetworkFaults {
         let mut network_faults = NetworkFaults::new(Seed::new(1), 5, 100..4000);
         for window in faults {
-            network_faults.set(window, true);
+            network_faults.set_active(window, true);
         }
         network_faults
     }
@@ -311,8 +328,8 @@ mod tests {
             (0..=5).flat_map(|from| (0..=5).map(move |to| (from, to))).filter(|(from, to)| from != to);
         paths
             .filter(|(from, to)| {
-                let fate = network_faults.fate(Host(*from), Host(*to), 1000, 0, &mut effects);
-                matches!(fate, Fate::Dropped(_))
+                let outcome = network_faults.fate(Host(*from), Host(*to), 1000, 0, &mut effects);
+                matches!(outcome, Fate::Dropped(_))
             })
             .collect()
     }
@@ -335,15 +352,15 @@ mod tests {
         let loss = window(1, Fault::Loss { permille: 300 });
         let copies = window(2, Fault::Duplication { permille: 500 });
         let both = [loss.clone(), copies.clone()];
-        let fates = |faults: &[Window]| {
+        let outcomes = |faults: &[Window]| {
             let mut network_faults = network_faults(faults);
             let mut effects = Effects::default();
             (0..200).map(|_| network_faults.fate(Host(1), Host(2), 9, 0, &mut effects)).collect::<Vec<Fate>>()
         };
-        let is_lost = |fate: &Fate| matches!(fate, Fate::Dropped(_));
-        let all = fates(&both);
-        let without_copies = fates(&[loss]);
-        let without_loss = fates(&[copies]);
+        let is_lost = |outcome: &Fate| matches!(outcome, Fate::Dropped(_));
+        let all = outcomes(&both);
+        let without_copies = outcomes(&[loss]);
+        let without_loss = outcomes(&[copies]);
         for index in 0..200 {
             assert_eq!(is_lost(&all[index]), is_lost(&without_copies[index]));
             assert!(is_lost(&all[index]) || all[index] == without_loss[index], "copies as without the loss");

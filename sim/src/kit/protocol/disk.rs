@@ -43,7 +43,7 @@ impl<R> Disk<R> {
     }
 
     /// Removes the last `lost_count` records, because the node lost power.
-    pub(super) fn lose_last(&mut self, lost_count: usize) {
+    pub(super) fn lose_power(&mut self, lost_count: usize) {
         assert!(lost_count <= self.unsynced_count(), "a loss of power takes durable records");
         self.records.truncate(self.records.len() - lost_count);
         // The page cache is gone, so the remaining records are on the disk itself.
@@ -54,15 +54,15 @@ impl<R> Disk<R> {
     ///
     /// A killed process loses none. A loss of power destroys records that are not durable: all of them ([`Cut::Lost`]),
     /// all from a random one on ([`Cut::Torn`]), or a random subset ([`Cut::Reordered`]).
-    pub(super) fn cut(&mut self, cut: Cut, rng: &mut Stream) {
+    pub(super) fn crash(&mut self, crash_mode: Cut, rng: &mut Stream) {
         let durable_count = self.durable_count;
         let unsynced_count = self.unsynced_count();
-        match cut {
+        match crash_mode {
             Cut::Killed => {}
-            Cut::Lost => self.lose_last(unsynced_count),
+            Cut::Lost => self.lose_power(unsynced_count),
             Cut::Torn => {
                 let kept_count = rng.below(to_u64(unsynced_count).saturating_add(1));
-                self.lose_last(unsynced_count - to_usize(kept_count));
+                self.lose_power(unsynced_count - to_usize(kept_count));
             }
             Cut::Reordered => {
                 let unsynced_records = self.records.split_off(durable_count);
@@ -98,9 +98,9 @@ mod tests {
     fn unsynced_records_survive_a_kill_but_not_a_later_power_loss() {
         let mut disk = disk();
         let mut rng = Seed::new(1).stream("cut", 0);
-        disk.cut(Cut::Killed, &mut rng);
+        disk.crash(Cut::Killed, &mut rng);
         assert_eq!(disk.records(), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
-        disk.cut(Cut::Lost, &mut rng);
+        disk.crash(Cut::Lost, &mut rng);
         assert_eq!(disk.records(), [1, 2, 3, 4]);
     }
 
@@ -112,8 +112,8 @@ mod tests {
             let mut rng = Seed::new(seed).stream("cut", 0);
             let mut torn = disk();
             let mut reordered = disk();
-            torn.cut(Cut::Torn, &mut rng);
-            reordered.cut(Cut::Reordered, &mut rng);
+            torn.crash(Cut::Torn, &mut rng);
+            reordered.crash(Cut::Reordered, &mut rng);
             assert!((4..=9).contains(&torn.records().len()));
             assert!((1..).zip(torn.records()).all(|(index, record)| index == *record), "no gaps");
             assert!(reordered.records().starts_with(&[1, 2, 3, 4]));

@@ -13,7 +13,7 @@ use crate::kit::report::{Kind, Lane, brief};
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Cause {
     /// A message or a request arrives.
-    Message(Message),
+    Message(MessageTag),
     /// A sync has ended.
     Sync,
     /// A timer is due.
@@ -22,12 +22,12 @@ pub(super) enum Cause {
 
 /// A message between two hosts. Each message of a run has its own number.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Message {
+pub(super) struct MessageTag {
     pub(super) number: u64,
     pub(super) from: Host,
 }
 
-impl Message {
+impl MessageTag {
     fn addressed_to(self, to: Host) -> MessageId {
         MessageId { number: self.number, from: lane_of(self.from), to: lane_of(to) }
     }
@@ -38,72 +38,85 @@ fn lane_of(host: Host) -> Lane {
 }
 
 /// Draws the start of a process.
-pub(super) fn start(trace: &Trace, now: u64, node: u64, record_count: usize) {
+pub(super) fn draw_process_start(trace: &Trace, now_ns: u64, node: u64, record_count: usize) {
     trace.draw(|picture| {
         let text = format!("a process starts with {record_count} records");
-        picture.event(now, Lane::Node(node), Kind::Start, text);
+        picture.event(now_ns, Lane::Node(node), Kind::Start, text);
     });
 }
 
 /// Draws an input of a node.
-pub(super) fn input(trace: &Trace, now: u64, node: u64, cause: Cause, input: &impl Debug) {
+pub(super) fn draw_input(trace: &Trace, now_ns: u64, node: u64, cause: Cause, input: &impl Debug) {
     let lane = Lane::Node(node);
     trace.draw(|picture| match cause {
         Cause::Message(message) => {
             let text = format!("from {}: {}", lane_of(message.from), brief(input));
-            picture.arrives(now, message.addressed_to(Host(node)), text);
+            picture.arrives(now_ns, message.addressed_to(Host(node)), text);
         }
-        Cause::Sync => picture.event(now, lane, Kind::Input, format!("the sync is done: {}", brief(input))),
-        Cause::Timer => picture.event(now, lane, Kind::Timeout, brief(input)),
+        Cause::Sync => {
+            picture.event(now_ns, lane, Kind::Input, format!("the sync is done: {}", brief(input)))
+        }
+        Cause::Timer => picture.event(now_ns, lane, Kind::Timeout, brief(input)),
     });
 }
 
 /// Draws a timeout of a machine, which is due at its deadline.
-pub(super) fn deadline(trace: &Trace, now: u64, node: u64) {
+pub(super) fn draw_timeout(trace: &Trace, now_ns: u64, node: u64) {
     trace.draw(|picture| {
-        picture.event(now, Lane::Node(node), Kind::Timeout, "a deadline has come".to_owned());
+        picture.event(now_ns, Lane::Node(node), Kind::Timeout, "a deadline has come".to_owned());
     });
 }
 
 /// Draws an output that the protocol translates into no action.
-pub(super) fn output_without_action(trace: &Trace, now: u64, node: u64, text: String) {
-    trace.draw(|picture| picture.event(now, Lane::Node(node), Kind::Output, text));
+pub(super) fn draw_output_without_action(trace: &Trace, now_ns: u64, node: u64, text: String) {
+    trace.draw(|picture| picture.event(now_ns, Lane::Node(node), Kind::Output, text));
 }
 
 /// Returns the text for an output, or `None` if the trace has no picture.
-pub(super) fn describe(trace: &Trace, output: &impl Debug) -> Option<String> {
+pub(super) fn describe_if_drawing(trace: &Trace, output: &impl Debug) -> Option<String> {
     let mut text = None;
     trace.draw(|_| text = Some(brief(output)));
     text
 }
 
 /// Draws an action of a node, unless it sends something.
-pub(super) fn action<I: Debug, R: Debug, A>(trace: &Trace, now: u64, node: u64, action: &Action<I, R, A>) {
+pub(super) fn draw_action<I: Debug, R: Debug, A>(
+    trace: &Trace,
+    now_ns: u64,
+    node: u64,
+    action: &Action<I, R, A>,
+) {
     trace.draw(|picture| {
         let text = match action {
-            // `send` and `reply` draw them.
+            // `draw_send` and `draw_reply` draw these.
             Action::Send { .. } | Action::Reply { .. } => return,
             Action::Write(record) => format!("writes {}", brief(record)),
             Action::Sync(input) => format!("syncs, then {}", brief(input)),
             Action::Wait { after, input } => format!("waits {after:?}, then {}", brief(input)),
             Action::Mark(mark) => format!("mark: {mark}"),
         };
-        picture.event(now, Lane::Node(node), Kind::Output, text);
+        picture.event(now_ns, Lane::Node(node), Kind::Output, text);
     });
 }
 
 /// Draws a message that a node sends, or a request that a client sends.
-pub(super) fn send(trace: &Trace, now: u64, message: Message, to: u64, input: &impl Debug) {
+pub(super) fn draw_send(trace: &Trace, now_ns: u64, message: MessageTag, to: u64, input: &impl Debug) {
     trace.draw(|picture| {
-        picture.sends(now, message.addressed_to(Host(to)), format!("to node {to}: {}", brief(input)));
+        picture.sends(now_ns, message.addressed_to(Host(to)), format!("to node {to}: {}", brief(input)));
     });
 }
 
 /// Draws a reply that a node sends to a client.
-pub(super) fn reply(trace: &Trace, now: u64, message: Message, request_id: RequestId, reply: &impl Debug) {
+pub(super) fn draw_reply(
+    trace: &Trace,
+    now_ns: u64,
+    message: MessageTag,
+    request_id: RequestId,
+    reply: &impl Debug,
+) {
     trace.draw(|picture| {
         picture.sends(
-            now,
+            now_ns,
             message.addressed_to(Host::CLIENTS),
             format!("reply to request {}: {}", request_id.0, brief(reply)),
         );
@@ -111,15 +124,15 @@ pub(super) fn reply(trace: &Trace, now: u64, message: Message, request_id: Reque
 }
 
 /// Draws the arrival of a reply at the client.
-pub(super) fn reply_arrival(
+pub(super) fn draw_reply_arrival(
     trace: &Trace,
-    now: u64,
-    message: Message,
+    now_ns: u64,
+    message: MessageTag,
     request_id: RequestId,
     reply: &impl Debug,
 ) {
     trace.draw(|picture| {
         let text = format!("request {} is answered: {}", request_id.0, brief(reply));
-        picture.arrives(now, message.addressed_to(Host::CLIENTS), text);
+        picture.arrives(now_ns, message.addressed_to(Host::CLIENTS), text);
     });
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::rng::Seed;
 
-use super::drawing::{self, Message};
+use super::drawing::{self, MessageTag};
 use super::network::Network;
 use super::world::{Node, NodeEvent};
 use super::{Protocol, Request, RequestId, Scenario, Setting, Trace, Verdict, Violation, World, registers};
@@ -61,7 +61,7 @@ pub(super) fn run_with_reseed<P: Protocol>(
         verdict.unwrap_or_else(|panic_message| Err(Violation::new(Violation::PANIC, panic_message)));
     Report {
         violation: verdict.err(),
-        simulated: Duration::from_nanos(run.world.now),
+        simulated: Duration::from_nanos(run.world.now_ns),
         records: run.trace.records(),
         hash: run.trace.hash(),
         ..run.report
@@ -77,7 +77,7 @@ pub(super) enum Event<P: Protocol> {
     /// A client sends a request, unless the protocol skips it. `number` counts these events from 1, including skipped ones.
     Request { number: u64 },
     /// A client gets an answer.
-    Reply { message: Message, to: RequestId, reply: P::Reply },
+    Reply { message: MessageTag, to: RequestId, reply: P::Reply },
     /// A fault begins or ends. `fault_index` is its index in the plan, here and below.
     Fault { fault_index: usize, begins: bool },
     /// A node loses power, if this fault is still waiting for a write.
@@ -138,7 +138,7 @@ impl<P: Protocol> Run<'_, P> {
         }
         // Events at the very end are included.
         self.run_until(end_ns + 1)?;
-        self.world.now = end_ns;
+        self.world.now_ns = end_ns;
         self.check_final_invariants()
     }
 
@@ -155,12 +155,12 @@ impl<P: Protocol> Run<'_, P> {
         let mut events_at_this_instant = 0;
         while self.queue.next_at().is_some_and(|at| at < until_ns) {
             let Some((at, event)) = self.queue.pop() else { break };
-            events_at_this_instant = if at == self.world.now { events_at_this_instant + 1 } else { 0 };
+            events_at_this_instant = if at == self.world.now_ns { events_at_this_instant + 1 } else { 0 };
             assert!(
                 events_at_this_instant < EVENTS_PER_INSTANT_MAX,
                 "time does not advance; `handle_timeout` must move or clear the deadline"
             );
-            self.world.now = at;
+            self.world.now_ns = at;
             self.handle_event(event)?;
         }
         Ok(())
@@ -168,21 +168,21 @@ impl<P: Protocol> Run<'_, P> {
 
     fn handle_event(&mut self, event: Event<P>) -> Verdict {
         match event {
-            Event::Start { node } => self.start(node),
+            Event::Start { node } => self.start_process(node),
             Event::Node { node, event } => self.dispatch(node, event),
             Event::Request { number } => {
                 self.send_request(number);
                 Ok(())
             }
             Event::Reply { message, to: request_id, reply } => {
-                drawing::reply_arrival(&self.trace, self.world.now, message, request_id, &reply);
+                drawing::draw_reply_arrival(&self.trace, self.world.now_ns, message, request_id, &reply);
                 self.receive_reply(request_id, reply);
                 Ok(())
             }
-            Event::Fault { fault_index, begins } => self.toggle_fault(fault_index, begins),
+            Event::Fault { fault_index, begins } => self.set_fault_active(fault_index, begins),
             Event::PowerLoss { node, fault_index } => {
                 if self.world.node_mut(node).pending_power_loss == Some(fault_index) {
-                    self.stop(node, fault_index);
+                    self.crash(node, fault_index);
                 }
                 Ok(())
             }
@@ -191,19 +191,19 @@ impl<P: Protocol> Run<'_, P> {
 
     /// Sends a request of a client, and schedules the next one.
     fn send_request(&mut self, request_number: u64) {
-        let now = self.world.now;
+        let now_ns = self.world.now_ns;
         let mut rng = self.seed.stream("request", request_number);
         let interval = &self.setting.request_interval;
-        let next_request_at = now + rng.between(interval.start, interval.end) * MILLISECOND;
+        let next_request_at = now_ns + rng.between(interval.start, interval.end) * MILLISECOND;
         if next_request_at < self.setting.requests_until * MILLISECOND {
             self.queue.push(next_request_at, Event::Request { number: request_number + 1 });
         }
         let id = RequestId(self.report.requests + 1);
         let Some((to, input)) = self.protocol.request(id, self.scenario.nodes, &mut rng) else { return };
         self.report.requests += 1;
-        self.trace.record_text(now, format_args!("request {} to node {to}: {input:?}", id.0));
+        self.trace.record_text(now_ns, format_args!("request {} to node {to}: {input:?}", id.0));
         self.world.requests.push(Request { input: input.clone(), called: self.world.now(), reply: None });
-        self.send(Host::CLIENTS, to, input);
+        self.send_to_node(Host::CLIENTS, to, input);
     }
 
     fn receive_reply(&mut self, request_id: RequestId, reply: P::Reply) {
@@ -217,9 +217,9 @@ impl<P: Protocol> Run<'_, P> {
     }
 
     /// Returns the identity of a new message from this sender.
-    pub(super) fn next_message(&mut self, from: Host) -> Message {
+    pub(super) fn next_message_tag(&mut self, from: Host) -> MessageTag {
         self.message_count += 1;
-        Message { number: self.message_count, from }
+        MessageTag { number: self.message_count, from }
     }
 
     /// Checks the rules for the end of a run: those of the protocol, linearizability, and liveness.

@@ -26,7 +26,7 @@ use crate::kit::runtime::panics::caught;
 use crate::kit::search::explore::{self, Fingerprint, SmallWorld};
 
 /// Number of random draws from which the possible requests of a client are collected.
-const REQUEST_SAMPLES: u64 = 8;
+const REQUEST_SAMPLE_COUNT: u64 = 8;
 
 /// A protocol whose states can be cloned and hashed, as [`explore()`] requires.
 ///
@@ -82,7 +82,7 @@ pub fn explore<P: Explorable>(protocol: &P, nodes: u64, limits: Limits, states_m
     }
     let state = State::new(protocol, nodes, limits);
     let Explored { states, steps, is_all, violation } = explore::explore(&state, states_max);
-    let violation = violation.map(|(path, message)| (state.describe_path(&path), message));
+    let violation = violation.map(|(path, message)| (state.describe_events(&path), message));
     Explored { states, steps, is_all, violation }
 }
 
@@ -92,7 +92,7 @@ type PacketHash = u64;
 type NodeNumber = u64;
 
 /// The sender of all requests.
-const CLIENT: NodeNumber = 0;
+const CLIENT_NUMBER: NodeNumber = 0;
 
 /// An event that can happen next.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -117,7 +117,7 @@ enum Event {
     PowerLoss { node: NodeNumber, lost_count: usize },
 }
 
-/// A message between nodes, or a request of a client. The sender of a request is [`CLIENT`].
+/// A message between nodes, or a request of a client. The sender of a request is [`CLIENT_NUMBER`].
 struct Packet<I> {
     from: NodeNumber,
     to: NodeNumber,
@@ -171,11 +171,11 @@ impl<P: Explorable> Clone for State<P> {
             clock: node.clock,
             ..Node::new()
         };
-        let World { now, nodes, requests } = &self.world;
+        let World { now_ns, nodes, requests } = &self.world;
         State {
             protocol: self.protocol.clone(),
             world: World {
-                now: *now,
+                now_ns: *now_ns,
                 nodes: nodes.iter().map(clone_node).collect(),
                 requests: requests.clone(),
             },
@@ -220,9 +220,9 @@ impl<P: Explorable> State<P> {
             let mut rng = Seed::new(request_number).stream("request", sample_number);
             let (to, input) =
                 self.protocol.request(RequestId(request_number), self.node_count(), &mut rng)?;
-            Some(Packet::new(CLIENT, to, input))
+            Some(Packet::new(CLIENT_NUMBER, to, input))
         };
-        let mut requests: Vec<_> = (0..REQUEST_SAMPLES).filter_map(sample_request).collect();
+        let mut requests: Vec<_> = (0..REQUEST_SAMPLE_COUNT).filter_map(sample_request).collect();
         requests.sort_by_key(|request| request.hash);
         requests.dedup_by_key(|request| request.hash);
         requests
@@ -250,7 +250,7 @@ impl<P: Explorable> State<P> {
             if let Some(process) = &node.running_process
                 && let Some(deadline) = process.next_deadline()
             {
-                timers.push((node.clock.world(deadline).max(self.world.now), node_number));
+                timers.push((node.clock.world_nanos_at(deadline).max(self.world.now_ns), node_number));
             }
         }
         let earliest_at = timers.iter().map(|(at, _)| *at).min()?;
@@ -262,19 +262,19 @@ impl<P: Explorable> State<P> {
     ///
     /// Each request and each answer adds a nanosecond, so that no two have the same time. So two calls overlap in the
     /// history only if the second one began before the first one was answered.
-    fn next_client_time(&self) -> Instant {
+    fn next_history_time(&self) -> Instant {
         let answered_count = self.world.requests.iter().filter(|request| request.reply.is_some()).count();
         let client_event_count = to_u64(self.world.requests.len() + answered_count);
-        Instant::from_nanos(self.world.now + client_event_count)
+        Instant::from_nanos(self.world.now_ns + client_event_count)
     }
 
     /// Carries out an event, and checks the rules.
-    fn apply(&mut self, event: Event) -> Verdict {
+    fn apply_event(&mut self, event: Event) -> Verdict {
         match event {
-            Event::Start => (1..=self.node_count()).try_for_each(|node| self.start(node))?,
+            Event::Start => (1..=self.node_count()).try_for_each(|node| self.start_process(node))?,
             Event::Request(hash) => {
                 let request = self.possible_request(hash);
-                let called_at = self.next_client_time();
+                let called_at = self.next_history_time();
                 self.remaining_limits.requests -= 1;
                 self.world.requests.push(Request {
                     input: request.input.clone(),
@@ -282,7 +282,7 @@ impl<P: Explorable> State<P> {
                     reply: None,
                 });
                 self.world.assert_node_exists(request.to);
-                self.handle(request.to, request.input.clone())?;
+                self.handle_input(request.to, request.input.clone())?;
             }
             Event::Arrive(hash) | Event::Duplicate(hash) | Event::Lose(hash) => {
                 self.apply_message_event(event, hash)?
@@ -292,24 +292,24 @@ impl<P: Explorable> State<P> {
                 let PendingSync { record_count, input, .. } =
                     self.pending_syncs.remove(index.expect("it has begun"));
                 self.world.node_mut(node).disk.mark_durable(record_count);
-                self.handle(node, input)?;
+                self.handle_input(node, input)?;
             }
             Event::Timer(node) => self.fire_timer(node)?,
             Event::Kill(node) => {
                 self.remaining_limits.kills -= 1;
-                self.start(node)?;
+                self.start_process(node)?;
             }
             Event::PowerLoss { node, lost_count } => {
                 self.remaining_limits.power_losses -= 1;
-                self.world.node_mut(node).disk.lose_last(lost_count);
-                self.start(node)?;
+                self.world.node_mut(node).disk.lose_power(lost_count);
+                self.start_process(node)?;
             }
         }
-        self.check_history()
+        self.check_linearizability_and_end()
     }
 
     /// Checks the history of the registers, and the rules for the end of a run if this state can be the end.
-    fn check_history(&self) -> Verdict {
+    fn check_linearizability_and_end(&self) -> Verdict {
         // An error means that the check has reached its step limit, which does not happen with so few calls.
         if let Ok(verdict) = registers::check(registers::calls(&self.protocol, &self.world)) {
             verdict?;
@@ -330,75 +330,80 @@ impl<P: Explorable> State<P> {
         if matches!(event, Event::Duplicate(_)) {
             self.remaining_limits.copies -= 1;
             let packet = Rc::clone(&self.in_flight[index]);
-            return self.handle(packet.to, packet.input.clone());
+            return self.handle_input(packet.to, packet.input.clone());
         }
         let packet = self.in_flight.remove(index);
         if matches!(event, Event::Lose(_)) {
             self.remaining_limits.losses -= 1;
             return Ok(());
         }
-        self.handle(packet.to, packet.input.clone())
+        self.handle_input(packet.to, packet.input.clone())
     }
 
     /// Starts a process. The syncs and timers of the previous one are gone.
-    fn start(&mut self, node_number: u64) -> Verdict {
-        let now = self.world.now;
+    fn start_process(&mut self, node_number: u64) -> Verdict {
+        let now_ns = self.world.now_ns;
         let node_count = self.node_count();
         self.pending_syncs.retain(|sync| sync.node != node_number);
         let fixed_seed = Seed::new(0);
-        self.world.node_mut(node_number).start(&self.protocol, node_number, node_count, now, fixed_seed);
-        self.drain(node_number)
+        self.world.node_mut(node_number).start(&self.protocol, node_number, node_count, now_ns, fixed_seed);
+        self.drain_outputs(node_number)
     }
 
-    fn handle(&mut self, node_number: u64, input: Input<P>) -> Verdict {
-        let (process, now) = self.running_process(node_number);
-        process.machine.handle(now, input);
-        self.drain(node_number)
+    fn handle_input(&mut self, node_number: u64, input: Input<P>) -> Verdict {
+        let (process, local_now) = self.running_process(node_number);
+        process.machine.handle(local_now, input);
+        self.drain_outputs(node_number)
     }
 
     fn fire_timer(&mut self, node_number: u64) -> Verdict {
         self.remaining_limits.timers -= 1;
         if let Some((fires_at, _)) = self.next_timers() {
-            self.world.now = fires_at;
+            self.world.now_ns = fires_at;
         }
-        let (process, now) = self.running_process(node_number);
-        match process.take_due_timer(now) {
-            Some(input) => process.machine.handle(now, input),
-            None => process.machine.handle_timeout(now),
+        let (process, local_now) = self.running_process(node_number);
+        match process.take_due_timer(local_now) {
+            Some(input) => process.machine.handle(local_now, input),
+            None => process.machine.handle_timeout(local_now),
         }
-        self.drain(node_number)
+        self.drain_outputs(node_number)
     }
 
     /// Returns the process of a node, and the time on its clock.
     fn running_process(&mut self, node_number: u64) -> (&mut RunningProcess<P>, Instant) {
-        let now = self.world.now;
+        let now_ns = self.world.now_ns;
         let node = self.world.node_mut(node_number);
-        let local_now = node.clock.local(now);
+        let local_now = node.clock.local_time(now_ns);
         (node.running_process.as_mut().expect("the next process starts at once"), local_now)
     }
 
     /// Performs the actions of a node until its machine has no more outputs. Then checks the rules.
     ///
     /// Messages from the node to itself are handled here, too, because they arrive at once.
-    fn drain(&mut self, node_number: u64) -> Verdict {
+    fn drain_outputs(&mut self, node_number: u64) -> Verdict {
         let mut self_messages = VecDeque::new();
         for _ in 0..OUTPUTS_MAX {
             let (process, _) = self.running_process(node_number);
             if let Some(output) = process.machine.poll() {
                 for action in self.protocol.actions(node_number, output) {
-                    self.perform(node_number, action, &mut self_messages);
+                    self.perform_action(node_number, action, &mut self_messages);
                 }
                 continue;
             }
             self.protocol.check(&self.world)?;
             let Some(input) = self_messages.pop_front() else { return Ok(()) };
-            let (process, now) = self.running_process(node_number);
-            process.machine.handle(now, input);
+            let (process, local_now) = self.running_process(node_number);
+            process.machine.handle(local_now, input);
         }
         panic_on_endless_outputs(node_number)
     }
 
-    fn perform(&mut self, node_number: u64, action: ActionOf<P>, self_messages: &mut VecDeque<Input<P>>) {
+    fn perform_action(
+        &mut self,
+        node_number: u64,
+        action: ActionOf<P>,
+        self_messages: &mut VecDeque<Input<P>>,
+    ) {
         match action {
             Action::Send { to, input } if to == node_number => self_messages.push_back(input),
             Action::Send { to, input } => {
@@ -420,7 +425,7 @@ impl<P: Explorable> State<P> {
                 process.set_timer(now + after, input);
             }
             Action::Reply { to, reply } => {
-                let now = self.next_client_time();
+                let now = self.next_history_time();
                 if let Some(request) = self.world.unanswered_request_mut(to) {
                     request.reply = Some((now, reply));
                 }
@@ -430,12 +435,12 @@ impl<P: Explorable> State<P> {
     }
 
     /// Returns a description of each event in a sequence.
-    fn describe_path(&self, path: &[Event]) -> Vec<String> {
+    fn describe_events(&self, path: &[Event]) -> Vec<String> {
         let mut state = self.clone();
         let describe_event = |event: &Event| {
             let text = state.describe(*event);
             // The last event breaks a rule, which the search has already reported.
-            let _ = caught(|| state.apply(*event));
+            let _ = caught(|| state.apply_event(*event));
             text
         };
         path.iter().map(describe_event).collect()
@@ -490,9 +495,9 @@ impl<P: Explorable> SmallWorld for State<P> {
             if remaining.power_losses > 0 {
                 let unsynced_count = node.disk.unsynced_count();
                 // Without torn writes, a power loss always destroys all unsynced records.
-                let lost_min = if has_torn_writes { 0 } else { unsynced_count };
+                let lost_count_min = if has_torn_writes { 0 } else { unsynced_count };
                 events.extend(
-                    (lost_min..=unsynced_count)
+                    (lost_count_min..=unsynced_count)
                         .map(|lost_count| Event::PowerLoss { node: node_number, lost_count }),
                 );
             }
@@ -519,7 +524,7 @@ impl<P: Explorable> SmallWorld for State<P> {
     }
 
     fn happen(&mut self, event: &Event) {
-        let verdict = caught(|| self.apply(*event));
+        let verdict = caught(|| self.apply_event(*event));
         let verdict = verdict.unwrap_or_else(|message| Err(Violation::new(Violation::PANIC, message)));
         if let Err(violation) = verdict {
             // The search expects a panic for a broken rule. `resume_unwind` prints no message on standard error.
@@ -529,11 +534,12 @@ impl<P: Explorable> SmallWorld for State<P> {
 
     fn fingerprint(&self) -> u64 {
         let mut hasher = Fingerprint::default();
-        (&self.protocol, self.remaining_limits, self.world.now, &self.pending_syncs).hash(&mut hasher);
+        (&self.protocol, self.remaining_limits, self.world.now_ns, &self.pending_syncs).hash(&mut hasher);
         for node in &self.world.nodes {
             (node.process_count, &node.disk).hash(&mut hasher);
             let Some(process) = &node.running_process else { continue };
-            (node.clock.local(self.world.now), &process.machine, process.timers.len()).hash(&mut hasher);
+            (node.clock.local_time(self.world.now_ns), &process.machine, process.timers.len())
+                .hash(&mut hasher);
             for ((due, _sequence), input) in &process.timers {
                 (due, input).hash(&mut hasher);
             }

@@ -10,7 +10,7 @@ use rivven_cluster::time::Instant;
 
 use super::action::{Action, RequestId, Setting, Start, Verdict};
 use super::disk::Disk;
-use super::drawing::Message;
+use super::drawing::MessageTag;
 use super::limits::Explorer;
 use crate::kit::faults::FaultKind;
 use crate::kit::linearizability::RegisterCall;
@@ -102,7 +102,7 @@ pub trait Protocol: Clone {
 /// The nodes, disks and client requests of a run, as [`Protocol::check`] sees them.
 pub struct World<P: Protocol> {
     /// Time since the start of the run, in nanoseconds.
-    pub(super) now: u64,
+    pub(super) now_ns: u64,
     pub(super) nodes: Vec<Node<P>>,
     pub(super) requests: Vec<Request<P>>,
 }
@@ -132,14 +132,14 @@ impl<P: Protocol> World<P> {
     /// Returns the time since the start of the run. Nodes cannot see it, because they have clocks of their own.
     #[must_use]
     pub fn now(&self) -> Instant {
-        Instant::from_nanos(self.now)
+        Instant::from_nanos(self.now_ns)
     }
 
     /// Returns all running processes, including paused ones.
     pub fn processes(&self) -> impl Iterator<Item = Process<'_, P::Machine>> {
         (1..).zip(&self.nodes).filter_map(|(node_number, node)| {
             let machine = &node.running_process.as_ref()?.machine;
-            Some(Process { node: node_number, machine, now: node.clock.local(self.now) })
+            Some(Process { node: node_number, machine, now: node.clock.local_time(self.now_ns) })
         })
     }
 
@@ -160,7 +160,7 @@ impl<P: Protocol> World<P> {
     }
 
     pub(super) fn new(nodes: Vec<Node<P>>) -> World<P> {
-        World { now: 0, nodes, requests: Vec::new() }
+        World { now_ns: 0, nodes, requests: Vec::new() }
     }
 
     /// Returns a request, or `None` if it was already answered. Only the first answer counts.
@@ -200,7 +200,7 @@ pub(super) struct Node<P: Protocol> {
     pub(super) disk: Disk<P::Record>,
     /// Time at which the last sync ends, in nanoseconds since the start of the run. Syncs end in the order in which
     /// they began.
-    pub(super) last_sync_ends_at: u64,
+    pub(super) last_sync_ends_at_ns: u64,
     /// Converts between the time of the world and that of the node.
     pub(super) clock: Skew,
     /// Faults that keep the node down. A fault is identified by its index in the plan, here and below.
@@ -217,7 +217,7 @@ impl<P: Protocol> Node<P> {
             running_process: None,
             process_count: 0,
             disk: Disk::default(),
-            last_sync_ends_at: 0,
+            last_sync_ends_at_ns: 0,
             clock: Skew::start(0),
             crash_faults: BTreeSet::new(),
             pending_power_loss: None,
@@ -226,9 +226,9 @@ impl<P: Protocol> Node<P> {
     }
 
     /// Starts a process. The seed of each process is derived from `seed`.
-    pub(super) fn start(&mut self, protocol: &P, node: u64, node_count: u64, now: u64, seed: Seed) {
+    pub(super) fn start(&mut self, protocol: &P, node: u64, node_count: u64, now_ns: u64, seed: Seed) {
         self.process_count += 1;
-        self.clock.restart(now);
+        self.clock.restart(now_ns);
         let seed = seed.child("node", node).child("process", self.process_count);
         let machine = protocol.start(&Start { node, nodes: node_count, records: self.disk.records(), seed });
         self.running_process = Some(RunningProcess::new(machine));
@@ -244,7 +244,7 @@ pub(super) struct RunningProcess<P: Protocol> {
     /// Sequence number of the timer that was set last.
     pub(super) last_timer_sequence: u64,
     /// Time of the queued event for the next timer, in nanoseconds since the start of the run. `None` if none is queued.
-    pub(super) timer_event_at: Option<u64>,
+    pub(super) timer_event_at_ns: Option<u64>,
     /// Events that wait until the process resumes. `None` if it is not paused.
     pub(super) events_while_paused: Option<Vec<NodeEvent<P>>>,
 }
@@ -255,7 +255,7 @@ impl<P: Protocol> RunningProcess<P> {
             machine,
             timers: SortedMap::new(),
             last_timer_sequence: 0,
-            timer_event_at: None,
+            timer_event_at_ns: None,
             events_while_paused: None,
         }
     }
@@ -294,7 +294,7 @@ impl<P: Protocol> RunningProcess<P> {
 #[derive(Clone)]
 pub(super) enum NodeEvent<P: Protocol> {
     /// A message or a request arrives.
-    Input { message: Message, input: Input<P> },
+    Input { message: MessageTag, input: Input<P> },
     /// A sync of a process ends. It makes the first `record_count` records of the disk durable.
     Synced { process_number: u64, record_count: usize, input: Input<P> },
     /// The next timer of a process is due, unless the process has set an earlier or later one since.

@@ -51,7 +51,7 @@ impl Plan {
             let Some((at_ms, FaultChange { window, begins })) = schedule.queue.pop() else { return };
             let record = Record::Fault { id: window.id, fault: &window.fault, begins };
             lock(&self.trace).record(at_ms * MILLISECOND, &record);
-            lock(&self.network_faults).set(&window, begins);
+            lock(&self.network_faults).set_active(&window, begins);
         }
     }
 }

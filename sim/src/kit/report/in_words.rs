@@ -42,12 +42,12 @@ impl Picture {
     }
 
     /// Adds the state of a running node, if it has changed.
-    pub fn runs(&mut self, at: u64, node: u64, state: String) {
+    pub fn add_state(&mut self, at: u64, node: u64, state: String) {
         self.settled(at, node, NodeView::in_words(Role::Running, truncate(state, EVENT_TEXT_BYTES_MAX)));
     }
 
     /// Adds the end of a node's process.
-    pub fn stops(&mut self, at: u64, node: u64) {
+    pub fn add_process_end(&mut self, at: u64, node: u64) {
         self.event(at, Lane::Node(node), Kind::End, "the process ends".to_owned());
         self.settled(at, node, NodeView::in_words(Role::Down, "does not run".to_owned()));
     }

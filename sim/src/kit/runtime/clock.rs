@@ -29,7 +29,7 @@ impl Skew {
     }
 
     /// Returns the time on the node's clock.
-    pub fn local(&self, now: u64) -> Instant {
+    pub fn local_time(&self, now: u64) -> Instant {
         let elapsed_nanos = i128::from(now.saturating_sub(self.changed_at));
         let local_nanos =
             i128::from(self.local_nanos) + elapsed_nanos * (MILLION + i128::from(self.ppm)) / MILLION;
@@ -37,7 +37,7 @@ impl Skew {
     }
 
     /// Returns the earliest world time at which the node's clock shows `instant`.
-    pub fn world(&self, instant: Instant) -> u64 {
+    pub fn world_nanos_at(&self, instant: Instant) -> u64 {
         let ahead_nanos = i128::from(instant.as_nanos().saturating_sub(self.local_nanos));
         let rate = MILLION + i128::from(self.ppm);
         // The division rounds up.
@@ -46,13 +46,13 @@ impl Skew {
     }
 
     /// Changes the drift from `now` on.
-    pub fn drift(&mut self, now: u64, ppm: i64) {
-        *self = Skew { changed_at: now, local_nanos: self.local(now).as_nanos(), ppm };
+    pub fn set_drift(&mut self, now: u64, ppm: i64) {
+        *self = Skew { changed_at: now, local_nanos: self.local_time(now).as_nanos(), ppm };
     }
 
     /// Moves the clock ahead by this number of nanoseconds.
     pub fn jump(&mut self, now: u64, ahead_nanos: u64) {
-        let local_nanos = self.local(now).as_nanos().saturating_add(ahead_nanos);
+        let local_nanos = self.local_time(now).as_nanos().saturating_add(ahead_nanos);
         *self = Skew { changed_at: now, local_nanos, ppm: self.ppm };
     }
 }
@@ -64,23 +64,23 @@ mod tests {
     #[test]
     fn clock_conversions_round_trip_and_are_monotonic() {
         let mut skew = Skew::start(1000);
-        let mut last = skew.local(1000);
+        let mut last = skew.local_time(1000);
         for step in 1..200_u64 {
             let now = 1000 + step * 1_000_003;
-            assert!(skew.local(now) >= last);
-            last = skew.local(now);
+            assert!(skew.local_time(now) >= last);
+            last = skew.local_time(now);
             match step % 7 {
-                0 => skew.drift(now, 300_000),
-                3 => skew.drift(now, -250_000),
+                0 => skew.set_drift(now, 300_000),
+                3 => skew.set_drift(now, -250_000),
                 5 => skew.jump(now, 12_345),
                 _ => {}
             }
-            assert!(skew.local(now) >= last);
-            last = skew.local(now);
+            assert!(skew.local_time(now) >= last);
+            last = skew.local_time(now);
             let later = Instant::from_nanos(last.as_nanos() + 777_777);
-            let due = skew.world(later);
-            assert!(skew.local(due) >= later, "a timer never fires early");
-            assert!(skew.local(due - 10) < later, "nor much too late");
+            let due = skew.world_nanos_at(later);
+            assert!(skew.local_time(due) >= later, "a timer never fires early");
+            assert!(skew.local_time(due - 10) < later, "nor much too late");
         }
     }
 }

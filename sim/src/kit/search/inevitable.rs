@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use clap::{ArgMatches, Args, Command, FromArgMatches, arg, value_parser};
 use rivven_cluster::primitives::{saturating_u64, to_u64, to_usize};
 
-use super::{UNSHARDED, each_seed, jobs_flag, value};
+use super::{UNSHARDED, argument_value, each_seed, jobs_flag};
 use crate::kit::report::Picture;
 use crate::kit::rule::Rule;
 
@@ -79,10 +79,16 @@ impl Args for Question {
 
 impl FromArgMatches for Question {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Question, clap::Error> {
-        let intervals = value(matches, "times");
-        let cuts = value(matches, "cuts");
-        let draws = value(matches, "draws");
-        Ok(Question { intervals, cuts, draws, jobs: value(matches, "jobs"), ignored: BTreeSet::new() })
+        let intervals = argument_value(matches, "times");
+        let cuts = argument_value(matches, "cuts");
+        let draws = argument_value(matches, "draws");
+        Ok(Question {
+            intervals,
+            cuts,
+            draws,
+            jobs: argument_value(matches, "jobs"),
+            ignored: BTreeSet::new(),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

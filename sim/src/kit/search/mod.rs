@@ -70,6 +70,6 @@ pub(super) fn jobs_flag() -> Arg {
 }
 
 /// Returns the value of an argument that is required or has a default.
-pub(super) fn value<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> T {
+pub(super) fn argument_value<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> T {
     matches.get_one(name).cloned().expect("clap has checked the argument")
 }

@@ -30,19 +30,19 @@ impl SkewedClock {
     }
 
     /// Makes the clock run faster by `ppm` parts per million, from the simulated time `now_nanos` on.
-    pub(crate) fn drift(&self, now_nanos: u64, ppm: i64) {
-        lock(&self.skew).drift(now_nanos, ppm);
+    pub(crate) fn set_drift(&self, now_nanos: u64, ppm: i64) {
+        lock(&self.skew).set_drift(now_nanos, ppm);
     }
 }
 
 impl Clock for SkewedClock {
     fn now(&self) -> Instant {
-        lock(&self.skew).local(sim_nanos())
+        lock(&self.skew).local_time(sim_nanos())
     }
 
     fn wake_at(&self, instant: Instant) -> tokio::time::Instant {
         // Convert from the time of this clock to the simulated time.
-        let wake_nanos = lock(&self.skew).world(instant);
+        let wake_nanos = lock(&self.skew).world_nanos_at(instant);
         tokio::time::Instant::now() + Duration::from_nanos(wake_nanos.saturating_sub(sim_nanos()))
     }
 

@@ -32,7 +32,7 @@ pub(crate) struct NodeFaults {
 
 impl NodeFaults {
     /// Records that a fault begins or, if `begins` is `false`, ends.
-    pub(crate) fn set(&mut self, window: &Window, begins: bool) {
+    pub(crate) fn set_active(&mut self, window: &Window, begins: bool) {
         if begins && window.fault.kind().is_operation() {
             self.operation_fault_ids.insert(window.fault.kind(), window.id);
         }

@@ -83,8 +83,8 @@ impl Site {
     pub(crate) fn switch(&self, now_millis: u64, window: &Window, begins: bool) {
         let record = Record::Fault { id: window.id, fault: &window.fault, begins };
         lock(&self.trace).record(now_millis * MILLISECOND, &record);
-        lock(&self.network_faults).set(window, begins);
-        lock(&self.node_faults).set(window, begins);
+        lock(&self.network_faults).set_active(window, begins);
+        lock(&self.node_faults).set_active(window, begins);
     }
 
     /// Opens the disk of the node with the ID `node` on `host`, and passes the durable state to the checkers.

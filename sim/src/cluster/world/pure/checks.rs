@@ -77,7 +77,7 @@ impl<A: Application> World<A> {
                     format!("node {node_id} calls its state machine on its own task, at {location}"),
                 );
             }
-            self.checkers.on_step_end(node_id, running_node, host.clock.local(self.now));
+            self.checkers.on_step_end(node_id, running_node, host.clock.local_time(self.now));
         }
         if output_count > 0 || self.now >= host.checked_at + CHECK_INTERVAL {
             self.check_node(host_number, output_count);

@@ -132,7 +132,7 @@ impl<A: Application> World<A> {
         let is_deferred = may_defer && host.pending_crash_fault_index.is_none();
         let faults_before = host.disk.disk_faults();
         host.faults_during_write = faults_before;
-        host.write_started_at = host.clock.local(self.now);
+        host.write_started_at = host.clock.local_time(self.now);
         // `snapshot` replaces the log, and `compact` discards its beginning.
         if batch.snapshot.is_some() || batch.compact.is_some() {
             host.record_compaction();
@@ -183,7 +183,8 @@ impl<A: Application> World<A> {
     /// Returns whether the write in progress has had no result for [`WRITE_RESULT_TIMEOUT`], by the clock of the node.
     pub(super) fn has_overdue_write(&self, node: u64) -> bool {
         let host = &self.hosts[index_of(node)];
-        host.disk.is_writing() && host.write_started_at + WRITE_RESULT_TIMEOUT <= host.clock.local(self.now)
+        host.disk.is_writing()
+            && host.write_started_at + WRITE_RESULT_TIMEOUT <= host.clock.local_time(self.now)
     }
 
     /// Saves a snapshot. This takes as long as a write and runs in parallel with writes.

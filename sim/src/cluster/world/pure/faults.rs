@@ -44,8 +44,8 @@ impl<A: Application> World<A> {
         }
         let record = Record::Fault { id: window.id, fault: &window.fault, begins: is_start };
         self.trace.record(self.now, &record);
-        self.network_faults.set(&window, is_start);
-        self.gossip_faults.set(&window, is_start);
+        self.network_faults.set_active(&window, is_start);
+        self.gossip_faults.set_active(&window, is_start);
         self.apply_state_machine_faults();
         if is_start { self.begin_fault(fault_index, &window) } else { self.end_fault(fault_index, &window) }
     }
@@ -97,7 +97,7 @@ impl<A: Application> World<A> {
             }
             Fault::ClockDrift { node, ppm } => {
                 self.checkers.on_uneven_clocks();
-                self.host(*node).clock.drift(now, *ppm);
+                self.host(*node).clock.set_drift(now, *ppm);
                 self.host(*node).clock_drift_fault_index = Some(fault_index);
             }
             &Fault::SlowSync { node, most: extra_millis_max } => {
@@ -195,7 +195,7 @@ impl<A: Application> World<A> {
             }
             Fault::ClockDrift { node, .. } => {
                 let drift_ppm = 0;
-                self.host(*node).clock.drift(now, drift_ppm);
+                self.host(*node).clock.set_drift(now, drift_ppm);
                 self.host(*node).clock_drift_fault_index = None;
             }
             Fault::SlowSync { node, .. } => self.host(*node).slow_sync = None,

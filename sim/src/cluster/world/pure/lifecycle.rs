@@ -106,7 +106,7 @@ impl<A: Application> World<A> {
         host.clock.restart(now);
         host.feature_level = feature_level;
         let is_wrong_program_without_rules = host.has_wrong_program && !has_snapshot_with_rules(&durable);
-        let local_now = host.clock.local(now);
+        let local_now = host.clock.local_time(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
         let has_minimal_driver = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
         let mut options = StartOptions::default();

@@ -55,7 +55,7 @@ impl<A: Application> World<A> {
     fn pass_driver_input(&mut self, node: u64, driver_input: DriverInput) {
         let world_now = self.now;
         let host = &mut self.hosts[index_of(node)];
-        let local_now = host.clock.local(world_now);
+        let local_now = host.clock.local_time(world_now);
         let Some(process) = &mut host.process else { return };
         if let Some(input) = driver_input.observed() {
             let is_transfer_request = matches!(
@@ -75,7 +75,7 @@ impl<A: Application> World<A> {
     fn fire_due_timers(&mut self, node: u64) {
         let world_now = self.now;
         let host = &mut self.hosts[index_of(node)];
-        let local_now = host.clock.local(world_now);
+        let local_now = host.clock.local_time(world_now);
         let Some(process) = &mut host.process else { return };
         let is_due = process.deadline().is_some_and(|deadline| deadline <= local_now);
         if !is_due {
@@ -235,7 +235,7 @@ impl<A: Application> World<A> {
         let mut leases = Vec::new();
         for (holder, host) in (1..).zip(&self.hosts) {
             if let Some(running_node) = host.node()
-                && let Some(lease) = running_node.read_lease(host.clock.local(self.now))
+                && let Some(lease) = running_node.read_lease(host.clock.local_time(self.now))
             {
                 leases.push((self.roster.id(holder), lease));
             }
@@ -255,7 +255,7 @@ impl<A: Application> World<A> {
         let host = &mut self.hosts[index_of(node)];
         let Some(process) = &mut host.process else { return };
         let Some(local_deadline) = process.deadline() else { return };
-        let world_deadline = host.clock.world(local_deadline).max(self.now);
+        let world_deadline = host.clock.world_nanos_at(local_deadline).max(self.now);
         let has_timer_by_deadline = process.next_timer_at.is_some_and(|timer_at| timer_at <= world_deadline);
         if !has_timer_by_deadline {
             process.next_timer_at = Some(world_deadline);

@@ -46,7 +46,7 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         host.clock.restart(now);
         host.feature_level = release.feature_level;
-        let local_now = host.clock.local(now);
+        let local_now = host.clock.local_time(now);
         // The child process gets only the durable files, as after a reboot. Drop the unsynced data from the disk, too:
         // if the child refuses to start, the next process must not find more than it did.
         let durable_files = host.disk.files();

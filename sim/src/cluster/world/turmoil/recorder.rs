@@ -33,7 +33,7 @@ impl Recorder {
     fn end_recording(&mut self) {
         let Some(mut flight_recorder) = self.flight_recorder.take() else { return };
         if let Some(recording) = flight_recorder.take(Reason::Asked) {
-            lock(&self.shared.tapes).push(recording);
+            lock(&self.shared.flight_recordings).push(recording);
         }
     }
 }

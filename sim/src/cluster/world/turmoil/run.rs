@@ -148,7 +148,7 @@ impl Run {
             app,
             renewals,
             history: Arc::new(Mutex::new(History::default())),
-            tapes: Arc::default(),
+            flight_recordings: Arc::default(),
             final_states: Arc::default(),
         };
         Run {
@@ -215,7 +215,7 @@ impl Run {
             return;
         }
         let coverage = &self.shared.site.coverage;
-        for recording in lock(&self.shared.tapes).drain(..) {
+        for recording in lock(&self.shared.flight_recordings).drain(..) {
             let settings = RecorderSettings::from_seed(self.shared.site.seed);
             settings.check(recording, &mut checkers, &mut lock(coverage));
         }
@@ -314,7 +314,7 @@ impl Run {
                 self.count_effect(*node, kind);
             }
             Fault::ClockDrift { node, ppm } => {
-                self.hardware(*node).clock.drift(self.now_millis * MILLISECOND, *ppm)
+                self.hardware(*node).clock.set_drift(self.now_millis * MILLISECOND, *ppm)
             }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let begins = true;
@@ -352,7 +352,7 @@ impl Run {
             Fault::Pause { node } => self.hardware(*node).pause_gate.open(),
             Fault::ClockDrift { node, .. } => {
                 let drift_ppm = 0;
-                self.hardware(*node).clock.drift(self.now_millis * MILLISECOND, drift_ppm)
+                self.hardware(*node).clock.set_drift(self.now_millis * MILLISECOND, drift_ppm)
             }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let begins = false;

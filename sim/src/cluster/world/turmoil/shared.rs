@@ -34,7 +34,7 @@ pub(super) struct Shared {
     pub(super) enrolled_credentials: EnrolledCredentials,
     pub(super) history: Arc<Mutex<History>>,
     /// Flight recordings of the processes, up to their end or that of the workload.
-    pub(super) tapes: Arc<Mutex<Vec<Tape>>>,
+    pub(super) flight_recordings: Arc<Mutex<Vec<Tape>>>,
     /// Last applied index of each node's state machine and its state there, recorded once the workload is over.
     pub(super) final_states: Arc<Mutex<SortedMap<u64, (LogIndex, Bytes)>>>,
 }

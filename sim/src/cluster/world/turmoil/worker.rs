@@ -37,11 +37,11 @@ impl Worker {
     /// Sends calls until the workload ends.
     pub(super) async fn run(self, seed: Seed) {
         let mut rng = seed.stream("workload", self.number);
-        let mut memory = Default::default();
+        let mut app_memory = Default::default();
         let mut ticket = Ticket { client: self.number, operation: 0 };
         let mut session = None;
         let mut were_faults_over = false;
-        let lifetime = self.actor.shape().session_lifetime();
+        let session_lifetime = self.actor.shape().session_lifetime();
         while !self.actor.is_work_over() {
             let are_faults_over = self.actor.phase() > Phase::Faults;
             if are_faults_over != were_faults_over {
@@ -50,23 +50,26 @@ impl Worker {
             }
             let client = if are_faults_over { &self.long_timeout_client } else { &self.short_timeout_client };
             ticket.operation += 1;
-            let call = self.app.call(&mut memory, ticket, &mut rng);
+            let call = self.app.call(&mut app_memory, ticket, &mut rng);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
-            let is_cancelled = self.actor.injects_fault_one_in(50);
-            let timeout_millis = if is_cancelled { rng.between(1, 300) } else { NO_TIMEOUT_MILLIS };
-            let call_future = execute_call(client, ticket, &call, &mut session, lifetime);
+            let injects_cancellation = self.actor.injects_fault_one_in(50);
+            let timeout_millis = if injects_cancellation { rng.between(1, 300) } else { NO_TIMEOUT_MILLIS };
+            let call_future = execute_call(client, ticket, &call, &mut session, session_lifetime);
             let outcome = match (timeout(Duration::from_millis(timeout_millis), call_future).await, &call) {
                 (Ok(outcome), _) => outcome,
                 (Err(_), Call::Query(_)) => Outcome::Failed { reason: "cancelled".to_owned() },
                 (Err(_), Call::Command(_)) => Outcome::Unknown,
             };
             if let Outcome::Done { answer, .. } = &outcome {
-                self.app.told(&mut memory, &call, answer);
+                self.app.told(&mut app_memory, &call, answer);
             }
             self.finish_call(ticket, outcome);
-            let (millis_min, millis_max) = self.actor.shape().think;
-            let pace = self.actor.shape().pace_at(self.actor.millis_elapsed());
-            tokio::time::sleep(Duration::from_millis(pace * rng.between(millis_min, millis_max))).await;
+            let (think_millis_start, think_millis_end) = self.actor.shape().think;
+            let think_time_factor = self.actor.shape().pace_at(self.actor.millis_elapsed());
+            tokio::time::sleep(Duration::from_millis(
+                think_time_factor * rng.between(think_millis_start, think_millis_end),
+            ))
+            .await;
             self.actor.wait_while_idle(Traffic::Log).await;
         }
     }
@@ -89,7 +92,7 @@ async fn execute_call(
     ticket: Ticket,
     call: &Call,
     session: &mut Option<ClientSession>,
-    lifetime: Duration,
+    session_lifetime: Duration,
 ) -> Outcome {
     let command = match call {
         Call::Query(query) => {
@@ -100,12 +103,12 @@ async fn execute_call(
         }
         Call::Command(command) => ticket.wrap(command),
     };
-    let committed = if ticket.client.is_multiple_of(2) {
-        propose_once(client, command, session, lifetime).await
+    let proposal_result = if ticket.client.is_multiple_of(2) {
+        propose_in_session(client, command, session, session_lifetime).await
     } else {
         client.propose(command).await
     };
-    match committed {
+    match proposal_result {
         Ok(Committed { at, answer }) => Outcome::Done { index: at.index, answer },
         Err(ClientError::Unknown(_) | ClientError::SessionExpired) => Outcome::Unknown,
         Err(error) => Outcome::Failed { reason: error.to_string() },
@@ -113,23 +116,23 @@ async fn execute_call(
 }
 
 /// Proposes a command in a session, which it opens if necessary, so that the command is executed at most once.
-async fn propose_once(
+async fn propose_in_session(
     client: &Client,
     command: Bytes,
     session: &mut Option<ClientSession>,
-    lifetime: Duration,
+    session_lifetime: Duration,
 ) -> Result<Committed, ClientError> {
     let open_session = match session.take() {
         Some(open_session) => open_session,
         // If the session was opened but the answer was lost, the command was still not executed.
-        None => match client.open_session(lifetime).await {
+        None => match client.open_session(session_lifetime).await {
             Err(ClientError::Unknown(reason)) => return Err(ClientError::Unavailable(reason)),
             result => result?,
         },
     };
-    let committed = open_session.propose(command).await;
-    if committed != Err(ClientError::SessionExpired) {
+    let proposal_result = open_session.propose(command).await;
+    if proposal_result != Err(ClientError::SessionExpired) {
         *session = Some(open_session);
     }
-    committed
+    proposal_result
 }

@@ -18,7 +18,7 @@ Exit codes: 0 no violation, 1 a violation or a coverage gap, 2 an invalid comman
 const LIMIT_HELP: &str = "Allow an event to happen up to COUNT times; may be repeated. WHAT is requests, timers, \
 losses, copies (duplicated messages), kills or power-losses";
 
-pub(super) fn commands() -> Command {
+pub(super) fn root_command() -> Command {
     let with_number = |flag: Arg| flag.value_parser(value_parser!(u64));
     let with_path = |flag: Arg| flag.value_parser(value_parser!(PathBuf));
     let seed = with_number(arg!(--seed <SEED> "Seed of the run"));
@@ -60,10 +60,10 @@ pub(super) fn commands() -> Command {
 }
 
 /// Returns the value of an optional argument that names a file.
-pub(super) fn path<'a>(matches: &'a ArgMatches, name: &str) -> Option<&'a Path> {
+pub(super) fn path_argument<'a>(matches: &'a ArgMatches, name: &str) -> Option<&'a Path> {
     matches.get_one(name).map(PathBuf::as_path)
 }
 
-pub(super) fn save(path: &Path, text: &str) -> Result<(), String> {
+pub(super) fn write_file(path: &Path, text: &str) -> Result<(), String> {
     fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use clap::{ArgMatches, FromArgMatches as _};
 use rivven_cluster::primitives::{lock, to_usize};
 
-use super::arguments::{path, save};
+use super::arguments::{path_argument, write_file};
 use crate::kit::protocol::{Protocol, Report, Scenario, Trace, inevitable, run};
 use crate::kit::report::{Caption, Picture, Verdict, html};
+use crate::kit::search::argument_value;
 use crate::kit::search::inevitable::Question;
-use crate::kit::search::value;
 
 /// Runs a scenario, and returns its report and its picture. The picture has at most `events_max` events.
 fn run_with_picture<P: Protocol>(
@@ -27,23 +27,23 @@ fn run_with_picture<P: Protocol>(
 }
 
 /// Draws a run. Returns true even if the run has a violation, because the picture explains it.
-pub(super) fn draw<P: Protocol>(
+pub(super) fn write_timeline<P: Protocol>(
     protocol: &P,
     scenario: &Scenario,
     matches: &ArgMatches,
     program: &str,
 ) -> Result<bool, String> {
-    let events_max = to_usize(value::<u64>(matches, "events"));
+    let events_max = to_usize(argument_value::<u64>(matches, "events"));
     let (report, picture) = run_with_picture(protocol, scenario, events_max);
     let picture = lock(&picture);
     let event_count = picture.events();
-    let output_path = value::<PathBuf>(matches, "out");
+    let output_path = argument_value::<PathBuf>(matches, "out");
     let drawn_count = event_count.min(events_max.max(1));
     let mut caption = caption(matches, scenario, &report, program);
     if drawn_count < event_count {
         caption.about.push(format!("of {event_count} events the last {drawn_count} are drawn"));
     }
-    save(&output_path, &html(&picture, &caption))?;
+    write_file(&output_path, &html(&picture, &caption))?;
     println!("{drawn_count} of {event_count} events are drawn in {}", output_path.display());
     Ok(true)
 }
@@ -53,7 +53,7 @@ fn caption(matches: &ArgMatches, scenario: &Scenario, report: &Report, program: 
     let fault_count = faults.len();
     let effective_count = report.effects.effective();
     let Report { simulated, requests, replies, violation, .. } = report;
-    let command = match path(matches, "file") {
+    let command = match path_argument(matches, "file") {
         Some(file) => format!("{program} replay {}", file.display()),
         None => format!("{program} run --seed {seed}"),
     };
@@ -67,7 +67,7 @@ fn caption(matches: &ArgMatches, scenario: &Scenario, report: &Report, program: 
     Caption { title: format!("seed {seed}"), command, about, verdict }
 }
 
-/// Searches for the time from which a violation was inevitable, and prints the result. Returns true as [`draw`] does.
+/// Searches for the time from which a violation was inevitable, and prints the result. Returns true as [`write_timeline`] does.
 pub(super) fn print_inevitable<P: Protocol + Sync>(
     protocol: &P,
     scenario: &Scenario,

@@ -3,7 +3,7 @@
 use clap::ArgMatches;
 
 use crate::kit::protocol::{Explored, Limits, Protocol};
-use crate::kit::search::value;
+use crate::kit::search::argument_value;
 
 /// Tries every order of events, and prints the result. Returns whether all invariants held.
 pub(super) fn explore<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<bool, String> {
@@ -21,7 +21,7 @@ pub(super) fn explore<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result
     print!("nodes: {node_count}; at most requests: {requests}, timers: {timers}, losses: {losses}, ");
     println!("copies: {copies}, kills: {kills}, power-losses: {power_losses}");
     let Explored { states, steps, is_all: is_complete, violation } =
-        explore(protocol, node_count, limits, value(matches, "states"));
+        explore(protocol, node_count, limits, argument_value(matches, "states"));
     let completeness = if is_complete { "search complete" } else { "search incomplete" };
     println!("{states} states ({completeness}), {steps} events tried");
     match &violation {

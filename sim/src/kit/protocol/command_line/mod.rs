@@ -16,12 +16,12 @@ use std::time::Instant;
 
 use clap::ArgMatches;
 
-use self::arguments::{commands, path, save};
+use self::arguments::{path_argument, root_command, write_file};
 use super::{
     KINDS, Protocol, Report, Scenario, Seeds, Shrunk, Summary, Trace, Violation, as_test, run, shrink, sweep,
 };
 use crate::kit::faults::Window;
-use crate::kit::search::value;
+use crate::kit::search::argument_value;
 
 const EXIT_SUCCESS: u8 = 0;
 const EXIT_VIOLATION: u8 = 1;
@@ -53,7 +53,7 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
     if has_no_command {
         arguments = vec![program.clone().into(), "sweep".into()];
     }
-    let matches = match commands().try_get_matches_from(arguments) {
+    let matches = match root_command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => {
             let _ = error.print();
@@ -79,26 +79,28 @@ fn execute<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str
     let (command, matches) = matches.subcommand().ok_or("specify a command; see --help")?;
     match command {
         "run" => {
-            let scenario = Scenario::draw(protocol, value(matches, "seed"));
-            save_scenario(path(matches, "save"), &scenario)?;
-            run_and_print(protocol, &scenario, path(matches, "trace"))
+            let scenario = Scenario::draw(protocol, argument_value(matches, "seed"));
+            save_scenario(path_argument(matches, "save"), &scenario)?;
+            run_and_print(protocol, &scenario, path_argument(matches, "trace"))
         }
-        "replay" => run_and_print(protocol, &load_scenario(protocol, matches)?, path(matches, "trace")),
+        "replay" => {
+            run_and_print(protocol, &load_scenario(protocol, matches)?, path_argument(matches, "trace"))
+        }
         "sweep" => run_sweep(protocol, matches, program),
         "shrink" => {
             let scenario = load_scenario(protocol, matches)?;
-            let Some(shrunk) = shrink(protocol, &scenario, value(matches, "runs")) else {
+            let Some(shrunk) = shrink(protocol, &scenario, argument_value(matches, "runs")) else {
                 println!("no violation: there is nothing to shrink");
                 return Ok(true);
             };
-            save_scenario(path(matches, "save"), &shrunk.scenario)?;
+            save_scenario(path_argument(matches, "save"), &shrunk.scenario)?;
             print_shrunk(&shrunk, scenario.faults.len());
-            if let Some(path) = path(matches, "save") {
+            if let Some(path) = path_argument(matches, "save") {
                 println!("replay: {program} replay {}", path.display());
             }
             Ok(false)
         }
-        "report" => explain::draw(protocol, &load_scenario(protocol, matches)?, matches, program),
+        "report" => explain::write_timeline(protocol, &load_scenario(protocol, matches)?, matches, program),
         "inevitable" => explain::print_inevitable(protocol, &load_scenario(protocol, matches)?, matches),
         "explore" => explore::explore(protocol, matches),
         _ => unreachable!("clap rejects other commands"),
@@ -107,8 +109,8 @@ fn execute<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str
 
 /// Returns the scenario of the given file or seed.
 fn load_scenario<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<Scenario, String> {
-    let Some(path) = path(matches, "file") else {
-        return Ok(Scenario::draw(protocol, value(matches, "seed")));
+    let Some(path) = path_argument(matches, "file") else {
+        return Ok(Scenario::draw(protocol, argument_value(matches, "seed")));
     };
     let text = fs::read_to_string(path);
     let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
@@ -118,7 +120,7 @@ fn load_scenario<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<Scen
 /// Writes a scenario to a file, if there is a path.
 fn save_scenario(path: Option<&Path>, scenario: &Scenario) -> Result<(), String> {
     let Some(path) = path else { return Ok(()) };
-    save(path, &(scenario.to_text() + "\n"))
+    write_file(path, &(scenario.to_text() + "\n"))
 }
 
 fn run_and_print<P: Protocol>(
@@ -153,11 +155,12 @@ fn describe_fault(Window { id, begins, ends, fault }: &Window) -> String {
 }
 
 fn run_sweep<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str) -> Result<bool, String> {
-    let first_seed: u64 = value(matches, "from");
-    let seed_count: u64 = value(matches, "seeds");
+    let first_seed: u64 = argument_value(matches, "from");
+    let seed_count: u64 = argument_value(matches, "seeds");
     let range = first_seed
         ..first_seed.checked_add(seed_count).ok_or("the last seed must fit into 64 bits; lower --from")?;
-    let seeds = Seeds { range, shard: value(matches, "shard"), jobs: value(matches, "jobs") };
+    let seeds =
+        Seeds { range, shard: argument_value(matches, "shard"), jobs: argument_value(matches, "jobs") };
     #[cfg(feature = "cli")]
     let progress_bar = {
         let (_, shard_count) = seeds.shard;

@@ -391,8 +391,8 @@ mod tests {
     fn textual_state_has_no_numeric_fields() {
         let mut picture = Picture::new(10);
         picture.event(1000, Lane::Node(1), Kind::Start, "it starts".to_owned());
-        picture.runs(1000, 1, "has 3 votes".to_owned());
-        picture.stops(2000, 1);
+        picture.add_state(1000, 1, "has 3 votes".to_owned());
+        picture.add_process_end(2000, 1);
         let data = data_of(&html(&picture, &Caption::default()));
         let states = &data["states"][0];
         assert_eq!(states["role"], serde_json::json!([5, 0]));
