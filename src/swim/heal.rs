@@ -21,17 +21,17 @@ use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
-/// Each of n members makes an attempt with a probability of `CLUSTER_ATTEMPTS / n`.
-const CLUSTER_ATTEMPTS: u64 = 10;
+/// Each of n members makes an attempt with a probability of `CLUSTER_ATTEMPTS_PER_INTERVAL / n`.
+const CLUSTER_ATTEMPTS_PER_INTERVAL: u64 = 10;
 /// Interval between attempts of a member that knows no live member.
 const ISOLATED_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of attempts of such a member per interval.
-const ISOLATED_ATTEMPTS: usize = 3;
+const ISOLATED_ATTEMPTS_PER_INTERVAL: usize = 3;
 /// Members that died within this multiple of `Timing::recently_dead` are pinged more often than other dead ones.
 const RECENTLY_DEAD_FACTOR: u32 = 4;
 
 /// Maximum number of random draws in search of a member that is dead and has not left.
-const DEAD_DRAWS_MAX: usize = 4;
+const DEAD_MEMBER_DRAWS_MAX: usize = 4;
 
 impl Healing {
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -41,10 +41,11 @@ impl Healing {
 
 impl Swim {
     /// Starts the timer if a member is dead or a seed may lead to unknown members, and stops it otherwise.
-    pub(super) fn arm_healing(&mut self) {
+    pub(super) fn update_heal_timer(&mut self) {
         let is_outside_cluster =
             matches!(self.lifecycle, Lifecycle::Idle | Lifecycle::Joining | Lifecycle::Leaving);
-        let may_find_members = |seed: &Seed| seed.may_change() || seed.is_lost(&self.table);
+        let may_find_members =
+            |seed: &Seed| seed.may_resolve_to_new_addresses() || seed.has_lost_address(&self.table);
         let has_candidates = !self.table.dead().is_empty() || self.joining.seeds.iter().any(may_find_members);
         if is_outside_cluster || !has_candidates {
             self.healing.next_attempt_at = None;
@@ -55,8 +56,8 @@ impl Swim {
         }
     }
 
-    /// Stops the timer when no live member is left. `arm_healing` then restarts it with the short interval.
-    pub(super) fn reset_heal_timer(&mut self) {
+    /// Stops the timer when no live member is left. `update_heal_timer` then restarts it with the short interval.
+    pub(super) fn stop_heal_timer(&mut self) {
         self.healing.next_attempt_at = None;
     }
 
@@ -74,13 +75,13 @@ impl Swim {
         }
         self.healing.next_attempt_at = Some(self.now + self.heal_interval());
         if self.lifecycle == Lifecycle::Isolated {
-            for _ in 0..ISOLATED_ATTEMPTS {
+            for _ in 0..ISOLATED_ATTEMPTS_PER_INTERVAL {
                 self.attempt_heal();
             }
             return;
         }
-        let member_count = to_u64(self.table.size());
-        if self.rngs.heal.chance(CLUSTER_ATTEMPTS.min(member_count), member_count) {
+        let cluster_size = to_u64(self.table.cluster_size());
+        if self.rngs.heal.chance(CLUSTER_ATTEMPTS_PER_INTERVAL.min(cluster_size), cluster_size) {
             self.attempt_heal();
         }
     }
@@ -93,7 +94,7 @@ impl Swim {
         // Dead members may be many, and seeds are few: half of the attempts go to a lost seed.
         let seeds = &self.joining.seeds;
         let lost_seeds: Vec<usize> =
-            (0..seeds.len()).filter(|seed| seeds[*seed].is_lost(&self.table)).collect();
+            (0..seeds.len()).filter(|seed| seeds[*seed].has_lost_address(&self.table)).collect();
         if !lost_seeds.is_empty() && (self.table.dead().is_empty() || self.rngs.heal.chance(1, 2)) {
             let bound = to_u64(lost_seeds.len());
             let position = to_usize(self.rngs.heal.below(bound));
@@ -117,7 +118,7 @@ impl Swim {
             }
         }
         // Members that have left are not pinged. A few random draws look for one that is dead.
-        for _ in 0..DEAD_DRAWS_MAX {
+        for _ in 0..DEAD_MEMBER_DRAWS_MAX {
             let Some(index) = self.table.random_dead(&mut self.rngs.heal) else { return };
             let to = self.target_at(index);
             let has_address = to.address.port() != 0;
@@ -139,14 +140,15 @@ impl Swim {
 
     /// Pings addresses of a seed at which no live member is known.
     pub(super) fn ping_seed(&mut self, seed_index: usize) {
-        for address in self.joining.seeds[seed_index].lost_addresses(&self.table, &mut self.rngs.heal) {
+        for address in self.joining.seeds[seed_index].sample_lost_addresses(&self.table, &mut self.rngs.heal)
+        {
             self.send_heal_ping(Target { id: None, address });
         }
     }
 
     /// Handles the answer to a heal ping.
     pub(super) fn handle_heal_ack(&mut self, header: &Header, responder: Target) {
-        self.joining.record_member(responder.address, header.source);
+        self.joining.record_responder(responder.address, header.source);
         if header.membership_hash != self.table.hash() {
             self.compare_tables(responder);
         }

@@ -22,12 +22,12 @@ use crate::base::id::{NodeId, PeerName};
 use crate::base::time::Instant;
 
 /// Maximum number of other members in the answer to a join request.
-const WELCOME_MAX: usize = 64;
+const WELCOME_PEERS_MAX: usize = 64;
 /// Average delay before a retry.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
+const JOIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
 
 impl Joining {
-    pub(super) fn start(seeds: &[PeerName]) -> Joining {
+    pub(super) fn new(seeds: &[PeerName]) -> Joining {
         Joining { seeds: seeds.iter().map(Seed::new).collect(), retry_at: None, attempts: 0 }
     }
 
@@ -35,24 +35,24 @@ impl Joining {
         self.retry_at
     }
 
-    /// Records that `member` answered at `address`.
-    pub(super) fn record_member(&mut self, address: SocketAddr, member: NodeId) {
+    /// Records that `responder` answered at `address`.
+    pub(super) fn record_responder(&mut self, address: SocketAddr, responder: NodeId) {
         for seed in &mut self.seeds {
-            seed.record_member(address, member);
+            seed.record_responder(address, responder);
         }
     }
 }
 
 impl Swim {
     /// Requests the addresses of all seeds, to send join requests there.
-    pub(super) fn resolve_seeds(&mut self) {
+    pub(super) fn begin_join_attempt(&mut self) {
         if self.lifecycle != Lifecycle::Joining {
             return;
         }
         for seed in &mut self.joining.seeds {
             self.outputs.push(Output::Resolve(seed.begin_lookup(self.now)));
         }
-        let delay = BACKOFF.after_retries(self.joining.attempts);
+        let delay = JOIN_BACKOFF.after_retries(self.joining.attempts);
         self.joining.attempts += 1;
         self.joining.retry_at = Some(self.now + with_jitter(delay, &mut self.rngs.heal));
     }
@@ -60,7 +60,7 @@ impl Swim {
     pub(super) fn join_if_due(&mut self) {
         if self.joining.retry_at.is_some_and(|at| at <= self.now) {
             self.joining.retry_at = None;
-            self.resolve_seeds();
+            self.begin_join_attempt();
         }
     }
 
@@ -70,7 +70,7 @@ impl Swim {
         if addresses.is_empty() {
             return;
         }
-        self.joining.seeds[seed_index].store(
+        self.joining.seeds[seed_index].set_addresses(
             addresses,
             self.config.address,
             &self.table,
@@ -78,7 +78,8 @@ impl Swim {
         );
         match self.lifecycle {
             Lifecycle::Joining => {
-                for address in self.joining.seeds[seed_index].lost_addresses(&self.table, &mut self.rngs.heal)
+                for address in
+                    self.joining.seeds[seed_index].sample_lost_addresses(&self.table, &mut self.rngs.heal)
                 {
                     let card = self.own_card();
                     self.start_call(Target { id: None, address }, Purpose::Join, Question::Join(card));
@@ -116,7 +117,7 @@ impl Swim {
         let metadata = if index == MemberIndex::OWN {
             self.own_inline_metadata()
         } else {
-            self.metadata_cache.inline(&record)
+            self.metadata_cache.inline_metadata(&record)
         };
         Card { record, metadata: metadata.unwrap_or_default().to_vec() }
     }
@@ -125,7 +126,7 @@ impl Swim {
     ///
     /// That is the case when the current epoch is known only from an accusation, and the record that belongs to
     /// it has not arrived.
-    pub(super) fn current_card(&self, index: MemberIndex) -> Option<Card> {
+    pub(super) fn card_if_current(&self, index: MemberIndex) -> Option<Card> {
         (!self.table.entry(index).is_record_outdated).then(|| self.card(index))
     }
 
@@ -138,7 +139,7 @@ impl Swim {
     pub(super) fn answer_join(&mut self, from: NodeId, card: &Card) -> Answer {
         let entry = self.table.find(from).map(|index| self.table.entry(index));
         let earlier_run = entry.filter(|entry| entry.boot != card.record.boot);
-        let earlier_epoch_and_boot = earlier_run.map(|entry| (entry.epoch, entry.boot));
+        let previous_epoch_and_boot = earlier_run.map(|entry| (entry.epoch, entry.boot));
         if card.record.id == from {
             let is_first_hand = true;
             let should_gossip = true;
@@ -147,19 +148,19 @@ impl Swim {
             self.stats.forged += 1;
         }
         let mut cards = vec![self.own_card()];
-        let mut indexes: Vec<MemberIndex> = Vec::new();
+        let mut sampled_peers: Vec<MemberIndex> = Vec::new();
         // A draw can yield a duplicate or the joining member itself, so there are two draws for each record.
-        for _ in 0..(WELCOME_MAX * 2) {
+        for _ in 0..(WELCOME_PEERS_MAX * 2) {
             let Some(index) = self.table.random_live(&mut self.rngs.heal) else { break };
             if self.table.entry(index).id() != from
-                && !indexes.contains(&index)
-                && indexes.len() < WELCOME_MAX
+                && !sampled_peers.contains(&index)
+                && sampled_peers.len() < WELCOME_PEERS_MAX
             {
-                indexes.push(index);
+                sampled_peers.push(index);
             }
         }
-        cards.extend(indexes.into_iter().filter_map(|index| self.current_card(index)));
-        Answer::Welcome { cards, known: earlier_epoch_and_boot }
+        cards.extend(sampled_peers.into_iter().filter_map(|index| self.card_if_current(index)));
+        Answer::Welcome { cards, known: previous_epoch_and_boot }
     }
 
     /// Processes the answer to a join request.
@@ -168,14 +169,14 @@ impl Swim {
         responder: Target,
         from: NodeId,
         cards: Vec<Card>,
-        earlier_epoch_and_boot: Option<(Epoch, u32)>,
+        previous_epoch_and_boot: Option<(Epoch, u32)>,
     ) {
-        self.joining.record_member(responder.address, from);
-        if let Some((epoch, boot)) = earlier_epoch_and_boot {
-            self.apply_own_id_claim(epoch, boot, None);
+        self.joining.record_responder(responder.address, from);
+        if let Some((epoch, boot)) = previous_epoch_and_boot {
+            self.handle_claim_with_own_id(epoch, boot, None);
         }
         // The responder's own record comes in addition to those of the other members.
-        for card in cards.iter().take(WELCOME_MAX + 1) {
+        for card in cards.iter().take(WELCOME_PEERS_MAX + 1) {
             let is_first_hand = card.record.id == from;
             let should_gossip = false;
             self.apply_card(card, is_first_hand, should_gossip);
@@ -186,7 +187,7 @@ impl Swim {
 
     /// Updates the lifecycle state, which depends on whether live members are known.
     pub(super) fn update_lifecycle(&mut self) {
-        let has_live_peers = !self.table.live().is_empty();
+        let has_live_peers = !self.table.live_peers().is_empty();
         match (self.lifecycle, has_live_peers) {
             (Lifecycle::Idle | Lifecycle::Joining, true) => {
                 self.lifecycle = Lifecycle::Active;
@@ -194,7 +195,7 @@ impl Swim {
             }
             (Lifecycle::Active, false) => {
                 self.lifecycle = Lifecycle::Isolated;
-                self.reset_heal_timer();
+                self.stop_heal_timer();
                 self.emit(Event::Isolated);
             }
             (Lifecycle::Isolated, true) => {

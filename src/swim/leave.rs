@@ -15,9 +15,9 @@ use crate::base::time::Instant;
 /// Number of acks that are enough.
 const ACKS_NEEDED: usize = 3;
 /// Maximum number of rounds, one per gossip interval.
-const ROUNDS_MAX: u32 = 15;
+const ANNOUNCEMENT_ROUNDS_MAX: u32 = 15;
 /// Number of further rounds in which the remaining updates are sent.
-const FINAL_ROUNDS: u32 = 3;
+const FINAL_GOSSIP_ROUNDS: u32 = 3;
 
 impl LeaveState {
     pub(super) fn deadline(&self) -> Instant {
@@ -40,25 +40,25 @@ impl Swim {
             ack_count: 0,
             final_rounds_left: None,
         });
-        self.announce_leave();
+        self.run_leave_round();
     }
 
-    pub(super) fn leave_if_due(&mut self) {
+    pub(super) fn leave_round_if_due(&mut self) {
         if self.leave_state.as_ref().is_some_and(|leave_state| leave_state.next_round_at <= self.now) {
-            self.announce_leave();
+            self.run_leave_round();
         }
     }
 
     /// Runs one round: sends the announcement to some random members, unless there are enough acks.
-    fn announce_leave(&mut self) {
-        let fanout = to_usize(self.table.size().ilog2()).max(ACKS_NEEDED);
-        let acks_needed = ACKS_NEEDED.min(self.table.live().len());
+    fn run_leave_round(&mut self) {
+        let fanout = to_usize(self.table.cluster_size().ilog2()).max(ACKS_NEEDED);
+        let acks_needed = ACKS_NEEDED.min(self.table.live_peers().len());
         let interval = self.config.timing.gossip_interval;
         let Some(leave_state) = &mut self.leave_state else { return };
         leave_state.round_count += 1;
         leave_state.next_round_at = self.now + interval;
-        if leave_state.ack_count >= acks_needed || leave_state.round_count > ROUNDS_MAX {
-            let rounds_left = leave_state.final_rounds_left.get_or_insert(FINAL_ROUNDS);
+        if leave_state.ack_count >= acks_needed || leave_state.round_count > ANNOUNCEMENT_ROUNDS_MAX {
+            let rounds_left = leave_state.final_rounds_left.get_or_insert(FINAL_GOSSIP_ROUNDS);
             if *rounds_left == 0 || acks_needed == 0 {
                 self.leave_state = None;
                 self.lifecycle = Lifecycle::Gone;
@@ -68,8 +68,8 @@ impl Swim {
             *rounds_left -= 1;
             return;
         }
-        for index in self.random_helpers(fanout, self.config.id) {
-            let sequence = self.probing.next_sequence();
+        for index in self.random_alive_peers(fanout, self.config.id) {
+            let sequence = self.probing.allocate_sequence();
             if let Some(leave_state) = &mut self.leave_state {
                 leave_state.unacked_sequences.push(sequence);
             }

@@ -10,7 +10,7 @@ pub(super) const FIXED_POINT_ONE: u64 = 1 << 16;
 const LOG10_OF_2: u64 = 19_728;
 
 /// ln(1) to ln(9), in fixed point. That is more than the number of confirmations that count, plus one.
-const LN: [u64; 9] = [0, 45_426, 71_999, 90_852, 105_476, 117_424, 127_527, 136_278, 143_997];
+const LN_TABLE: [u64; 9] = [0, 45_426, 71_999, 90_852, 105_476, 117_424, 127_527, 136_278, 143_997];
 
 /// Returns the binary logarithm of `n` in fixed point, rounded down. For 0 it returns that of 1.
 pub(super) fn log2(n: u64) -> u64 {
@@ -46,7 +46,7 @@ pub(super) fn decimal_digits(n: u64) -> u32 {
 
 /// Returns `ln(n)` in fixed point for `n` from 1 to 9, and `ln(9)` for larger numbers.
 pub(super) fn ln(n: usize) -> u64 {
-    LN[n.clamp(1, LN.len()) - 1]
+    LN_TABLE[n.clamp(1, LN_TABLE.len()) - 1]
 }
 
 #[cfg(test)]

@@ -22,12 +22,12 @@ use super::{Event, Swim};
 use crate::base::time::Instant;
 
 /// Maximum number of suspects that never counts as a mass suspicion.
-pub(super) const NORMAL_SUSPECTS_MAX: usize = 3;
+pub(super) const MASS_SUSPICION_THRESHOLD_MIN: usize = 3;
 
 impl MassSuspicion {
     /// Postpones the end after a pause of this process, in which answers may have been missed.
-    pub(super) fn extend(&mut self, by: Duration) {
-        self.until = self.until.map(|until| until + by);
+    pub(super) fn extend(&mut self, stall: Duration) {
+        self.until = self.until.map(|until| until + stall);
     }
 }
 
@@ -36,7 +36,7 @@ impl Swim {
     ///
     /// Returns the time before which no such suspect is declared dead, if there is a mass suspicion. The
     /// application is notified when it begins.
-    pub(super) fn check_mass_suspicion(&mut self, zone: u16) -> Option<Instant> {
+    pub(super) fn update_mass_suspicion(&mut self, zone: u16) -> Option<Instant> {
         let suspect_count = self.suspicions.len() + 1;
         if let Some(until) = self.mass_suspicion.until {
             if self.now < until && suspect_count > self.mass_suspicion.initial_suspect_count {
@@ -46,39 +46,39 @@ impl Swim {
             self.mass_suspicion = MassSuspicion::default();
         }
         let suspects_in_zone = self.suspicions.count_in_zone(zone) + 1;
-        let normal_max = self.normal_suspects_max();
-        let is_zone_unreachable =
-            suspects_in_zone > NORMAL_SUSPECTS_MAX && suspects_in_zone * 2 > self.table.zone_size(zone);
-        if suspect_count > normal_max || is_zone_unreachable {
+        let threshold = self.mass_suspicion_threshold();
+        let is_zone_unreachable = suspects_in_zone > MASS_SUSPICION_THRESHOLD_MIN
+            && suspects_in_zone * 2 > self.table.zone_size(zone);
+        if suspect_count > threshold || is_zone_unreachable {
             let timing = &self.config.timing;
-            let member_count = self.table.size();
-            let elapsed = self.period() * self.roll_call.rounds_with_more_silent_than(normal_max);
-            let remaining = timing.max_suspicion_timeout(member_count).saturating_sub(elapsed);
-            let until = self.now + remaining.max(timing.min_suspicion_timeout(member_count));
+            let cluster_size = self.table.cluster_size();
+            let elapsed = self.period() * self.roll_call.rounds_since_silent_count_exceeded(threshold);
+            let remaining = timing.max_suspicion_timeout(cluster_size).saturating_sub(elapsed);
+            let until = self.now + remaining.max(timing.min_suspicion_timeout(cluster_size));
             self.mass_suspicion = MassSuspicion {
                 until: Some(until),
                 initial_suspect_count: suspect_count,
                 is_extended: false,
             };
-            self.suspicions.hold(until);
+            self.suspicions.hold_until(until);
             self.emit(Event::ZoneUnreachable(zone));
         }
         self.mass_suspicion.until
     }
 
     /// Returns the number of suspects that is still normal for a cluster of this size: 5% of its members.
-    pub(super) fn normal_suspects_max(&self) -> usize {
-        NORMAL_SUSPECTS_MAX.max(self.table.size() / 20)
+    pub(super) fn mass_suspicion_threshold(&self) -> usize {
+        MASS_SUSPICION_THRESHOLD_MIN.max(self.table.cluster_size() / 20)
     }
 
     /// Handles the answer of a suspect. Returns whether there is a mass suspicion.
-    pub(super) fn handle_mass_suspicion_answer(&mut self) -> bool {
+    pub(super) fn extend_mass_suspicion_on_answer(&mut self) -> bool {
         let Some(until) = self.mass_suspicion.until.filter(|until| self.now < *until) else { return false };
-        let timeout_min = self.config.timing.min_suspicion_timeout(self.table.size());
+        let timeout_min = self.config.timing.min_suspicion_timeout(self.table.cluster_size());
         if until < self.now + timeout_min && !self.mass_suspicion.is_extended {
             self.mass_suspicion.is_extended = true;
             self.mass_suspicion.until = Some(until + timeout_min);
-            self.suspicions.hold(until + timeout_min);
+            self.suspicions.hold_until(until + timeout_min);
         }
         true
     }

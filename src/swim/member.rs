@@ -102,11 +102,11 @@ pub(super) enum Verdict {
 
 /// Decides about a claim of epoch `claimed_epoch`, given the known state and epoch of the member in `known`.
 pub(super) fn check_claim(claim: Claim, claimed_epoch: Epoch, known: Option<(State, Epoch)>) -> Verdict {
-    let Some((state, known_epoch)) = known else {
+    let Some((known_state, known_epoch)) = known else {
         return if claim == Claim::Suspect { Verdict::Incomplete } else { Verdict::Accept };
     };
     let is_newer = claimed_epoch > known_epoch;
-    let is_accepted = match (claim, state) {
+    let is_accepted = match (claim, known_state) {
         (Claim::Alive, State::Alive | State::Suspect | State::Dead) => is_newer,
         (Claim::Alive, State::Left) => is_newer && claimed_epoch.generation() > known_epoch.generation(),
         (Claim::Dead, State::Alive) if claimed_epoch >= known_epoch => return Verdict::Doubt,

@@ -20,20 +20,20 @@ use crate::base::id::NodeId;
 /// Maximum number of fetches in progress.
 const FETCHES_MAX: usize = 8;
 /// Maximum number of wanted members that one step looks at. Some may be dead, or have a fetch in progress.
-const CANDIDATES_MAX: usize = 64;
+const FETCH_CANDIDATES_MAX: usize = 64;
 
 impl MetadataCache {
-    pub(super) fn of(&self, id: NodeId) -> &[u8] {
+    pub(super) fn get(&self, id: NodeId) -> &[u8] {
         self.by_member.get(&id).map(|cached| cached.bytes.as_slice()).unwrap_or_default()
     }
 
     /// Returns the metadata to send with a record: the one that belongs to it, if it has arrived and is short.
-    pub(super) fn inline(&self, record: &Record) -> Option<&[u8]> {
+    pub(super) fn inline_metadata(&self, record: &Record) -> Option<&[u8]> {
         let cached = self.by_member.get(&record.id).filter(|cached| cached.hash == record.metadata_hash)?;
         (cached.bytes.len() <= METADATA_INLINE_MAX).then_some(cached.bytes.as_slice())
     }
 
-    pub(super) fn forget(&mut self, id: NodeId) {
+    pub(super) fn remove(&mut self, id: NodeId) {
         self.by_member.remove(&id);
         self.to_fetch.remove(&id);
     }
@@ -43,7 +43,7 @@ impl MetadataCache {
         self.by_member.get(&id).filter(|cached| cached.boot == boot).map_or(0, |cached| cached.version)
     }
 
-    fn next_to_fetch(&mut self) -> Option<NodeId> {
+    fn pop_next_to_fetch(&mut self) -> Option<NodeId> {
         let after_last = self.last_requested.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self
             .to_fetch
@@ -62,7 +62,7 @@ impl Swim {
     pub(super) fn store_metadata(&mut self, record: &Record, metadata: Option<&[u8]>) {
         let Record { id, boot, metadata_version: version, metadata_hash: hash, .. } = *record;
         if version == 0 {
-            self.metadata_cache.forget(id);
+            self.metadata_cache.remove(id);
             return;
         }
         let cached_version = self.metadata_cache.version(id, boot);
@@ -91,11 +91,11 @@ impl Swim {
 
     /// Requests missing metadata, up to the limit on fetches in progress.
     pub(super) fn fetch_metadata(&mut self) {
-        for _ in 0..self.metadata_cache.to_fetch.len().min(CANDIDATES_MAX) {
+        for _ in 0..self.metadata_cache.to_fetch.len().min(FETCH_CANDIDATES_MAX) {
             if self.calls.metadata_fetch_owners().count() >= FETCHES_MAX {
                 return;
             }
-            let Some(id) = self.metadata_cache.next_to_fetch() else { return };
+            let Some(id) = self.metadata_cache.pop_next_to_fetch() else { return };
             let Some(index) = self.table.find(id) else { continue };
             if !self.table.entry(index).state.is_live() {
                 continue;

@@ -198,34 +198,34 @@ impl Swim {
     /// Returns a [`ConfigError`] if the configuration is invalid.
     pub fn start(config: Config, start: Start, now: Instant) -> Result<Swim, ConfigError> {
         config.validate()?;
-        let Start { wall, remembered, seed } = start;
+        let Start { wall, remembered, seed: rng_seed } = start;
         let mut rngs = RandomStreams {
-            probe: seed.stream("swim probe", 0),
-            gossip: seed.stream("swim gossip", 0),
-            heal: seed.stream("swim heal", 0),
-            order: seed.stream("swim order", 0),
-            roll_call: seed.stream("swim roll call", 0),
+            probe: rng_seed.stream("swim probe", 0),
+            gossip: rng_seed.stream("swim gossip", 0),
+            heal: rng_seed.stream("swim heal", 0),
+            order: rng_seed.stream("swim order", 0),
+            roll_call: rng_seed.stream("swim roll call", 0),
         };
-        let own = LocalMember::start(&config, Epoch::at_start(wall, remembered));
+        let own = LocalMember::new(&config, Epoch::at_start(wall, remembered));
         let first_probe_at = now + random_delay(&mut rngs.probe, config.timing.period);
         let lifecycle = if config.seeds.is_empty() { Lifecycle::Idle } else { Lifecycle::Joining };
         let mut swim = Swim {
-            cluster_tag: message::tag_of(&config.cluster),
+            cluster_tag: message::cluster_tag_of(&config.cluster),
             now,
             wall,
             lifecycle,
             table: Table::new(own.record()),
             broadcasts: BroadcastQueue::default(),
-            sender: Sender::start(now),
+            sender: Sender::new(now),
             suspicions: Suspicions::new(config.timing.period),
             mass_suspicion: MassSuspicion::default(),
-            probing: Probing::start(first_probe_at),
+            probing: Probing::new(first_probe_at),
             relays: Relays::default(),
             roll_call: RollCall::default(),
             healing: Healing::default(),
-            joining: Joining::start(&config.seeds),
+            joining: Joining::new(&config.seeds),
             calls: Calls::default(),
-            syncing: Syncing::start(now, config.timing.sync_interval),
+            syncing: Syncing::new(now, config.timing.sync_interval),
             own,
             tombstones: Tombstones::default(),
             metadata_cache: MetadataCache::default(),
@@ -238,7 +238,7 @@ impl Swim {
             stats: Stats::default(),
             config,
         };
-        swim.resolve_seeds();
+        swim.begin_join_attempt();
         swim.finish_step();
         Ok(swim)
     }
@@ -285,7 +285,7 @@ impl Swim {
     /// Returns the number of live members (alive or suspect), including this one.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.table.size()
+        self.table.cluster_size()
     }
 
     /// Returns the hash of the membership table.
@@ -326,14 +326,14 @@ impl Swim {
     /// has arrived.
     #[must_use]
     pub fn metadata(&self, id: NodeId) -> &[u8] {
-        if id == self.config.id { &self.config.metadata } else { self.metadata_cache.of(id) }
+        if id == self.config.id { &self.config.metadata } else { self.metadata_cache.get(id) }
     }
 
     /// Returns all known members, including dead ones.
     ///
     /// This member comes first, and the others follow in no particular order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
-        let live = [MemberIndex::OWN].into_iter().chain(self.table.live().iter().copied());
+        let live = [MemberIndex::OWN].into_iter().chain(self.table.live_peers().iter().copied());
         live.chain(self.table.dead().iter().copied()).map(|index| self.member_at(index))
     }
 
@@ -362,13 +362,13 @@ impl Swim {
     /// Panics if an invariant is violated, which indicates a bug in this crate.
     pub fn assert_invariants(&self) {
         self.table.assert_invariants();
-        let own = self.table.entry(MemberIndex::OWN);
-        assert_eq!(own.state, State::Alive, "a member considers itself alive");
-        assert_eq!(own.epoch, self.own.record().epoch, "our entry is our word");
+        let own_entry = self.table.entry(MemberIndex::OWN);
+        assert_eq!(own_entry.state, State::Alive, "a member considers itself alive");
+        assert_eq!(own_entry.epoch, self.own.record().epoch, "our entry is our word");
         assert!(self.broadcasts.len() <= self.table.len(), "each member is one piece of news at most");
         self.broadcasts.assert_invariants(&self.table);
         let suspects =
-            self.table.live().iter().filter(|index| self.table.entry(**index).state == State::Suspect);
+            self.table.live_peers().iter().filter(|index| self.table.entry(**index).state == State::Suspect);
         assert_eq!(suspects.count(), self.suspicions.len(), "each suspect has its time");
         self.relays.assert_invariants();
         self.roll_call.assert_invariants();
@@ -426,15 +426,15 @@ impl Swim {
         self.relays.clear();
         self.roll_call.postpone(self.now + self.period());
         self.raise_awareness(STALL_PENALTY);
-        self.other_timers_due = self.other_timers_deadline();
+        self.other_timers_due = self.compute_other_timers_due();
     }
 
     /// Updates the lifecycle state and all timers after a step.
     fn finish_step(&mut self) {
         self.update_lifecycle();
-        self.arm_gossip();
-        self.arm_healing();
-        self.other_timers_due = self.other_timers_deadline();
+        self.update_gossip_timer();
+        self.update_heal_timer();
+        self.other_timers_due = self.compute_other_timers_due();
         self.next_deadline = if self.has_stopped() { None } else { Some(self.earliest_deadline()) };
     }
 
@@ -443,8 +443,12 @@ impl Swim {
     /// Nearly all steps of a quiet member are like that, and checking everything else would be most of their
     /// cost.
     fn finish_probe_step(&mut self) {
-        debug_assert_eq!(self.other_timers_due, self.other_timers_deadline(), "only the probe has changed");
-        debug_assert!(self.sender.has_settled(), "there was no news before the step either");
+        debug_assert_eq!(
+            self.other_timers_due,
+            self.compute_other_timers_due(),
+            "only the probe has changed"
+        );
+        debug_assert!(self.sender.is_queue_marked_empty(), "there was no news before the step either");
         debug_assert!(
             !self.syncing.has_accusations() || self.sender.deadline().is_some(),
             "the accused are told"
@@ -463,7 +467,7 @@ impl Swim {
     }
 
     /// Computes the earliest deadline of all timers except the probe's. `other_timers_due` caches it.
-    fn other_timers_deadline(&self) -> Option<Instant> {
+    fn compute_other_timers_due(&self) -> Option<Instant> {
         let timers = [
             self.suspicions.deadline(),
             self.relays.deadline(),
@@ -517,11 +521,11 @@ impl Machine for Swim {
         }
         // This comes after the probe, because a failed probe may confirm a suspicion.
         self.expire_suspicions();
-        self.relay_if_due();
+        self.nack_and_expire_relays();
         self.gossip_if_due();
         self.heal_if_due();
         self.join_if_due();
-        self.leave_if_due();
+        self.leave_round_if_due();
         self.expire_tombstones();
         self.finish_step();
     }
@@ -539,7 +543,7 @@ impl fmt::Debug for Swim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = f.debug_struct("Swim");
         debug.field("id", &self.config.id).field("lifecycle", &self.lifecycle);
-        debug.field("epoch", &self.own.record().epoch).field("size", &self.table.size());
+        debug.field("epoch", &self.own.record().epoch).field("size", &self.table.cluster_size());
         debug.finish_non_exhaustive()
     }
 }

@@ -45,7 +45,7 @@ const REFUTATIONS_BEFORE_CONFLICT: u32 = 4;
 /// Amount by which an accusation against this member raises its health score.
 const ACCUSATION_PENALTY: u32 = 1;
 /// Number of other members whose epochs are compared, to find out whether the local clock is behind.
-const CLOCK_WITNESSES_MAX: usize = 16;
+const CLOCK_CHECK_PEERS_MAX: usize = 16;
 
 impl RelativeStart {
     fn of(duplicate_epoch: Epoch, own_epoch: Epoch) -> RelativeStart {
@@ -58,7 +58,7 @@ impl RelativeStart {
 }
 
 impl LocalMember {
-    pub(super) fn start(config: &Config, epoch: Epoch) -> LocalMember {
+    pub(super) fn new(config: &Config, epoch: Epoch) -> LocalMember {
         let has_metadata = !config.metadata.is_empty();
         let record = Record {
             id: config.id,
@@ -90,7 +90,7 @@ impl LocalMember {
 
 impl Swim {
     /// Handles a claim that this member is suspect, dead or gone.
-    pub(super) fn handle_own_accusation(
+    pub(super) fn handle_accusation_against_self(
         &mut self,
         epoch: Epoch,
         accuser_id: Option<NodeId>,
@@ -123,7 +123,7 @@ impl Swim {
     fn answer_stale_accusation(&mut self, reply_to: Option<Target>) {
         self.stats.stale_accusations += 1;
         let is_due =
-            self.own.stale_accusation_answered_at.is_none_or(|last| self.now >= last + self.period());
+            self.own.stale_accusation_answered_at.is_none_or(|last_at| self.now >= last_at + self.period());
         if is_due && let Some(to) = reply_to {
             self.own.stale_accusation_answered_at = Some(self.now);
             self.send_own_record(to);
@@ -158,7 +158,7 @@ impl Swim {
     }
 
     /// Handles an Alive claim with this member's ID, made by itself or by another process.
-    pub(super) fn apply_own_id_claim(&mut self, epoch: Epoch, boot: u32, address: Option<SocketAddr>) {
+    pub(super) fn handle_claim_with_own_id(&mut self, epoch: Epoch, boot: u32, address: Option<SocketAddr>) {
         let own_epoch = self.own.record.epoch;
         if epoch < own_epoch || (epoch == own_epoch && self.own.is_own_claim(boot, address)) {
             return;
@@ -197,7 +197,7 @@ impl Swim {
         let known_duplicate = self.own.duplicate.as_ref().filter(|duplicate| duplicate.boot == boot);
         let relative_start = known_duplicate
             .map_or_else(|| RelativeStart::of(epoch, own_record.epoch), |duplicate| duplicate.relative_start);
-        let is_fenced = match self.config.id_conflict {
+        let loses_conflict = match self.config.id_conflict {
             IdConflictPolicy::KeepNewest => {
                 relative_start == RelativeStart::Later
                     || (relative_start == RelativeStart::InTheSameSecond && boot > own_record.boot)
@@ -205,7 +205,7 @@ impl Swim {
             IdConflictPolicy::KeepOldest => relative_start == RelativeStart::Earlier,
             IdConflictPolicy::Report => false,
         };
-        if is_fenced {
+        if loses_conflict {
             self.lifecycle = Lifecycle::Fenced;
             self.emit(Event::Fenced);
         }
@@ -226,13 +226,13 @@ impl Swim {
         self.stats.refutations += 1;
         let boot = duplicate.boot;
 
-        let is_certain = duplicate.refutation_count >= REFUTATIONS_BEFORE_CONFLICT;
+        let is_conflict_certain = duplicate.refutation_count >= REFUTATIONS_BEFORE_CONFLICT;
         self.raise_epoch_above(epoch);
         let refutation_epoch = self.own.record.epoch;
         if let Some(duplicate) = &mut self.own.duplicate {
             duplicate.refutation_epoch = refutation_epoch;
         }
-        if is_certain {
+        if is_conflict_certain {
             self.report_id_conflict(self.config.id);
         }
         if let Some(address) = address
@@ -254,7 +254,7 @@ impl Swim {
         let is_ahead = |epoch: Epoch| !epoch.is_plausible_from_owner(wall_clock);
         // The first member is this one.
         let is_any_peer_ahead =
-            || self.members().skip(1).take(CLOCK_WITNESSES_MAX).any(|peer| is_ahead(peer.record.epoch));
+            || self.members().skip(1).take(CLOCK_CHECK_PEERS_MAX).any(|peer| is_ahead(peer.record.epoch));
         if is_ahead(self.own.record.epoch) && !is_any_peer_ahead() {
             self.publish_epoch(Epoch::at_start(wall_clock, None));
         }
@@ -263,7 +263,7 @@ impl Swim {
     /// Reports that two processes have this ID, at most once per period.
     pub(super) fn report_id_conflict(&mut self, id: NodeId) {
         self.stats.id_conflicts += 1;
-        if self.own.conflict_reported_at.is_none_or(|last| self.now >= last + self.period()) {
+        if self.own.conflict_reported_at.is_none_or(|last_at| self.now >= last_at + self.period()) {
             self.own.conflict_reported_at = Some(self.now);
             self.emit(Event::IdConflict(id));
         }
@@ -279,7 +279,7 @@ impl Swim {
         record.metadata_version = record.metadata_version.saturating_add(1);
         record.metadata_hash = hash_of(&metadata);
         self.config.metadata = metadata;
-        self.publish_record();
+        self.publish_changed_record();
     }
 
     /// Changes this member's address.
@@ -287,12 +287,12 @@ impl Swim {
         if self.lifecycle != Lifecycle::Leaving && address != self.config.address {
             self.config.address = address;
             self.own.record.address = address;
-            self.publish_record();
+            self.publish_changed_record();
         }
     }
 
     /// Publishes a changed record with the next epoch.
-    fn publish_record(&mut self) {
+    fn publish_changed_record(&mut self) {
         self.own.record.epoch = self.own.record.epoch.next();
         let record = self.own.record;
         let now_seconds = self.now_seconds();

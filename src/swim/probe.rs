@@ -34,12 +34,12 @@ use crate::base::time::Instant;
 /// Maximum of the health score, for a very slow member.
 const AWARENESS_MAX: u32 = 7;
 /// Minimum wait for an ack, however short recent round trips were.
-const TIMEOUT_MIN: Duration = Duration::from_millis(20);
+const ACK_TIMEOUT_MIN: Duration = Duration::from_millis(20);
 /// Maximum number of targets that are skipped because they sent something recently.
 const SKIPPED_TARGETS_MAX: usize = 4;
 
 impl Probing {
-    pub(super) fn start(first_probe_at: Instant) -> Probing {
+    pub(super) fn new(first_probe_at: Instant) -> Probing {
         Probing {
             next_probe_at: first_probe_at,
             current: None,
@@ -61,7 +61,7 @@ impl Probing {
     }
 
     /// Returns the sequence number for the next ping.
-    pub(super) fn next_sequence(&mut self) -> u32 {
+    pub(super) fn allocate_sequence(&mut self) -> u32 {
         self.sequence = self.sequence.wrapping_add(1);
         self.sequence
     }
@@ -72,18 +72,18 @@ impl Probing {
         self.next_sender_slot = (self.next_sender_slot + 1) % RECENT_SENDERS_MAX;
     }
 
-    fn has_sent_since(&self, id: NodeId, since: Instant) -> bool {
+    fn has_received_from(&self, id: NodeId, since: Instant) -> bool {
         let (before_next_slot, from_next_slot) = self.recent_senders.split_at(self.next_sender_slot);
         let newest_first = before_next_slot.iter().rev().chain(from_next_slot.iter().rev()).flatten();
         newest_first.take_while(|sender| sender.received_at >= since).any(|sender| sender.id == id)
     }
 
     /// Returns the time to wait for an ack: the retransmission timeout of RFC 6298, scaled by the health score.
-    fn timeout(&self, timeout_max: Duration) -> Duration {
+    fn ack_timeout(&self, timeout_max: Duration) -> Duration {
         let estimate = self.round_trip.map_or(timeout_max, |rtt| {
             Duration::from_nanos(rtt.smoothed.saturating_add(rtt.variation.saturating_mul(4)))
         });
-        estimate.clamp(TIMEOUT_MIN.min(timeout_max), timeout_max).saturating_mul(self.awareness + 1)
+        estimate.clamp(ACK_TIMEOUT_MIN.min(timeout_max), timeout_max).saturating_mul(self.awareness + 1)
     }
 
     /// Updates the estimate with the gains of RFC 6298: 1/4 for the variation, and 1/8 for the smoothed time.
@@ -111,7 +111,7 @@ impl Swim {
 
     fn begin_period(&mut self) {
         let now = self.now;
-        self.conclude_probe();
+        self.fail_unanswered_probe();
         let scaled_period = self.period().saturating_mul(self.probing.awareness + 1);
         self.probing.next_probe_at = self.probing.next_probe_at + scaled_period;
         if self.probing.next_probe_at <= now {
@@ -127,16 +127,16 @@ impl Swim {
 
     fn begin_probe(&mut self) {
         let Some((id, epoch, to)) = self.choose_target() else { return };
-        let sequence = self.probing.next_sequence();
+        let sequence = self.probing.allocate_sequence();
         let deadline = self.probing.next_probe_at;
-        let timeout = self.probing.timeout(self.config.timing.probe_timeout);
+        let ack_timeout = self.probing.ack_timeout(self.config.timing.probe_timeout);
         self.probing.current = Some(Probe {
             to,
             id,
             epoch,
             sequence,
             started_at: self.now,
-            indirect_probe_at: Some(self.now + timeout),
+            indirect_probe_at: Some(self.now + ack_timeout),
             deadline,
             helpers: Vec::new(),
             nack_count: 0,
@@ -154,7 +154,7 @@ impl Swim {
             let entry = self.table.entry(index);
             chosen = Some((entry.id(), entry.epoch, self.target_at(index)));
             let is_evidently_alive =
-                entry.state == State::Alive && self.probing.has_sent_since(entry.id(), recent_since);
+                entry.state == State::Alive && self.probing.has_received_from(entry.id(), recent_since);
             if !is_evidently_alive {
                 break;
             }
@@ -174,7 +174,7 @@ impl Swim {
         let nack_after = (remaining * 4 / 5).saturating_sub(one_way);
         let nack_after_ms = u16::try_from(nack_after.as_millis()).unwrap_or(u16::MAX);
         let body = Body::PingReq { target: id, nack_after_ms };
-        let helpers = self.random_helpers(self.config.timing.helpers, id);
+        let helpers = self.random_alive_peers(self.config.timing.helpers, id);
         let helper_targets: Vec<Target> = helpers.into_iter().map(|index| self.target_at(index)).collect();
         if let Some(probe) = &mut self.probing.current {
             probe.helpers = helper_targets.iter().filter_map(|target| target.id).collect();
@@ -221,7 +221,7 @@ impl Swim {
         if self.probing.current.take_if(|probe| is_match(probe)).is_some() {
             self.stats.probes_saved += 1;
             self.lower_awareness();
-            self.roll_call.record_stream_answer();
+            self.roll_call.record_stream_only_answer();
         }
     }
 
@@ -258,7 +258,7 @@ impl Swim {
     }
 
     /// Ends the current probe at its deadline. The target has not answered and becomes a suspect.
-    fn conclude_probe(&mut self) {
+    fn fail_unanswered_probe(&mut self) {
         let Some(probe) = self.probing.current.take() else { return };
         self.stats.probes_failed += 1;
         let helper_count = u32::try_from(probe.helpers.len()).unwrap_or(0);

@@ -57,7 +57,7 @@ impl Swim {
                 Err(malformed) => self.reject_malformed(sender_id, source_address, malformed),
             }
         }
-        self.sender.reuse(bytes);
+        self.sender.recycle_buffer(bytes);
         effect
     }
 
@@ -71,13 +71,14 @@ impl Swim {
             return;
         }
         let versions = Body::Versions { min: MAJOR_VERSION, max: MAJOR_VERSION };
-        let sender = Target { id: Some(sender_id), address: source_address };
-        self.send(sender, Kind::VersionMismatch, versions, NO_SEQUENCE, FirstItem::Nothing);
+        let reply_to = Target { id: Some(sender_id), address: source_address };
+        self.send(reply_to, Kind::VersionMismatch, versions, NO_SEQUENCE, FirstItem::Nothing);
     }
 
     /// Reports an incompatible version to the application, at most once per period. Returns whether it did.
     fn report_version_mismatch(&mut self, peer: NodeId) -> bool {
-        let is_due = self.rate_limit.mismatch_reported_at.is_none_or(|last| self.now >= last + self.period());
+        let is_due =
+            self.rate_limit.mismatch_reported_at.is_none_or(|last_at| self.now >= last_at + self.period());
         if is_due {
             self.rate_limit.mismatch_reported_at = Some(self.now);
             self.emit(Event::VersionMismatch(peer));
@@ -103,26 +104,26 @@ impl Swim {
             }
             return Effect::Any;
         }
-        let sender = Target { id: Some(sender_id), address: source_address };
+        let reply_to = Target { id: Some(sender_id), address: source_address };
         if header.destination.is_some_and(|id| id != self.id()) {
             self.stats.misdirected += 1;
             if header.kind != Kind::WrongNode {
-                self.send(sender, Kind::WrongNode, Body::Empty, header.sequence, FirstItem::OwnRecord);
+                self.send(reply_to, Kind::WrongNode, Body::Empty, header.sequence, FirstItem::OwnRecord);
             }
             return Effect::Any;
         }
         self.stats.received[header.kind.number()] += 1;
-        self.on_datagram_from(sender_id);
+        self.grant_grace_period_if_suspect(sender_id);
         self.roll_call.record_answer(sender_id);
         for update in datagram.updates() {
-            self.apply_update(&update, sender_id, Some(sender));
+            self.apply_update(&update, sender_id, Some(reply_to));
         }
         self.observe_sender(header);
         let changes_nothing =
             datagram.has_no_updates() && header.membership_hash == self.table.hash() && self.is_quiet();
-        let answers_probe = self.answer_datagram(header, datagram.body, sender);
-        self.compare_hash(header, sender);
-        if changes_nothing && (answers_probe || header.kind == Kind::Ping) {
+        let is_probe_ack = self.answer_datagram(header, datagram.body, reply_to);
+        self.compare_hash(header, reply_to);
+        if changes_nothing && (is_probe_ack || header.kind == Kind::Ping) {
             Effect::ProbeOnly
         } else {
             Effect::Any
@@ -137,7 +138,7 @@ impl Swim {
                 let should_gossip = true;
                 self.apply_alive(&record, metadata, is_first_hand, should_gossip);
             }
-            Update::Suspect { id, epoch, by } => self.apply_suspect(id, epoch, by, reply_to),
+            Update::Suspect { id, epoch, accuser } => self.apply_suspect(id, epoch, accuser, reply_to),
             Update::Dead { id, epoch } => self.apply_dead(id, epoch, reply_to),
             Update::Left { id, epoch } => self.apply_left(id, epoch, sender_id, reply_to),
         }
@@ -167,23 +168,25 @@ impl Swim {
     }
 
     /// Answers a datagram according to its kind. Returns whether it was the ack to this member's current probe.
-    fn answer_datagram(&mut self, header: &Header, body: Body, sender: Target) -> bool {
+    fn answer_datagram(&mut self, header: &Header, body: Body, reply_to: Target) -> bool {
         let sequence = header.sequence;
         match (header.kind, body) {
-            (Kind::Ping, _) => self.send(sender, Kind::Ack, Body::Empty, sequence, FirstItem::Nothing),
+            (Kind::Ping, _) => self.send(reply_to, Kind::Ack, Body::Empty, sequence, FirstItem::Nothing),
             (Kind::Ack, _) => return self.handle_ack(header.source, sequence),
             (Kind::PingReq, Body::PingReq { target, nack_after_ms }) => {
-                self.relay(sender, sequence, target, nack_after_ms);
+                self.handle_ping_req(reply_to, sequence, target, nack_after_ms);
             }
-            (Kind::ForwardedAck, Body::About { target }) => {
+            (Kind::ForwardedAck, Body::PingReqResponse { target }) => {
                 self.handle_forwarded_ack(header.source, target, sequence);
             }
-            (Kind::Nack, Body::About { target }) => self.handle_nack(header.source, target, sequence),
-            (Kind::HealPing, _) => {
-                self.send(sender, Kind::HealAck, Body::Empty, sequence, FirstItem::OwnRecord)
+            (Kind::Nack, Body::PingReqResponse { target }) => {
+                self.handle_nack(header.source, target, sequence)
             }
-            (Kind::HealAck, _) => self.handle_heal_ack(header, sender),
-            (Kind::WrongNode, _) => self.handle_wrong_node(sender, sequence),
+            (Kind::HealPing, _) => {
+                self.send(reply_to, Kind::HealAck, Body::Empty, sequence, FirstItem::OwnRecord)
+            }
+            (Kind::HealAck, _) => self.handle_heal_ack(header, reply_to),
+            (Kind::WrongNode, _) => self.handle_wrong_node(reply_to, sequence),
             (Kind::VersionMismatch, _) => _ = self.report_version_mismatch(header.source),
             (Kind::Gossip | Kind::PingReq | Kind::ForwardedAck | Kind::Nack, _) => {}
         }

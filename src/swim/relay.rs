@@ -39,21 +39,21 @@ impl Relays {
 }
 
 impl Swim {
-    /// Handles a request to ping `target` for another member.
-    pub(super) fn relay(
+    /// Handles a request to ping `target_id` for another member.
+    pub(super) fn handle_ping_req(
         &mut self,
         requester: Target,
         requester_sequence: u32,
-        target: NodeId,
+        target_id: NodeId,
         nack_after_ms: u16,
     ) {
         // The address comes from the local table: no member may make this one send to arbitrary addresses.
-        let destination = self.target_of(target);
+        let destination = self.target_of(target_id);
         let requester_relay_count =
             self.relays.pending.iter().filter(|relay| relay.requester.id == requester.id).count();
         let has_capacity =
             requester_relay_count < RELAYS_PER_REQUESTER_MAX && self.relays.pending.len() < RELAYS_MAX;
-        let is_accepted = has_capacity && target != self.config.id;
+        let is_accepted = has_capacity && target_id != self.config.id;
         let to = match destination {
             Some(to) if is_accepted => to,
             Some(_) | None => {
@@ -61,19 +61,25 @@ impl Swim {
                 self.send(
                     requester,
                     Kind::Nack,
-                    Body::About { target },
+                    Body::PingReqResponse { target: target_id },
                     requester_sequence,
                     FirstItem::Nothing,
                 );
                 return;
             }
         };
-        let sequence = self.probing.next_sequence();
+        let sequence = self.probing.allocate_sequence();
         let nack_delay = Duration::from_millis(u64::from(nack_after_ms.max(1)));
         let nack_at = self.now + nack_delay.min(self.period().saturating_mul(NACK_AFTER_PERIODS_MAX));
         let expires_at = nack_at + ACK_WAIT_AFTER_NACK;
-        let relay =
-            Relay { sequence, requester, requester_sequence, target, nack_at: Some(nack_at), expires_at };
+        let relay = Relay {
+            sequence,
+            requester,
+            requester_sequence,
+            target: target_id,
+            nack_at: Some(nack_at),
+            expires_at,
+        };
         self.relays.pending.push_back(relay);
         self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
     }
@@ -83,19 +89,19 @@ impl Swim {
         let is_match = |relay: &Relay| relay.sequence == sequence && relay.target == source;
         let Some(position) = self.relays.pending.iter().position(is_match) else { return false };
         let relay = self.relays.pending.remove(position).expect("it was just found");
-        let body = Body::About { target: relay.target };
+        let body = Body::PingReqResponse { target: relay.target };
         self.send(relay.requester, Kind::ForwardedAck, body, relay.requester_sequence, FirstItem::Nothing);
         true
     }
 
-    pub(super) fn relay_if_due(&mut self) {
+    pub(super) fn nack_and_expire_relays(&mut self) {
         for position in 0..self.relays.pending.len() {
             let relay = &mut self.relays.pending[position];
             if relay.nack_at.is_some_and(|at| at <= self.now) {
                 relay.nack_at = None;
                 let to = relay.requester;
                 let sequence = relay.requester_sequence;
-                let body = Body::About { target: relay.target };
+                let body = Body::PingReqResponse { target: relay.target };
                 self.send(to, Kind::Nack, body, sequence, FirstItem::Nothing);
             }
         }

@@ -17,7 +17,7 @@
 //! it has been silent counts toward its timeout. The pings are heal pings, which every release answers, and which do not
 //! use up the transmissions of queued updates.
 
-use super::mass_suspicion::NORMAL_SUSPECTS_MAX;
+use super::mass_suspicion::MASS_SUSPICION_THRESHOLD_MIN;
 
 use super::Swim;
 use super::message::{Body, Kind, NO_SEQUENCE};
@@ -33,14 +33,14 @@ const BATCH_MIN: usize = 16;
 /// Maximum number of members in a batch.
 const BATCH_MAX: usize = 64;
 /// Maximum number of table entries that are read for one batch. Most may be those of dead members.
-const SCAN_MAX: usize = 4096;
+const SCANNED_PER_BATCH_MAX: usize = 4096;
 /// Number of answers that end a pass, if at least half of the called members have answered. Each crashed member is
 /// then called by about this many survivors.
 const ANSWERS_NEEDED: usize = 16;
 /// Number of pings that a member must miss to become a suspect.
-const PINGS_MAX: u32 = 4;
+const PINGS_BEFORE_SUSPICION: u32 = 4;
 /// Number of rounds in which the last ping can be answered.
-const LAST_WAIT_ROUNDS: u32 = 2;
+const LAST_PING_WAIT_ROUNDS: u32 = 2;
 
 impl RollCall {
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -58,7 +58,7 @@ impl RollCall {
     }
 
     /// Records that a probe succeeded only over a stream.
-    pub(super) fn record_stream_answer(&mut self) {
+    pub(super) fn record_stream_only_answer(&mut self) {
         self.are_datagrams_blocked = true;
     }
 
@@ -69,11 +69,11 @@ impl RollCall {
         }
     }
 
-    /// Returns the number of rounds for which more than `count` members have been silent.
-    pub(super) fn rounds_with_more_silent_than(&self, count: usize) -> u32 {
+    /// Returns the number of rounds for which more than `threshold` members have been silent.
+    pub(super) fn rounds_since_silent_count_exceeded(&self, threshold: usize) -> u32 {
         let mut first_rounds: Vec<u32> = self.silent.values().map(|silence| silence.first_round).collect();
         first_rounds.sort_unstable();
-        first_rounds.get(count).map_or(0, |first_round| self.round - first_round)
+        first_rounds.get(threshold).map_or(0, |first_round| self.round - first_round)
     }
 
     pub(super) fn assert_invariants(&self) {
@@ -88,7 +88,8 @@ impl RollCall {
 impl Swim {
     /// Starts a pass over all members, unless one is in progress. A few members are probed soon enough without it.
     pub(super) fn begin_roll_call(&mut self) {
-        let is_needed = self.config.caution.awareness && self.table.live().len() > NORMAL_SUSPECTS_MAX;
+        let is_needed =
+            self.config.caution.awareness && self.table.live_peers().len() > MASS_SUSPICION_THRESHOLD_MIN;
         if !is_needed || self.roll_call.pass.is_some() {
             return;
         }
@@ -108,7 +109,7 @@ impl Swim {
             answer_count: 0,
         });
         self.roll_call.next_round_at.get_or_insert(self.now);
-        let timeout = self.config.timing.max_suspicion_timeout(self.table.size());
+        let timeout = self.config.timing.max_suspicion_timeout(self.table.cluster_size());
         self.roll_call.timeout = self.roll_call.timeout.max(timeout);
     }
 
@@ -123,15 +124,15 @@ impl Swim {
         let lowest_id = NodeId::new(1).expect("not zero");
         let due_later = self.roll_call.by_due_round.split_off(&(self.roll_call.round + 1, lowest_id));
         let due_now = core::mem::replace(&mut self.roll_call.by_due_round, due_later);
-        let mut finished_members = Vec::new();
+        let mut no_longer_pinged = Vec::new();
         for (_, id) in due_now {
             let was_pinged = self.ping_again_or_suspect(id);
             if !was_pinged {
-                finished_members.push(id);
+                no_longer_pinged.push(id);
             }
         }
         // These members are removed last, because a mass suspicion depends on how long they have been silent.
-        for id in finished_members {
+        for id in no_longer_pinged {
             self.roll_call.silent.remove(&id);
         }
         self.ping_batch();
@@ -149,10 +150,10 @@ impl Swim {
         if pass.answer_count >= ANSWERS_NEEDED && pass.answer_count * 2 >= pass.called_count {
             return;
         }
-        let called_max = pass.called_count + pass.called_count.clamp(BATCH_MIN, BATCH_MAX);
-        // One batch reads at most `SCAN_MAX` entries.
-        let remaining_min = pass.remaining.saturating_sub(SCAN_MAX);
-        while pass.called_count < called_max && pass.remaining > remaining_min {
+        let called_count_max = pass.called_count + pass.called_count.clamp(BATCH_MIN, BATCH_MAX);
+        // One batch reads at most `SCANNED_PER_BATCH_MAX` entries.
+        let remaining_min = pass.remaining.saturating_sub(SCANNED_PER_BATCH_MAX);
+        while pass.called_count < called_count_max && pass.remaining > remaining_min {
             pass.position = (pass.position + pass.stride) % pass.index_bound;
             pass.remaining -= 1;
             let Some(index) = self.table.live_at(pass.position) else { continue };
@@ -173,12 +174,13 @@ impl Swim {
     fn ping_silent_member(&mut self, index: MemberIndex, mut silence: Silence) {
         silence.ping_count += 1;
         // The pings are spread evenly over the first half of the timeout.
-        let rounds_between_pings =
-            self.roll_call.timeout.as_nanos() / self.period().as_nanos() / u128::from(2 * (PINGS_MAX - 1));
-        let delay_rounds = if silence.ping_count < PINGS_MAX {
+        let rounds_between_pings = self.roll_call.timeout.as_nanos()
+            / self.period().as_nanos()
+            / u128::from(2 * (PINGS_BEFORE_SUSPICION - 1));
+        let delay_rounds = if silence.ping_count < PINGS_BEFORE_SUSPICION {
             saturating_u32(rounds_between_pings)
         } else {
-            LAST_WAIT_ROUNDS
+            LAST_PING_WAIT_ROUNDS
         };
         silence.due_round = self.roll_call.round.saturating_add(delay_rounds.max(1));
         let id = self.table.entry(index).id();
@@ -195,7 +197,7 @@ impl Swim {
         if !state.is_live() || epoch != silence.epoch {
             return false;
         }
-        if silence.ping_count < PINGS_MAX {
+        if silence.ping_count < PINGS_BEFORE_SUSPICION {
             self.ping_silent_member(index, silence);
             return true;
         }

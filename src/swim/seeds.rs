@@ -29,7 +29,7 @@ use crate::base::time::Instant;
 /// Maximum number of addresses that are kept for one name. Each lookup keeps a new random sample of a longer answer.
 const ADDRESSES_MAX: usize = 64;
 /// Maximum number of addresses of one name that are contacted at a time.
-const CONTACTS_MAX: usize = 8;
+const CONTACTED_AT_ONCE_MAX: usize = 8;
 /// Minimum time before a member that has joined resolves a name again.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -72,12 +72,12 @@ impl Seed {
     }
 
     /// Checks whether a lookup can find further addresses.
-    pub(super) fn may_change(&self) -> bool {
+    pub(super) fn may_resolve_to_new_addresses(&self) -> bool {
         !self.is_literal || self.contacts.is_none()
     }
 
     pub(super) fn is_lookup_due(&self, now: Instant) -> bool {
-        self.may_change() && self.requested_at.is_none_or(|at| now >= at + RESOLVE_INTERVAL)
+        self.may_resolve_to_new_addresses() && self.requested_at.is_none_or(|at| now >= at + RESOLVE_INTERVAL)
     }
 
     /// Records that a lookup begins, and returns the name to resolve.
@@ -90,7 +90,7 @@ impl Seed {
     ///
     /// An address whose member advertises another one is lost again. The member may have moved, or the address may be
     /// that of a load balancer, which leads to another member the next time.
-    pub(super) fn store(
+    pub(super) fn set_addresses(
         &mut self,
         mut addresses: Vec<SocketAddr>,
         own_address: SocketAddr,
@@ -108,24 +108,24 @@ impl Seed {
         self.contacts = Some(sample(addresses, ADDRESSES_MAX, rng).into_iter().map(contact).collect());
     }
 
-    /// Records that `member` answered at `address`.
-    pub(super) fn record_member(&mut self, address: SocketAddr, member: NodeId) {
+    /// Records that `responder` answered at `address`.
+    pub(super) fn record_responder(&mut self, address: SocketAddr, responder: NodeId) {
         for contact in
             self.contacts.iter_mut().flatten().filter(|contact| is_same_address(contact.address, address))
         {
-            contact.member = Some(member);
+            contact.member = Some(responder);
         }
     }
 
     /// Checks whether no live member is known at one of the addresses.
-    pub(super) fn is_lost(&self, table: &Table) -> bool {
+    pub(super) fn has_lost_address(&self, table: &Table) -> bool {
         self.contacts.iter().flatten().any(|contact| contact.is_lost(table))
     }
 
     /// Returns some of the addresses at which no live member is known.
-    pub(super) fn lost_addresses(&self, table: &Table, rng: &mut Stream) -> Vec<SocketAddr> {
+    pub(super) fn sample_lost_addresses(&self, table: &Table, rng: &mut Stream) -> Vec<SocketAddr> {
         let lost_contacts = self.contacts.iter().flatten().filter(|contact| contact.is_lost(table));
-        sample(lost_contacts.map(|contact| contact.address).collect(), CONTACTS_MAX, rng)
+        sample(lost_contacts.map(|contact| contact.address).collect(), CONTACTED_AT_ONCE_MAX, rng)
     }
 }
 
@@ -134,16 +134,16 @@ fn is_same_address(one: SocketAddr, other: SocketAddr) -> bool {
     CompactAddress::of(one) == CompactAddress::of(other)
 }
 
-/// Returns at most `count` of the addresses, chosen at random.
+/// Returns at most `count_max` of the addresses, chosen at random.
 ///
 /// The first ones would not do: resolvers sort the addresses of the caller's own network to the front (RFC 6724).
-fn sample(mut addresses: Vec<SocketAddr>, count: usize, rng: &mut Stream) -> Vec<SocketAddr> {
-    if addresses.len() > count {
-        for position in 0..count {
+fn sample(mut addresses: Vec<SocketAddr>, count_max: usize, rng: &mut Stream) -> Vec<SocketAddr> {
+    if addresses.len() > count_max {
+        for position in 0..count_max {
             let offset = to_usize(rng.below(to_u64(addresses.len() - position)));
             addresses.swap(position, position + offset);
         }
-        addresses.truncate(count);
+        addresses.truncate(count_max);
     }
     addresses
 }

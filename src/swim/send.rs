@@ -25,7 +25,7 @@ const SPARE_BUFFERS_MAX: usize = 16;
 /// Approximate number of updates that fit into one datagram.
 const UPDATES_PER_DATAGRAM: usize = 40;
 /// Length of the queue, in datagrams, above which updates are sent to more members at a time.
-const BACKLOG_DATAGRAMS: usize = 4;
+const BACKLOG_THRESHOLD_DATAGRAMS: usize = 4;
 /// Maximum number of members that receive updates at a time.
 const FANOUT_MAX: usize = 8;
 
@@ -41,7 +41,7 @@ pub(super) enum FirstItem {
 }
 
 impl Sender {
-    pub(super) fn start(now: Instant) -> Sender {
+    pub(super) fn new(now: Instant) -> Sender {
         Sender {
             next_gossip_at: None,
             last_gossip_at: Instant::ORIGIN,
@@ -58,12 +58,12 @@ impl Sender {
     }
 
     /// Checks that the queue is recorded as empty.
-    pub(super) fn has_settled(&self) -> bool {
+    pub(super) fn is_queue_marked_empty(&self) -> bool {
         self.settled_since.is_some()
     }
 
     /// Keeps a buffer for reuse.
-    pub(super) fn reuse(&mut self, bytes: Vec<u8>) {
+    pub(super) fn recycle_buffer(&mut self, bytes: Vec<u8>) {
         if let Some(previous_buffer) = self.last_buffer.replace(bytes)
             && self.spare_buffers.len() < SPARE_BUFFERS_MAX
         {
@@ -79,7 +79,7 @@ impl Swim {
     }
 
     /// Checks that the queue has been too long for half a period.
-    pub(super) fn is_overwhelmed(&self) -> bool {
+    pub(super) fn has_lasting_backlog(&self) -> bool {
         self.sender.backlogged_since.is_some_and(|since| self.now >= since + self.period() / 2)
     }
 
@@ -112,7 +112,13 @@ impl Swim {
     }
 
     /// Appends as many updates as fit, this member's own record first.
-    fn append_updates(&mut self, writer: &mut Writer, to: Option<NodeId>, kind: Kind, first_item: FirstItem) {
+    fn append_updates(
+        &mut self,
+        writer: &mut Writer,
+        receiver: Option<NodeId>,
+        kind: Kind,
+        first_item: FirstItem,
+    ) {
         let mut chosen = core::mem::take(&mut self.sender.chosen);
         if first_item == FirstItem::OwnRecord || self.broadcasts.is_queued(MemberIndex::OWN) {
             writer.push(&self.own_update());
@@ -121,8 +127,8 @@ impl Swim {
         // This member's own update was written above. `push` declines an update that does not fit.
         let try_write = |index| index != MemberIndex::OWN && writer.push(&self.update_of(index));
         self.broadcasts.select_updates(&mut chosen, try_write);
-        let transmissions_max = self.config.timing.transmissions_max(self.table.size());
-        let is_transmission = !chosen.is_empty() && self.counts_as_transmission(to, kind);
+        let transmissions_max = self.config.timing.transmissions_max(self.table.cluster_size());
+        let is_transmission = !chosen.is_empty() && self.counts_as_transmission(receiver, kind);
         for index in chosen.drain(..) {
             if is_transmission {
                 self.broadcasts.count_transmission(index, transmissions_max);
@@ -135,9 +141,9 @@ impl Swim {
     ///
     /// That requires a live receiver that this member chose itself. Otherwise a member that sends many pings
     /// would use up the transmissions that are meant for all members.
-    fn counts_as_transmission(&self, to: Option<NodeId>, kind: Kind) -> bool {
+    fn counts_as_transmission(&self, receiver: Option<NodeId>, kind: Kind) -> bool {
         let is_unsolicited = matches!(kind, Kind::Ping | Kind::PingReq | Kind::Gossip);
-        let index = to.and_then(|id| self.table.find(id));
+        let index = receiver.and_then(|id| self.table.find(id));
         is_unsolicited && index.is_some_and(|index| self.table.entry(index).state.is_live())
     }
 
@@ -147,7 +153,7 @@ impl Swim {
             cluster: self.cluster_tag,
             kind,
             is_settled: self.is_settled(),
-            is_overwhelmed: self.is_overwhelmed(),
+            has_lasting_backlog: self.has_lasting_backlog(),
             source: own_record.id,
             source_epoch: own_record.epoch,
             source_boot: own_record.boot,
@@ -162,14 +168,14 @@ impl Swim {
     /// That is the case if the receiver is a suspect or considered dead.
     fn accusation_against(
         &self,
-        to: Option<NodeId>,
+        receiver: Option<NodeId>,
         first_item: FirstItem,
         kind: Kind,
     ) -> Option<Update<'static>> {
-        let id = to?;
-        let by = self.config.id;
+        let id = receiver?;
+        let accuser = self.config.id;
         if let FirstItem::Accusation(epoch) = first_item {
-            return Some(Update::Suspect { id, epoch, by });
+            return Some(Update::Suspect { id, epoch, accuser });
         }
         // This saves the lookup while all members are alive.
         if self.suspicions.len() == 0 && self.table.dead().is_empty() {
@@ -180,7 +186,7 @@ impl Swim {
         }
         let entry = self.table.entry(self.table.find(id)?);
         let is_accused = matches!(entry.state, State::Suspect | State::Dead);
-        is_accused.then_some(Update::Suspect { id, epoch: entry.epoch, by })
+        is_accused.then_some(Update::Suspect { id, epoch: entry.epoch, accuser })
     }
 
     fn own_update(&self) -> Update<'_> {
@@ -199,12 +205,12 @@ impl Swim {
         match entry.state {
             State::Alive => {
                 let record = self.table.record(index);
-                Update::Alive { record, metadata: self.metadata_cache.inline(&record) }
+                Update::Alive { record, metadata: self.metadata_cache.inline_metadata(&record) }
             }
             State::Suspect => match self.suspicions.accuser(index) {
                 Some(accuser) if accuser.reported_left => Update::Left { id, epoch },
-                Some(accuser) => Update::Suspect { id, epoch, by: accuser.id },
-                None => Update::Suspect { id, epoch, by: self.config.id },
+                Some(accuser) => Update::Suspect { id, epoch, accuser: accuser.id },
+                None => Update::Suspect { id, epoch, accuser: self.config.id },
             },
             State::Dead => Update::Dead { id, epoch },
             State::Left => Update::Left { id, epoch },
@@ -213,22 +219,22 @@ impl Swim {
 
     /// Starts the gossip timer if there is something to send. Also tracks how long the queue has been empty or
     /// too long.
-    pub(super) fn arm_gossip(&mut self) {
+    pub(super) fn update_gossip_timer(&mut self) {
         let backlog = self.broadcasts.len();
-        let is_backlogged = backlog > UPDATES_PER_DATAGRAM * BACKLOG_DATAGRAMS;
+        let is_backlogged = backlog > UPDATES_PER_DATAGRAM * BACKLOG_THRESHOLD_DATAGRAMS;
         if !is_backlogged {
             self.sender.backlogged_since = None;
         } else if self.sender.backlogged_since.is_none() {
             self.sender.backlogged_since = Some(self.now);
             self.emit(Event::BacklogHigh(backlog));
         }
-        let has_work = backlog > 0 || self.syncing.has_accusations();
+        let needs_gossip_round = backlog > 0 || self.syncing.has_accusations();
         if backlog > 0 {
             self.sender.settled_since = None;
         } else if self.sender.settled_since.is_none() {
             self.sender.settled_since = Some(self.now);
         }
-        if has_work && self.sender.next_gossip_at.is_none() {
+        if needs_gossip_round && self.sender.next_gossip_at.is_none() {
             let interval = self.config.timing.gossip_interval;
             let since_last_gossip = self.now.saturating_since(self.sender.last_gossip_at);
             let delay = if since_last_gossip < interval {
@@ -249,8 +255,9 @@ impl Swim {
         self.sender.next_gossip_at = None;
         self.sender.last_gossip_at = self.now;
         self.notify_accused();
-        // Each queued datagram beyond `BACKLOG_DATAGRAMS` adds one receiver.
-        let extra_fanout = (self.broadcasts.len() / UPDATES_PER_DATAGRAM).saturating_sub(BACKLOG_DATAGRAMS);
+        // Each queued datagram beyond `BACKLOG_THRESHOLD_DATAGRAMS` adds one receiver.
+        let extra_fanout =
+            (self.broadcasts.len() / UPDATES_PER_DATAGRAM).saturating_sub(BACKLOG_THRESHOLD_DATAGRAMS);
         let configured_fanout = self.config.timing.gossip_fanout;
         let fanout = (configured_fanout + extra_fanout).min(FANOUT_MAX.max(configured_fanout));
         for datagram_number in 0..fanout {
@@ -258,34 +265,36 @@ impl Swim {
                 return;
             }
             // The same member may be drawn twice. That is rare, and costs one datagram.
-            let may_be_dead = datagram_number == 0;
-            if let Some(to) = self.random_gossip_target(may_be_dead) {
+            let includes_recently_dead = datagram_number == 0;
+            if let Some(to) = self.random_gossip_target(includes_recently_dead) {
                 self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::Nothing);
             }
         }
     }
 
-    /// Returns a random live member. With `may_be_dead`, it can also be one that died recently and may in fact
+    /// Returns a random live member. With `includes_recently_dead`, it can also be one that died recently and may in fact
     /// be alive.
-    fn random_gossip_target(&mut self, may_be_dead: bool) -> Option<Target> {
+    fn random_gossip_target(&mut self, includes_recently_dead: bool) -> Option<Target> {
         let recently_dead_count =
             self.tombstones.recently_dead_count(self.now, self.config.timing.recently_dead);
-        let recently_dead_count = if may_be_dead { recently_dead_count } else { 0 };
-        let candidate_count = self.table.live().len() + recently_dead_count;
+        let recently_dead_count = if includes_recently_dead { recently_dead_count } else { 0 };
+        let candidate_count = self.table.live_peers().len() + recently_dead_count;
         if candidate_count == 0 {
             return None;
         }
         // The positions of the recently dead members follow those of the live ones.
         let position = to_usize(self.rngs.gossip.below(to_u64(candidate_count)));
-        match self.table.live().get(position) {
+        match self.table.live_peers().get(position) {
             Some(index) => Some(self.target_at(*index)),
-            None => self.target_of(self.tombstones.nth_recently_dead(position - self.table.live().len())?),
+            None => {
+                self.target_of(self.tombstones.nth_recently_dead(position - self.table.live_peers().len())?)
+            }
         }
     }
 
     /// Returns up to `count` random members that are alive. They are distinct, from different zones if
-    /// possible, and do not include `target`.
-    pub(super) fn random_helpers(&mut self, count: usize, target: NodeId) -> Vec<MemberIndex> {
+    /// possible, and do not include `excluded`.
+    pub(super) fn random_alive_peers(&mut self, count: usize, excluded: NodeId) -> Vec<MemberIndex> {
         // Twice as many candidates as needed leave a choice of zones.
         let candidates_max = count * 2;
         let mut candidates: Vec<MemberIndex> = Vec::with_capacity(candidates_max);
@@ -294,15 +303,15 @@ impl Swim {
         for _ in 0..draws_max {
             let Some(index) = self.table.random_live(&mut self.rngs.probe) else { break };
             let entry = self.table.entry(index);
-            if entry.state == State::Alive && entry.id() != target && !candidates.contains(&index) {
+            if entry.state == State::Alive && entry.id() != excluded && !candidates.contains(&index) {
                 candidates.push(index);
                 if candidates.len() == candidates_max {
                     break;
                 }
             }
         }
-        let target_zone = self.table.find(target).map(|index| self.table.zone(index));
-        spread_over_zones(&self.table, candidates, count, target_zone)
+        let excluded_member_zone = self.table.find(excluded).map(|index| self.table.zone(index));
+        spread_over_zones(&self.table, candidates, count, excluded_member_zone)
     }
 }
 
@@ -312,9 +321,9 @@ fn spread_over_zones(
     table: &Table,
     candidates: Vec<MemberIndex>,
     count: usize,
-    target_zone: Option<u16>,
+    avoided_zone: Option<u16>,
 ) -> Vec<MemberIndex> {
-    let mut seen_zones: Vec<u16> = target_zone.into_iter().collect();
+    let mut seen_zones: Vec<u16> = avoided_zone.into_iter().collect();
     let mut chosen = Vec::new();
     let mut in_repeated_zones = Vec::new();
     for index in candidates {

@@ -344,7 +344,7 @@ impl Suspicions {
 
     /// Postpones the timeout of all suspects that did not answer, due to a mass suspicion. They are notified
     /// again before it.
-    pub(super) fn hold(&mut self, until: Instant) {
+    pub(super) fn hold_until(&mut self, until: Instant) {
         self.change_all(|suspicion| {
             if suspicion.cause == Cause::Silence {
                 suspicion.held_until = Some(millis_until(suspicion.started_at, until));
@@ -376,14 +376,14 @@ impl Swim {
         if self.suspicions.len() < MANY_SUSPECTS || !self.config.caution.doubt {
             return;
         }
-        let is_mass_suspicion = self.handle_mass_suspicion_answer();
+        let is_mass_suspicion = self.extend_mass_suspicion_on_answer();
         if !is_mass_suspicion {
             self.suspicions.grant_grace_period(self.now + self.period());
         }
     }
 
     /// Gives all suspects more time if there are many, and the sender of a datagram is one of them.
-    pub(super) fn on_datagram_from(&mut self, id: NodeId) {
+    pub(super) fn grant_grace_period_if_suspect(&mut self, id: NodeId) {
         if self.suspicions.len() >= MANY_SUSPECTS
             && let Some(index) = self.table.find(id)
             && self.table.entry(index).state == State::Suspect
@@ -457,12 +457,12 @@ mod tests {
     fn held_suspicion_is_not_shortened() {
         let index = MemberIndex::OWN;
         let mut suspicions = accused(Cause::Silence);
-        suspicions.hold(at(50));
+        suspicions.hold_until(at(50));
         assert!(suspicions.confirm(index, node(2)) && suspicions.confirm(index, node(3)));
         assert!(suspicions.shorten_on_dead_claim(index, at(9)));
         assert_eq!(suspicions.next_due(at(49)), Some(DueAction::Notify(index)));
         assert_eq!(suspicions.deadline(), Some(at(50)));
-        suspicions.hold(at(60));
+        suspicions.hold_until(at(60));
         assert_eq!(suspicions.next_due(at(59)), Some(DueAction::Notify(index)), "it is told again");
     }
 
@@ -516,7 +516,7 @@ mod tests {
     #[test]
     fn mass_suspicion_does_not_hold_leaving_member() {
         let mut suspicions = accused(Cause::ReportedLeft);
-        suspicions.hold(at(50));
+        suspicions.hold_until(at(50));
         assert_eq!(suspicions.next_due(at(47)), Some(DueAction::Notify(MemberIndex::OWN)));
         assert_eq!(
             suspicions.next_due(at(48)),

@@ -69,7 +69,7 @@ const FAILED_MAX: usize = 64;
 const MATCHES_FOR_CONVERGENCE: u32 = 3;
 
 impl Syncing {
-    pub(super) fn start(now: Instant, interval: Duration) -> Syncing {
+    pub(super) fn new(now: Instant, interval: Duration) -> Syncing {
         Syncing {
             next_sync_at: now + interval,
             not_before: now,
@@ -120,8 +120,8 @@ impl Swim {
         self.syncing.has_disagreed = true;
         self.syncing.consecutive_matches = 0;
         let is_gossip_settled = self.is_settled() && header.is_settled;
-        let is_gossip_overwhelmed = self.is_overwhelmed() || header.is_overwhelmed;
-        let is_due = is_gossip_settled || is_gossip_overwhelmed || self.syncing.is_incomplete;
+        let is_gossip_backlogged = self.has_lasting_backlog() || header.has_lasting_backlog;
+        let is_due = is_gossip_settled || is_gossip_backlogged || self.syncing.is_incomplete;
         if is_due && self.may_sync_with(peer) {
             self.compare_tables(peer);
         }
@@ -136,7 +136,7 @@ impl Swim {
         let is_backoff_for_peer =
             |failed: &FailedSync| self.now < failed.backoff_until && is_same_peer(&failed.peer);
         let is_backing_off =
-            !self.table.live().is_empty() && self.syncing.failed.iter().any(is_backoff_for_peer);
+            !self.table.live_peers().is_empty() && self.syncing.failed.iter().any(is_backoff_for_peer);
         let is_in_progress = self.syncing.in_progress.iter().any(is_same_peer);
         // One comparison is reserved for those that this member starts on its own.
         let has_capacity = self.syncing.in_progress.len() + 1 < IN_PROGRESS_MAX;
@@ -148,7 +148,8 @@ impl Swim {
         if self.syncing.next_sync_at > self.now {
             return;
         }
-        self.syncing.next_sync_at = self.now + self.config.timing.scaled_sync_interval(self.table.size());
+        self.syncing.next_sync_at =
+            self.now + self.config.timing.scaled_sync_interval(self.table.cluster_size());
         if self.syncing.has_disagreed
             && let Some(index) = self.table.random_live(&mut self.rngs.heal)
         {
@@ -243,7 +244,7 @@ impl Swim {
             match self.compare_entry(*remote, peer) {
                 EntryDiff::NoAction => {}
                 EntryDiff::RemoteIsNewer => wanted.push(remote.id),
-                EntryDiff::LocalIsNewer(index) => cards.extend(self.current_card(index)),
+                EntryDiff::LocalIsNewer(index) => cards.extend(self.card_if_current(index)),
                 EntryDiff::DeadHere(epoch) => accused.push((remote.id, epoch)),
             }
         }
@@ -258,7 +259,7 @@ impl Swim {
                 let is_mentioned =
                     remote_entries.binary_search_by_key(&entry.id(), |summary| summary.id).is_ok();
                 if !is_mentioned && entry.state.is_live() {
-                    cards.extend(self.current_card(index));
+                    cards.extend(self.card_if_current(index));
                 }
             }
         }
@@ -327,7 +328,7 @@ impl Swim {
         self.accuse_all(accused);
         let indexes = wanted.iter().take(RECEIVED_ENTRIES_MAX).filter_map(|id| self.table.find(*id));
         let live = indexes.filter(|index| self.table.entry(*index).state.is_live());
-        let cards = live.filter_map(|index| self.current_card(index)).collect();
+        let cards = live.filter_map(|index| self.card_if_current(index)).collect();
         Answer::Exchanged { cards, accused: dead_here }
     }
 
@@ -365,7 +366,7 @@ impl Swim {
         if id == self.config.id {
             let accuser_id = None;
             let reply_to = None;
-            self.handle_own_accusation(epoch, accuser_id, reply_to);
+            self.handle_accusation_against_self(epoch, accuser_id, reply_to);
             return;
         }
         let Some(index) = self.table.find(id) else { return };
@@ -399,7 +400,7 @@ impl Swim {
 
     /// Starts suspicions of notified members that have not refuted the accusation, a few per period.
     pub(super) fn suspect_unrefuted(&mut self) {
-        let limit = self.normal_suspects_max();
+        let limit = self.mass_suspicion_threshold();
         let mut suspected_count = 0;
         while suspected_count < limit
             && let Some(Notice { id, epoch, .. }) =

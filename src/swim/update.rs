@@ -67,7 +67,7 @@ impl Swim {
         should_gossip: bool,
     ) {
         if record.id == self.config.id {
-            self.apply_own_id_claim(record.epoch, record.boot, Some(record.address));
+            self.handle_claim_with_own_id(record.epoch, record.boot, Some(record.address));
             return;
         }
         let known_index = self.table.find(record.id);
@@ -181,7 +181,7 @@ impl Swim {
         let id = entry.id();
         let old_state = entry.state;
         let zone = self.table.zone(index);
-        let held_until = if cause == Cause::Silence { self.check_mass_suspicion(zone) } else { None };
+        let held_until = if cause == Cause::Silence { self.update_mass_suspicion(zone) } else { None };
         let accusation = Accusation { by, cause, zone, timeout_range: self.timeout_range(cause), held_until };
         let now_seconds = self.now_seconds();
         self.table.set(index, State::Suspect, epoch, now_seconds, &mut self.rngs.order);
@@ -201,7 +201,7 @@ impl Swim {
     /// Returns the timeout range of a suspicion that begins now.
     fn timeout_range(&self, cause: Cause) -> TimeoutRange {
         let timing = &self.config.timing;
-        let member_count = self.table.size();
+        let member_count = self.table.cluster_size();
         let timeout_min = timing.min_suspicion_timeout(member_count);
         let timeout_max = timing.max_suspicion_timeout(member_count);
         let has_fixed_timeout = cause != Cause::Silence || !self.config.caution.confirmation;
@@ -302,7 +302,7 @@ impl Swim {
         reply_to: Option<Target>,
     ) -> bool {
         if id == self.config.id {
-            self.handle_own_accusation(epoch, accuser, reply_to);
+            self.handle_accusation_against_self(epoch, accuser, reply_to);
             return false;
         }
         let known_epoch = self.table.find(id).map(|index| self.table.entry(index).epoch);
@@ -391,7 +391,7 @@ impl Swim {
     }
 
     fn limit_tombstones(&mut self) {
-        let limit = TOMBSTONE_CAPACITY_MIN.max(TOMBSTONES_PER_MEMBER * self.table.size());
+        let limit = TOMBSTONE_CAPACITY_MIN.max(TOMBSTONES_PER_MEMBER * self.table.cluster_size());
         while self.tombstones.by_expiry.len() > limit {
             self.remove_oldest_tombstone();
         }
@@ -407,7 +407,7 @@ impl Swim {
         }
         self.broadcasts.remove(index);
         self.table.remove(index);
-        self.metadata_cache.forget(id);
+        self.metadata_cache.remove(id);
         self.stats.forgotten += 1;
     }
 }

@@ -46,13 +46,13 @@ const KIND_OFFSET: usize = 8;
 /// Bit of [`Header::is_settled`] in the flags.
 const FLAG_SETTLED: u8 = 1;
 
-/// Bit of [`Header::is_overwhelmed`] in the flags.
-const FLAG_OVERWHELMED: u8 = 2;
+/// Bit of [`Header::has_lasting_backlog`] in the flags.
+const FLAG_LASTING_BACKLOG: u8 = 2;
 
 /// Returns the tag of a cluster, with which datagrams of other clusters are recognized.
 ///
 /// This only detects mistakes. The certificates are what protects clusters from each other.
-pub(super) fn tag_of(cluster: &ClusterName) -> [u8; 4] {
+pub(super) fn cluster_tag_of(cluster: &ClusterName) -> [u8; 4] {
     let hash = xxh3_64(cluster.as_str().as_bytes()).to_le_bytes();
     [hash[0], hash[1], hash[2], hash[3]]
 }
@@ -129,13 +129,13 @@ impl Kind {
 /// Header of a datagram.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Header {
-    /// Tag of the sender's cluster, from [`tag_of`].
+    /// Tag of the sender's cluster, from [`cluster_tag_of`].
     pub(super) cluster: [u8; 4],
     pub(super) kind: Kind,
     /// The sender has had no updates to send for a while.
     pub(super) is_settled: bool,
     /// The sender has more updates than gossip can spread.
-    pub(super) is_overwhelmed: bool,
+    pub(super) has_lasting_backlog: bool,
     pub(super) source: NodeId,
     pub(super) source_epoch: Epoch,
     pub(super) source_boot: u32,
@@ -149,8 +149,8 @@ pub(super) struct Header {
 impl Header {
     fn flags(&self) -> u8 {
         let settled = if self.is_settled { FLAG_SETTLED } else { 0 };
-        let overwhelmed = if self.is_overwhelmed { FLAG_OVERWHELMED } else { 0 };
-        settled | overwhelmed
+        let lasting_backlog = if self.has_lasting_backlog { FLAG_LASTING_BACKLOG } else { 0 };
+        settled | lasting_backlog
     }
 }
 
@@ -163,7 +163,7 @@ pub(super) enum Body {
     /// helper looks up the address itself, because the one that the requester knows may be outdated or forged.
     PingReq { target: NodeId, nack_after_ms: u16 },
     /// The member that a ping-req asked about.
-    About { target: NodeId },
+    PingReqResponse { target: NodeId },
     /// Range of the supported major versions.
     Versions { min: u8, max: u8 },
 }
@@ -172,7 +172,7 @@ pub(super) enum Body {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Update<'a> {
     Alive { record: Record, metadata: Option<&'a [u8]> },
-    Suspect { id: NodeId, epoch: Epoch, by: NodeId },
+    Suspect { id: NodeId, epoch: Epoch, accuser: NodeId },
     Dead { id: NodeId, epoch: Epoch },
     Left { id: NodeId, epoch: Epoch },
 }
@@ -305,7 +305,7 @@ impl<'a> Reader<'a> {
         Ok(self.array::<1>()?[0])
     }
 
-    fn node(&mut self) -> Result<NodeId, Malformed> {
+    fn node_id(&mut self) -> Result<NodeId, Malformed> {
         NodeId::new(u64::from_le_bytes(self.array()?)).ok_or(Malformed::Update)
     }
 
@@ -362,7 +362,7 @@ impl<'a> Reader<'a> {
         let cluster = header_reader.array()?;
         let kind = KINDS.get(usize::from(header_reader.byte()?)).copied();
         let flags = header_reader.byte()?;
-        let source = header_reader.node()?;
+        let source = header_reader.node_id()?;
         let header = Header {
             cluster,
             kind: if major == MAJOR_VERSION {
@@ -372,7 +372,7 @@ impl<'a> Reader<'a> {
                 kind.unwrap_or(Kind::Gossip)
             },
             is_settled: flags & FLAG_SETTLED != 0,
-            is_overwhelmed: flags & FLAG_OVERWHELMED != 0,
+            has_lasting_backlog: flags & FLAG_LASTING_BACKLOG != 0,
             source,
             source_epoch: Epoch::new(u64::from_le_bytes(header_reader.array()?)),
             source_boot: u32::from_le_bytes(header_reader.array()?),
@@ -389,9 +389,9 @@ impl<'a> Reader<'a> {
                 Body::Empty
             }
             Kind::PingReq => {
-                Body::PingReq { target: self.node()?, nack_after_ms: u16::from_le_bytes(self.array()?) }
+                Body::PingReq { target: self.node_id()?, nack_after_ms: u16::from_le_bytes(self.array()?) }
             }
-            Kind::ForwardedAck | Kind::Nack => Body::About { target: self.node()? },
+            Kind::ForwardedAck | Kind::Nack => Body::PingReqResponse { target: self.node_id()? },
             Kind::VersionMismatch => Body::Versions { min: self.byte()?, max: self.byte()? },
         })
     }
@@ -399,20 +399,24 @@ impl<'a> Reader<'a> {
     /// Reads the next update. Returns `None` if its kind belongs to a later version.
     #[inline(always)]
     fn next_update(&mut self, base_generation: u32) -> Result<Option<Update<'a>>, Malformed> {
-        let [kind, length] = self.array()?;
-        Reader::new(self.take(usize::from(length))?).update(kind, base_generation)
+        let [update_type, length] = self.array()?;
+        Reader::new(self.take(usize::from(length))?).update_payload(update_type, base_generation)
     }
 
     #[inline(always)]
-    fn update(mut self, kind: u8, base_generation: u32) -> Result<Option<Update<'a>>, Malformed> {
-        if kind > KIND_LEFT {
+    fn update_payload(
+        mut self,
+        update_type: u8,
+        base_generation: u32,
+    ) -> Result<Option<Update<'a>>, Malformed> {
+        if update_type > UPDATE_LEFT {
             return Ok(None);
         }
-        let id = self.node()?;
+        let id = self.node_id()?;
         let epoch = self.epoch(base_generation)?;
-        Ok(Some(match kind {
-            KIND_ALIVE_V4 | KIND_ALIVE_V6 => {
-                let address = self.address(kind == KIND_ALIVE_V6)?;
+        Ok(Some(match update_type {
+            UPDATE_ALIVE_V4 | UPDATE_ALIVE_V6 => {
+                let address = self.address(update_type == UPDATE_ALIVE_V6)?;
                 let boot = u32::from_le_bytes(self.array()?);
                 let zone = u16::try_from(self.varint()?).map_err(|_| Malformed::Update)?;
                 let metadata_version = self.varint()?;
@@ -423,18 +427,18 @@ impl<'a> Reader<'a> {
                 let record = Record { id, epoch, address, boot, zone, metadata_version, metadata_hash };
                 Update::Alive { record, metadata }
             }
-            KIND_SUSPECT => Update::Suspect { id, epoch, by: self.node()? },
-            KIND_DEAD => Update::Dead { id, epoch },
+            UPDATE_SUSPECT => Update::Suspect { id, epoch, accuser: self.node_id()? },
+            UPDATE_DEAD => Update::Dead { id, epoch },
             _ => Update::Left { id, epoch },
         }))
     }
 }
 
-const KIND_ALIVE_V4: u8 = 0;
-const KIND_ALIVE_V6: u8 = 1;
-const KIND_SUSPECT: u8 = 2;
-const KIND_DEAD: u8 = 3;
-const KIND_LEFT: u8 = 4;
+const UPDATE_ALIVE_V4: u8 = 0;
+const UPDATE_ALIVE_V6: u8 = 1;
+const UPDATE_SUSPECT: u8 = 2;
+const UPDATE_DEAD: u8 = 3;
+const UPDATE_LEFT: u8 = 4;
 
 /// Maps a signed difference to a number that is small if its magnitude is, as in Protocol Buffers.
 fn zigzag(difference: u32) -> u32 {
@@ -475,20 +479,20 @@ impl Writer {
         head[42..HEADER_BYTES].copy_from_slice(&header.membership_hash.to_le_bytes());
         let mut writer =
             Writer { bytes, bytes_max, generation: header.source_epoch.generation(), update_count: 0 };
-        writer.body(body);
+        writer.write_body(body);
         let length = writer.bytes.len() - HEADER_BYTES - 1;
         writer.bytes[HEADER_BYTES] = u8::try_from(length).expect("a body is short");
         writer
     }
 
-    fn body(&mut self, body: Body) {
+    fn write_body(&mut self, body: Body) {
         match body {
             Body::Empty => {}
             Body::PingReq { target, nack_after_ms } => {
-                self.node(target);
+                self.write_node_id(target);
                 self.bytes.extend_from_slice(&nack_after_ms.to_le_bytes());
             }
-            Body::About { target } => self.node(target),
+            Body::PingReqResponse { target } => self.write_node_id(target),
             Body::Versions { min, max } => self.bytes.extend_from_slice(&[min, max]),
         }
     }
@@ -502,7 +506,7 @@ impl Writer {
         // The kind and the length are filled in below.
         self.bytes.extend_from_slice(&[0, 0]);
         let payload_start = self.bytes.len();
-        let kind = self.update(update);
+        let update_type = self.write_update_payload(update);
         let Ok(length) = u8::try_from(self.bytes.len() - payload_start) else {
             self.bytes.truncate(start);
             return false;
@@ -511,7 +515,7 @@ impl Writer {
             self.bytes.truncate(start);
             return false;
         }
-        self.bytes[start] = kind;
+        self.bytes[start] = update_type;
         self.bytes[start + 1] = length;
         self.update_count += 1;
         true
@@ -523,47 +527,47 @@ impl Writer {
     }
 
     /// Writes the payload of an update, and returns its kind.
-    fn update(&mut self, update: &Update<'_>) -> u8 {
+    fn write_update_payload(&mut self, update: &Update<'_>) -> u8 {
         match *update {
             Update::Alive { record, metadata } => {
-                self.id_and_epoch(record.id, record.epoch);
-                self.address(record.address);
+                self.write_id_and_epoch(record.id, record.epoch);
+                self.write_address(record.address);
                 self.bytes.extend_from_slice(&record.boot.to_le_bytes());
-                self.varint(u32::from(record.zone));
-                self.varint(record.metadata_version);
+                self.write_varint(u32::from(record.zone));
+                self.write_varint(record.metadata_version);
                 if record.metadata_version > 0 {
                     self.bytes.extend_from_slice(&record.metadata_hash.to_le_bytes());
                     self.bytes.extend_from_slice(metadata.unwrap_or_default());
                 }
-                if record.address.is_ipv6() { KIND_ALIVE_V6 } else { KIND_ALIVE_V4 }
+                if record.address.is_ipv6() { UPDATE_ALIVE_V6 } else { UPDATE_ALIVE_V4 }
             }
-            Update::Suspect { id, epoch, by } => {
-                self.id_and_epoch(id, epoch);
-                self.node(by);
-                KIND_SUSPECT
+            Update::Suspect { id, epoch, accuser } => {
+                self.write_id_and_epoch(id, epoch);
+                self.write_node_id(accuser);
+                UPDATE_SUSPECT
             }
             Update::Dead { id, epoch } => {
-                self.id_and_epoch(id, epoch);
-                KIND_DEAD
+                self.write_id_and_epoch(id, epoch);
+                UPDATE_DEAD
             }
             Update::Left { id, epoch } => {
-                self.id_and_epoch(id, epoch);
-                KIND_LEFT
+                self.write_id_and_epoch(id, epoch);
+                UPDATE_LEFT
             }
         }
     }
 
-    fn id_and_epoch(&mut self, id: NodeId, epoch: Epoch) {
-        self.node(id);
-        self.varint(zigzag(epoch.generation().wrapping_sub(self.generation)));
-        self.varint(epoch.incarnation());
+    fn write_id_and_epoch(&mut self, id: NodeId, epoch: Epoch) {
+        self.write_node_id(id);
+        self.write_varint(zigzag(epoch.generation().wrapping_sub(self.generation)));
+        self.write_varint(epoch.incarnation());
     }
 
-    fn node(&mut self, id: NodeId) {
+    fn write_node_id(&mut self, id: NodeId) {
         self.bytes.extend_from_slice(&id.value().to_le_bytes());
     }
 
-    fn varint(&mut self, mut value: u32) {
+    fn write_varint(&mut self, mut value: u32) {
         while value >= 0x80 {
             let [low, ..] = value.to_le_bytes();
             self.bytes.push(low | 0x80);
@@ -573,7 +577,7 @@ impl Writer {
         self.bytes.push(low);
     }
 
-    fn address(&mut self, address: SocketAddr) {
+    fn write_address(&mut self, address: SocketAddr) {
         let compact = CompactAddress::of(address);
         // An IPv4 address is the last four bytes of its mapped form.
         let ip = if address.is_ipv6() { &compact.ip[..] } else { &compact.ip[12..] };

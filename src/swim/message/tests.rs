@@ -13,7 +13,7 @@ fn header(kind: Kind) -> Header {
         cluster: [1, 2, 3, 4],
         kind,
         is_settled: true,
-        is_overwhelmed: false,
+        has_lasting_backlog: false,
         source: node(7),
         source_epoch: Epoch::new(200_000_000 << 32 | 3),
         source_boot: 99,
@@ -50,7 +50,7 @@ fn datagram_round_trips() {
     let target = node(9);
     let bodies = [
         (Kind::Ping, Body::Empty),
-        (Kind::Nack, Body::About { target }),
+        (Kind::Nack, Body::PingReqResponse { target }),
         (Kind::PingReq, Body::PingReq { target, nack_after_ms: 400 }),
         (Kind::VersionMismatch, Body::Versions { min: 1, max: 1 }),
     ];
@@ -59,7 +59,7 @@ fn datagram_round_trips() {
         Update::Alive { record: record(1, "10.0.0.1:7946", 0), metadata: None },
         Update::Alive { record: record(2, "[2001:db8::5]:1", 4), metadata: Some(&[1; METADATA_INLINE_MAX]) },
         Update::Alive { record: record(2, "[2001:db8::5]:1", 4), metadata: None },
-        Update::Suspect { id: node(3), epoch, by: node(4) },
+        Update::Suspect { id: node(3), epoch, accuser: node(4) },
         Update::Dead { id: node(5), epoch: Epoch::new(u64::MAX) },
         Update::Left { id: node(u64::MAX), epoch: Epoch::new(0) },
     ];
@@ -78,17 +78,17 @@ fn updates_are_encoded_compactly() {
     let epoch = Epoch::new(200_000_100 << 32 | 1);
     assert_eq!(empty, 51);
     assert_eq!(length(Update::Alive { record: record(1, "10.0.0.1:7", 0), metadata: None }), 25);
-    assert_eq!(length(Update::Suspect { id: node(1), epoch, by: node(2) }), 21);
+    assert_eq!(length(Update::Suspect { id: node(1), epoch, accuser: node(2) }), 21);
     assert_eq!(length(Update::Dead { id: node(1), epoch }), 13);
 }
 
 #[test]
 fn truncated_datagram_has_no_effect() {
     let epoch = Epoch::new(200_000_100 << 32 | 1);
-    let update = Update::Suspect { id: node(1), epoch, by: node(2) };
-    let bytes = written(Kind::Nack, Body::About { target: node(1) }, &[update, update]);
-    let one = written(Kind::Nack, Body::About { target: node(1) }, &[update]).len();
-    let none = written(Kind::Nack, Body::About { target: node(1) }, &[]).len();
+    let update = Update::Suspect { id: node(1), epoch, accuser: node(2) };
+    let bytes = written(Kind::Nack, Body::PingReqResponse { target: node(1) }, &[update, update]);
+    let one = written(Kind::Nack, Body::PingReqResponse { target: node(1) }, &[update]).len();
+    let none = written(Kind::Nack, Body::PingReqResponse { target: node(1) }, &[]).len();
     for length in 0..bytes.len() {
         let is_whole = length == one || length == none;
         assert_eq!(Datagram::read(&bytes[..length]).is_ok(), is_whole, "cut to {length} bytes");

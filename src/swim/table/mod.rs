@@ -213,7 +213,7 @@ impl Table {
     }
 
     /// Returns the number of live members, including this one.
-    pub(super) fn size(&self) -> usize {
+    pub(super) fn cluster_size(&self) -> usize {
         self.live.len() + 1
     }
 
@@ -227,7 +227,7 @@ impl Table {
         self.entries.len()
     }
 
-    pub(super) fn live(&self) -> &[MemberIndex] {
+    pub(super) fn live_peers(&self) -> &[MemberIndex] {
         &self.live
     }
 
@@ -475,7 +475,7 @@ impl Table {
         if self.unprobed_count == 0 {
             self.unprobed_count = self.live.len();
         }
-        let chosen_position = random_below(rng, self.unprobed_count);
+        let chosen_position = random_position(rng, self.unprobed_count);
         self.unprobed_count -= 1;
         self.swap_live(chosen_position, self.unprobed_count);
         Some(self.live[self.unprobed_count])
@@ -483,12 +483,12 @@ impl Table {
 
     /// Returns a random live member.
     pub(super) fn random_live(&self, rng: &mut Stream) -> Option<MemberIndex> {
-        (!self.live.is_empty()).then(|| self.live[random_below(rng, self.live.len())])
+        (!self.live.is_empty()).then(|| self.live[random_position(rng, self.live.len())])
     }
 
     /// Returns a random member that is dead or has left.
     pub(super) fn random_dead(&self, rng: &mut Stream) -> Option<MemberIndex> {
-        (!self.dead.is_empty()).then(|| self.dead[random_below(rng, self.dead.len())])
+        (!self.dead.is_empty()).then(|| self.dead[random_position(rng, self.dead.len())])
     }
 
     /// Returns all members in one bucket, including dead ones and this one.
@@ -593,7 +593,7 @@ impl Table {
         let last = self.live.len() - 1;
         self.set_position(index, last);
         // The member is probed in this round if its random position falls into the unprobed part.
-        if random_below(rng, self.live.len()) <= self.unprobed_count {
+        if random_position(rng, self.live.len()) <= self.unprobed_count {
             self.swap_live(last, self.unprobed_count);
             self.unprobed_count += 1;
         }
@@ -712,7 +712,7 @@ fn bucket_of(id: NodeId) -> usize {
     to_usize(mix(id.value()) >> (64 - BUCKETS_LOG2))
 }
 
-fn random_below(rng: &mut Stream, bound: usize) -> usize {
+fn random_position(rng: &mut Stream, bound: usize) -> usize {
     let bound = to_u64(bound);
     to_usize(rng.below(bound))
 }

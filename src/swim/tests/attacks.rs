@@ -6,7 +6,7 @@ use super::*;
 #[test]
 fn record_for_epoch_known_from_accusation_is_not_a_conflict() {
     let mut swim = member(3);
-    hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(5), by: node(3) }]);
+    hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(5), accuser: node(3) }]);
     let restarted = Record { boot: 9, address: address(8), ..record(2, 5) };
     let outputs = hears(&mut swim, 20, 3, &[Update::Alive { record: restarted, metadata: None }]);
     assert_eq!(events(&outputs), []);
@@ -17,7 +17,8 @@ fn record_for_epoch_known_from_accusation_is_not_a_conflict() {
 #[test]
 fn single_response_cannot_exhaust_memory() {
     let mut swim = member(100);
-    let outputs = hears(&mut swim, 10, 2, &[Update::Suspect { id: node(999), epoch: epoch(0), by: node(3) }]);
+    let outputs =
+        hears(&mut swim, 10, 2, &[Update::Suspect { id: node(999), epoch: epoch(0), accuser: node(3) }]);
     let call = digest_call(&outputs);
     let buckets = (0..100_000_u32).map(|n| n.to_le_bytes()[0]).collect();
     let answer = Answer::Differences { buckets, known: Vec::new() };
@@ -48,7 +49,7 @@ fn large_metadata_is_not_accepted_from_third_party() {
 #[test]
 fn frequent_requester_does_not_exhaust_gossip_retransmissions() {
     let mut swim = member(30);
-    hears(&mut swim, 10, 2, &[Update::Suspect { id: node(1), epoch: epoch(0), by: node(2) }]);
+    hears(&mut swim, 10, 2, &[Update::Suspect { id: node(1), epoch: epoch(0), accuser: node(2) }]);
     for _ in 0..50 {
         hears_bytes(&mut swim, 11, 2, packed(&header(2, Kind::Ping), &[]));
     }
@@ -58,7 +59,7 @@ fn frequent_requester_does_not_exhaust_gossip_retransmissions() {
 #[test]
 fn single_peer_cannot_starve_anti_entropy() {
     let mut swim = member(5);
-    let unknown = |id| Update::Suspect { id: node(id), epoch: epoch(0), by: node(2) };
+    let unknown = |id| Update::Suspect { id: node(id), epoch: epoch(0), accuser: node(2) };
     for second in 0..5 {
         pass(&mut swim, second * 1000);
         hears(&mut swim, second * 1000 + 1, 2, &[unknown(90 + second)]);
@@ -210,7 +211,7 @@ fn digest_call(outputs: &[Output]) -> Option<CallId> {
 
 /// Makes the member compare its table with that of member 3.
 fn comparison(swim: &mut Swim) -> CallId {
-    let unknown = Update::Suspect { id: node(999), epoch: epoch(0), by: node(3) };
+    let unknown = Update::Suspect { id: node(999), epoch: epoch(0), accuser: node(3) };
     let outputs = hears(swim, 20, 3, &[unknown]);
     digest_call(&outputs).unwrap()
 }
@@ -233,7 +234,7 @@ fn is_told(swim: &mut Swim, until: u64) -> bool {
 #[test]
 fn record_that_fills_gap_updates_failure_domain() {
     let mut swim = member(3);
-    hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(5), by: node(3) }]);
+    hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(5), accuser: node(3) }]);
     let moved = Record { zone: 7, ..record(2, 5) };
     hears(&mut swim, 20, 3, &[Update::Alive { record: moved, metadata: None }]);
     assert_eq!(swim.member(node(2)).unwrap().record, moved);

@@ -10,7 +10,7 @@ mod storm;
 use core::net::SocketAddr;
 use core::time::Duration;
 
-use super::message::{Body, Datagram, Header, Update, Writer, tag_of};
+use super::message::{Body, Datagram, Header, Update, Writer, cluster_tag_of};
 use super::*;
 use crate::base::id::{ClusterName, PeerName};
 use crate::base::primitives::to_usize;
@@ -72,10 +72,10 @@ fn started(config: Config, members: u64) -> Swim {
 
 fn header(from: u64, kind: Kind) -> Header {
     Header {
-        cluster: tag_of(&cluster()),
+        cluster: cluster_tag_of(&cluster()),
         kind,
         is_settled: false,
-        is_overwhelmed: false,
+        has_lasting_backlog: false,
         source: node(from),
         source_epoch: epoch(0),
         source_boot: 1,
@@ -155,7 +155,7 @@ fn state(swim: &Swim, id: u64) -> Option<State> {
 #[test]
 fn refutation_goes_to_accuser_and_forwarder() {
     for accusation in [
-        Update::Suspect { id: node(1), epoch: epoch(0), by: node(3) },
+        Update::Suspect { id: node(1), epoch: epoch(0), accuser: node(3) },
         Update::Dead { id: node(1), epoch: epoch(0) },
         Update::Left { id: node(1), epoch: epoch(0) },
     ] {
@@ -173,7 +173,7 @@ fn refutation_goes_to_accuser_and_forwarder() {
 #[test]
 fn an_old_accusation_is_answered_once_a_period_and_needs_no_new_epoch() {
     let mut swim = member(3);
-    let accusation = |of| Update::Suspect { id: node(1), epoch: epoch(of), by: node(2) };
+    let accusation = |of| Update::Suspect { id: node(1), epoch: epoch(of), accuser: node(2) };
     hears(&mut swim, 10, 2, &[accusation(0)]);
     let answered = sent(&hears(&mut swim, 20, 3, &[accusation(0)]));
     assert_eq!(answered, [(3, Kind::Gossip, vec![epoch(1)])]);
@@ -293,7 +293,7 @@ fn a_member_that_left_returns_only_in_a_later_generation() {
     assert_eq!(events(&outputs), [Event::Left(node(2))]);
     for update in [
         Update::Alive { record: record(2, 9), metadata: None },
-        Update::Suspect { id: node(2), epoch: epoch(9), by: node(3) },
+        Update::Suspect { id: node(2), epoch: epoch(9), accuser: node(3) },
         Update::Dead { id: node(2), epoch: epoch(9) },
     ] {
         hears(&mut swim, 20, 3, &[update]);
@@ -324,10 +324,10 @@ fn irrefutable_epochs_are_dropped() {
     let highest = Epoch::new(u64::MAX);
     for update in [
         Update::Alive { record: Record { epoch: highest, ..record(2, 0) }, metadata: None },
-        Update::Suspect { id: node(2), epoch: highest, by: node(3) },
+        Update::Suspect { id: node(2), epoch: highest, accuser: node(3) },
         Update::Dead { id: node(2), epoch: highest },
         Update::Left { id: node(2), epoch: highest },
-        Update::Suspect { id: node(1), epoch: highest, by: node(3) },
+        Update::Suspect { id: node(1), epoch: highest, accuser: node(3) },
         Update::Alive { record: Record { epoch: highest, boot: 9, ..record(1, 0) }, metadata: None },
     ] {
         let before = swim.stats().implausible;
@@ -345,7 +345,7 @@ fn dead_claim_is_accepted_for_suspect_and_doubted_for_alive_member() {
     assert_eq!(state(&swim, 2), Some(State::Alive));
     let told = sent(&pass(&mut swim, 300));
     assert!(told.iter().any(|(to, kind, _)| (*to, *kind) == (2, Kind::Gossip)), "it is asked: {told:?}");
-    hears(&mut swim, 310, 3, &[Update::Suspect { id: node(2), epoch: epoch(0), by: node(3) }, dead]);
+    hears(&mut swim, 310, 3, &[Update::Suspect { id: node(2), epoch: epoch(0), accuser: node(3) }, dead]);
     assert_eq!(state(&swim, 2), Some(State::Suspect), "it has the shortest time to object, whatever is said");
     let outputs = pass(&mut swim, 4_400);
     assert!(events(&outputs).contains(&Event::Dead(node(2))));
@@ -391,7 +391,7 @@ fn a_datagram_for_another_member_is_answered_with_our_own_id() {
 #[test]
 fn stall_discards_probe_and_extends_suspicions_once() {
     let mut swim = member(3);
-    hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(0), by: node(3) }]);
+    hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(0), accuser: node(3) }]);
     pass(&mut swim, 1_500);
     let stopped = 31_000;
     let health = swim.health();
@@ -408,7 +408,8 @@ fn stall_discards_probe_and_extends_suspicions_once() {
 #[test]
 fn suspicion_of_unknown_member_triggers_anti_entropy() {
     let mut swim = member(3);
-    let outputs = hears(&mut swim, 10, 2, &[Update::Suspect { id: node(9), epoch: epoch(0), by: node(3) }]);
+    let outputs =
+        hears(&mut swim, 10, 2, &[Update::Suspect { id: node(9), epoch: epoch(0), accuser: node(3) }]);
     let asks =
         outputs.iter().any(|output| matches!(output, Output::Ask { question: Question::Digest(_), .. }));
     assert!(asks && state(&swim, 9).is_none());

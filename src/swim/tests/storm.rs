@@ -5,7 +5,7 @@ use super::*;
 /// One of 40, of which ten are suspects since the tenth millisecond.
 fn member_in_a_storm() -> (Swim, Vec<Event>) {
     let mut swim = member(40);
-    let suspect = |id| Update::Suspect { id: node(id), epoch: epoch(0), by: node(40) };
+    let suspect = |id| Update::Suspect { id: node(id), epoch: epoch(0), accuser: node(40) };
     let mut told = Vec::new();
     for id in 2..12 {
         told.extend(events(&hears(&mut swim, id, 40, &[suspect(id)])));
@@ -25,11 +25,11 @@ fn mass_suspicion_holds_suspects_for_maximum_timeout() {
     let (mut swim, told) = member_in_a_storm();
     assert_eq!(told.iter().filter(|event| **event == Event::ZoneUnreachable(0)).count(), 1);
     // Neither who confirms it nor who says that they are dead changes that, and those who are late are held, too.
-    let late = Update::Suspect { id: node(12), epoch: epoch(0), by: node(40) };
+    let late = Update::Suspect { id: node(12), epoch: epoch(0), accuser: node(40) };
     pass(&mut swim, 5_000);
     hears(&mut swim, 5_000, 40, &[late]);
     for by in [38, 39] {
-        let confirms = |id| Update::Suspect { id: node(id), epoch: epoch(0), by: node(by) };
+        let confirms = |id| Update::Suspect { id: node(id), epoch: epoch(0), accuser: node(by) };
         hears(&mut swim, 5_001, by, &(2..13).map(confirms).collect::<Vec<_>>());
     }
     let dead = |id| Update::Dead { id: node(id), epoch: epoch(0) };
@@ -59,7 +59,7 @@ fn majority_of_a_small_zone_begins_a_mass_suspicion() {
         for id in 101..101 + zone_size {
             swim.introduce(&Record { zone: 1, ..record(id, 0) });
         }
-        let suspect = |id| Update::Suspect { id: node(id), epoch: epoch(0), by: node(2) };
+        let suspect = |id| Update::Suspect { id: node(id), epoch: epoch(0), accuser: node(2) };
         let told = events(&hears(&mut swim, 10, 2, &[101, 102, 103, 104].map(suspect)));
         assert_eq!(told.contains(&Event::ZoneUnreachable(1)), is_unreachable, "four of {zone_size}");
     }
