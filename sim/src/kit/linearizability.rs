@@ -1,9 +1,9 @@
-//! Herlihy and Wing 1990; Wing and Gong 1993, Lowe 2017: the history of each register is linearizable.
+//! Checks that the history of each register is linearizable (Herlihy and Wing 1990).
 //!
-//! Unlike the oracle, this search does not trust the log. It looks for any order of a register's operations that
+//! The check uses only what clients saw, not the Raft log. It searches for an order of a register's operations that
 //! respects real time and gives the results that clients received. Registers are independent, so each one is searched
-//! alone. The algorithm is that of Wing and Gong, with Lowe's cache of the states that were already tried. It can
-//! still take exponential time, so it gives up after a bounded number of steps and reports that.
+//! alone. The algorithm is that of Wing and Gong (1993), with Lowe's cache of the states that were already tried (2017).
+//! It can still take exponential time, so it gives up after a bounded number of steps and reports that.
 
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -12,25 +12,28 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::rule::{Rule, Verdict, broken};
 
-/// Maximum number of steps for one register.
+/// Maximum number of search steps for one register.
 const STEPS_MAX: u64 = 300_000;
 
-/// An operation on one register, with its result if that is known.
+/// The state of a register. It is `None` before the first write.
+type RegisterValue = Option<String>;
+
+/// A client's call: an action on one register, with its result if that is known.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RegisterCall {
     /// Name of the register.
     pub key: String,
-    /// The operation.
+    /// What the call does.
     pub action: RegisterAction,
 }
 
-/// An operation on a register.
+/// What a call does to a register.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RegisterAction {
     /// Reads the value.
     Read {
-        /// Result, once it is known: the value, or `None` if there is none.
-        found: Option<Option<String>>,
+        /// The result: `None` if it is unknown, and `Some(None)` if the register had no value.
+        found: Option<RegisterValue>,
     },
     /// Sets the value.
     Write {
@@ -39,11 +42,11 @@ pub enum RegisterAction {
     },
     /// Sets the value if the current one is as expected.
     CompareAndSet {
-        /// Expected current value.
-        expected: Option<String>,
+        /// Expected current value, or `None` if the register is expected to have none.
+        expected: RegisterValue,
         /// New value.
         value: String,
-        /// Whether the value was set, once that is known.
+        /// The result: whether the value was set, or `None` if that is unknown.
         stored: Option<bool>,
     },
 }
@@ -55,8 +58,9 @@ pub struct Undecided {
     pub key: String,
 }
 
-/// Checks the calls of registers, each with the times at which it began and ended. The end is `u64::MAX` if it is unknown
-/// whether the call took effect.
+/// Checks that calls are linearizable. Each comes with the interval from its invocation to its return.
+///
+/// The interval ends at `u64::MAX` if it is unknown whether the call took effect.
 ///
 /// If the search decides, the inner [`Verdict`] says whether all histories are linearizable.
 ///
@@ -67,11 +71,13 @@ pub fn linearizable_calls(
     calls: impl IntoIterator<Item = (Range<u64>, RegisterCall)>,
 ) -> Result<Verdict, Undecided> {
     let mut registers: SortedMap<String, Vec<Operation>> = SortedMap::new();
-    for (Range { start: invoked_at, end: returned_at }, RegisterCall { key, action }) in calls {
+    for (interval, RegisterCall { key, action }) in calls {
         // A read whose result is unknown proves nothing.
-        if !matches!(action, RegisterAction::Read { found: None }) {
-            registers.entry(key).or_default().push(Operation { invoked_at, returned_at, action });
+        if matches!(action, RegisterAction::Read { found: None }) {
+            continue;
         }
+        let operation = Operation { invoked_at: interval.start, returned_at: interval.end, action };
+        registers.entry(key).or_default().push(operation);
     }
     let mut undecided = None;
     for (key, operations) in registers {
@@ -82,50 +88,82 @@ pub fn linearizable_calls(
                     "no order of the {} operations on {key:?} explains their results",
                     operations.len()
                 );
-                return Ok(broken(Rule::Linearizability, description));
+                let verdict = broken(Rule::Linearizability, description);
+                return Ok(verdict);
             }
             SearchResult::StepLimitReached => undecided = Some(Undecided { key }),
         }
     }
-    match undecided {
-        Some(undecided) => Err(undecided),
-        None => Ok(Ok(())),
+    if let Some(undecided) = undecided {
+        return Err(undecided);
     }
+    Ok(Verdict::Ok(()))
 }
 
-/// An operation on a register.
+/// An action in the history of one register, with the times of its invocation and its return.
 #[derive(Clone, Debug)]
 struct Operation {
     invoked_at: u64,
-    /// `u64::MAX` if the outcome is unknown. The operation may then take effect at any time after its call, or never.
+    /// `u64::MAX` if the outcome is unknown. The operation may then take effect at any later time, or never.
     returned_at: u64,
     action: RegisterAction,
 }
 
-/// The calls and returns on a register in order of time, as a linked list from which operations can be removed.
+/// The search for a valid order of the operations on one register.
+///
+/// The events of the operations that are not yet placed in the order form a circular, doubly linked list, sorted by time.
+/// Its head is a sentinel with the index `events.len()`.
 struct Search<'a> {
     operations: &'a [Operation],
-    /// All calls and returns, sorted by time.
+    /// All invocations and returns, sorted by time.
     events: Vec<Event>,
-    /// For each index in `events`, that of the next event. The list is a circle, whose head has the index `events.len()`.
+    /// For each event and the head, the index of its successor in the list.
     next_index: Vec<usize>,
-    /// The same links in the other direction.
+    /// For each event and the head, the index of its predecessor in the list.
     previous_index: Vec<usize>,
-    /// Index of the return event of each operation.
+    /// For each operation, the index of its return in `events`.
     return_indexes: Vec<usize>,
 }
 
-/// The call or the return of an operation.
+/// The invocation or the return of an operation.
+///
+/// At the same time, invocations sort before returns, so operations that only touch count as concurrent.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct Event {
     at: u64,
     is_return: bool,
-    /// Index of the operation.
     operation_index: usize,
 }
 
-/// The state of a register. It is `None` before the first write.
-type RegisterValue = Option<String>;
+/// An operation that the search has appended to its order, with what is needed to undo that.
+struct Placement {
+    /// Index of the operation's invocation in [`Search::events`].
+    invocation_index: usize,
+    /// Value of the register before the operation.
+    previous_value: RegisterValue,
+}
+
+/// A set of operation indexes, as a bitmap.
+#[derive(Clone, Eq, Ord, PartialEq, PartialOrd)]
+struct OperationSet {
+    words: Vec<u64>,
+}
+
+impl OperationSet {
+    const WORD_BITS: usize = 64;
+
+    fn empty(operation_count: usize) -> OperationSet {
+        OperationSet { words: vec![0; operation_count.div_ceil(Self::WORD_BITS)] }
+    }
+
+    fn insert(&mut self, operation_index: usize) {
+        self.words[operation_index / Self::WORD_BITS] |= 1 << (operation_index % Self::WORD_BITS);
+    }
+
+    fn remove(&mut self, operation_index: usize) {
+        self.words[operation_index / Self::WORD_BITS] &= !(1 << (operation_index % Self::WORD_BITS));
+    }
+}
 
 enum SearchResult {
     Linearizable,
@@ -137,7 +175,6 @@ impl Search<'_> {
     fn new(operations: &[Operation]) -> Search<'_> {
         let mut events = Vec::new();
         for (operation_index, operation) in operations.iter().enumerate() {
-            // At the same instant, calls come before returns. Operations that only touch count as concurrent.
             events.push(Event { at: operation.invoked_at, is_return: false, operation_index });
             events.push(Event { at: operation.returned_at, is_return: true, operation_index });
         }
@@ -148,53 +185,55 @@ impl Search<'_> {
                 return_indexes[event.operation_index] = index;
             }
         }
-        let event_count = events.len();
-        // The head has the index `event_count`. It comes before the first event and after the last one.
-        let next = (1..=event_count).chain([0]).collect();
-        let previous = core::iter::once(event_count).chain(0..event_count).collect();
-        Search { operations, events, next_index: next, previous_index: previous, return_indexes }
+        let head = events.len();
+        // The head comes before the first event and after the last one.
+        let next_index = (1..=head).chain([0]).collect();
+        let previous_index = core::iter::once(head).chain(0..head).collect();
+        Search { operations, events, next_index, previous_index, return_indexes }
     }
 
     /// Searches for a valid order, with backtracking.
     fn run(mut self) -> SearchResult {
         let head = self.events.len();
+        // The order so far, the set of its operations, and the value of the register after them.
+        let mut placements: Vec<Placement> = Vec::new();
+        let mut placed = OperationSet::empty(self.operations.len());
         let mut value: RegisterValue = None;
-        // One bit for each operation that has been placed in the order.
-        let mut placed_bitmap = vec![0_u64; self.operations.len().div_ceil(64)];
-        // The call event of each placed operation, with the value of the register before it.
-        let mut placements: Vec<(usize, RegisterValue)> = Vec::new();
-        // The pairs of `placed_bitmap` and `value` that were already tried.
-        let mut visited: BTreeSet<(Vec<u64>, RegisterValue)> = BTreeSet::new();
+        // Lowe's cache: two orders of the same operations that lead to the same value have the same continuations.
+        let mut visited: BTreeSet<(OperationSet, RegisterValue)> = BTreeSet::new();
         let mut cursor = self.next_index[head];
         for _ in 0..STEPS_MAX {
-            let are_all_placed = self.next_index[head] == head || self.operations.is_empty();
+            let are_all_placed = self.next_index[head] == head;
             if are_all_placed {
                 return SearchResult::Linearizable;
             }
-            let is_at_call = cursor != head && !self.events[cursor].is_return;
-            if is_at_call {
+            let is_at_invocation = cursor != head && !self.events[cursor].is_return;
+            if is_at_invocation {
                 // Try to place this operation next in the order.
                 let operation_index = self.events[cursor].operation_index;
-                if let Some(new_value) = value_after(&self.operations[operation_index].action, &value) {
-                    toggle_bit(&mut placed_bitmap, operation_index);
-                    let is_untried = visited.insert((placed_bitmap.clone(), new_value.clone()));
+                let action = &self.operations[operation_index].action;
+                if has_consistent_result(action, &value) {
+                    let new_value = value_after(action, &value);
+                    placed.insert(operation_index);
+                    let is_untried = visited.insert((placed.clone(), new_value.clone()));
                     if is_untried {
-                        placements.push((cursor, core::mem::replace(&mut value, new_value)));
+                        placements.push(Placement { invocation_index: cursor, previous_value: value });
+                        value = new_value;
                         self.unlink(cursor, operation_index);
                         cursor = self.next_index[head];
                         continue;
                     }
-                    toggle_bit(&mut placed_bitmap, operation_index);
+                    placed.remove(operation_index);
                 }
                 cursor = self.next_index[cursor];
                 continue;
             }
-            // This operation has returned before it was placed in the order. Undo the last choice.
-            let Some((invocation_index, previous_value)) = placements.pop() else {
+            // An operation that is not placed returns here, so no later one may come next. Undo the last placement.
+            let Some(Placement { invocation_index, previous_value }) = placements.pop() else {
                 return SearchResult::NotLinearizable;
             };
             let operation_index = self.events[invocation_index].operation_index;
-            toggle_bit(&mut placed_bitmap, operation_index);
+            placed.remove(operation_index);
             value = previous_value;
             self.relink(invocation_index, operation_index);
             cursor = self.next_index[invocation_index];
@@ -202,7 +241,7 @@ impl Search<'_> {
         SearchResult::StepLimitReached
     }
 
-    /// Removes the call and the return of an operation from the list.
+    /// Removes the invocation and the return of an operation from the list. Their own links stay, for `relink`.
     fn unlink(&mut self, invocation_index: usize, operation_index: usize) {
         for index in [invocation_index, self.return_indexes[operation_index]] {
             let previous = self.previous_index[index];
@@ -223,26 +262,28 @@ impl Search<'_> {
     }
 }
 
-fn toggle_bit(placed_bitmap: &mut [u64], operation_index: usize) {
-    placed_bitmap[operation_index / 64] ^= 1 << (operation_index % 64);
+/// Returns whether the result of an action is possible if the register had `previous_value`. An unknown result always is.
+fn has_consistent_result(action: &RegisterAction, previous_value: &RegisterValue) -> bool {
+    match action {
+        RegisterAction::Read { found: Some(found) } => found == previous_value,
+        RegisterAction::CompareAndSet { expected, stored: Some(has_stored), .. } => {
+            let would_store = expected == previous_value;
+            *has_stored == would_store
+        }
+        RegisterAction::Read { found: None }
+        | RegisterAction::CompareAndSet { stored: None, .. }
+        | RegisterAction::Write { .. } => true,
+    }
 }
 
-/// Returns the value after an action, or `None` if the known result of the action contradicts the value before it.
-fn value_after(action: &RegisterAction, previous_value: &RegisterValue) -> Option<RegisterValue> {
+/// Returns the value of the register after an action.
+fn value_after(action: &RegisterAction, previous_value: &RegisterValue) -> RegisterValue {
     match action {
-        RegisterAction::Read { found } => {
-            let is_consistent = found.as_ref().is_none_or(|found| found == previous_value);
-            is_consistent.then(|| previous_value.clone())
+        RegisterAction::Write { value } => Some(value.clone()),
+        RegisterAction::CompareAndSet { expected, value, .. } if expected == previous_value => {
+            Some(value.clone())
         }
-        RegisterAction::Write { value } => {
-            let new_value: RegisterValue = Some(value.clone());
-            Some(new_value)
-        }
-        RegisterAction::CompareAndSet { expected, value, stored } => {
-            let would_store = expected == previous_value;
-            let is_consistent = stored.is_none_or(|stored| stored == would_store);
-            is_consistent.then(|| if would_store { Some(value.clone()) } else { previous_value.clone() })
-        }
+        RegisterAction::Read { .. } | RegisterAction::CompareAndSet { .. } => previous_value.clone(),
     }
 }
 

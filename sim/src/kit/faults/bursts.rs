@@ -5,9 +5,10 @@
 //!
 //! # The fault budget
 //!
-//! A node whose disk was wiped, rolled back or damaged may never serve again, and may have lost state that it
-//! promised. The damaged nodes of a run, together with those that stay faulty while a quorum is healed, are therefore
-//! always a minority. All other faults may affect any number of nodes at once.
+//! A node whose disk was wiped, rolled back or damaged may never serve again, and may have lost votes or entries that
+//! it acknowledged. The damaged nodes of a run are therefore always a minority of the voters. If a scenario ends the
+//! faults only for a quorum, the nodes that stay faulty count towards that minority, too. All other faults may affect
+//! any number of nodes at once.
 
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -38,32 +39,35 @@ const PROTOCOL_GAP_MAX_MS: u64 = 900;
 /// Longest time between the starts of two faults of a burst, for a cluster or a QUIC network.
 #[cfg(feature = "quic")]
 const CLUSTER_GAP_MAX_MS: u64 = 780;
-/// ID of a window that is not yet part of the plan. [`Plan::add_if_allowed`] assigns the real one.
-const UNASSIGNED_ID: u64 = 0;
+/// Longest sync of the learner that is slow during a removal, in milliseconds.
+const SLOW_LEARNER_SYNC_MAX_MS: u64 = 5000;
 
-/// Draws bursts of faults of these kinds for the nodes of any protocol. All faults end before `until_ms`, in milliseconds.
+/// Draws the fault plan for a user's protocol, from a random subset of `kinds`. All faults end before `until_ms`.
 pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u64) -> Vec<Window> {
     let possible_kinds = kinds.iter().copied().filter(|kind| node_count >= kind.node_count_min());
     let possible_kinds: Vec<FaultKind> = possible_kinds.collect();
     if possible_kinds.is_empty() {
         return Vec::new();
     }
-    let kinds = draw_enabled_kinds(&mut rng, &possible_kinds);
+    let enabled_kinds = draw_enabled_kinds(&mut rng, &possible_kinds);
     let initial_voter_count = node_count;
     let mut plan = Plan::new(WorldKind::Pure, node_count, initial_voter_count, until_ms);
-    plan.add_bursts(&mut rng, &kinds, PROTOCOL_GAP_MAX_MS);
+    plan.add_bursts(&mut rng, &enabled_kinds, PROTOCOL_GAP_MAX_MS);
     plan.windows
 }
 
-/// Draws a random subset of the possible kinds.
+/// Draws a random subset of the possible kinds. If that is empty, all of them are enabled.
 fn draw_enabled_kinds(rng: &mut Stream, possible_kinds: &[FaultKind]) -> Vec<FaultKind> {
     let enabled_permille = rng.between(150, 800);
-    let enabled_kinds = possible_kinds.iter().copied().filter(|kind| {
-        let is_enabled = rng.chance(enabled_permille, 1000);
-        // After `OldDisk`, only panics can be checked. It is rare, so that it does not hide what other kinds find.
-        is_enabled && (*kind != FaultKind::OldDisk || rng.chance(1, 8))
-    });
-    let enabled_kinds: Vec<FaultKind> = enabled_kinds.collect();
+    let mut enabled_kinds = Vec::new();
+    for &kind in possible_kinds {
+        let is_drawn = rng.chance(enabled_permille, 1000);
+        // A disk rollback voids all invariants but the absence of panics, so it would hide the bugs that other kinds find.
+        let must_be_rare = kind == FaultKind::OldDisk;
+        if is_drawn && (!must_be_rare || rng.chance(1, 8)) {
+            enabled_kinds.push(kind);
+        }
+    }
     if enabled_kinds.is_empty() { possible_kinds.to_vec() } else { enabled_kinds }
 }
 
@@ -71,6 +75,7 @@ fn draw_enabled_kinds(rng: &mut Stream, possible_kinds: &[FaultKind]) -> Vec<Fau
 pub(crate) struct Plan {
     world: WorldKind,
     node_count: u64,
+    /// The first nodes start as voters, and the remaining ones as learners.
     initial_voter_count: u64,
     /// Time by which all faults have ended.
     faults_until_ms: u64,
@@ -87,19 +92,19 @@ impl Plan {
         Plan { world, node_count, initial_voter_count, faults_until_ms, windows: Vec::new() }
     }
 
-    /// Draws bursts of the kinds that `is_allowed` accepts.
+    /// Draws the fault plan for a cluster or a QUIC network, from a random subset of the kinds that `is_allowed` accepts.
     #[cfg(feature = "quic")]
     pub(crate) fn fill_with_bursts(
         mut self,
         mut rng: Stream,
         is_allowed: impl Fn(FaultKind) -> bool,
     ) -> Vec<Window> {
-        let kinds = draw_enabled_kinds(&mut rng, &self.kinds(is_allowed));
-        self.add_bursts(&mut rng, &kinds, CLUSTER_GAP_MAX_MS);
+        let enabled_kinds = draw_enabled_kinds(&mut rng, &self.kinds(is_allowed));
+        self.add_bursts(&mut rng, &enabled_kinds, CLUSTER_GAP_MAX_MS);
         self.windows
     }
 
-    /// Returns the kinds that a burst may have.
+    /// Returns the kinds that can be part of a burst with this many nodes, and that `is_allowed` accepts.
     #[cfg(feature = "quic")]
     pub(crate) fn kinds(&self, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<FaultKind> {
         let all_kinds = FaultKind::ALL.iter().copied();
@@ -114,8 +119,8 @@ impl Plan {
     fn add_bursts(&mut self, rng: &mut Stream, kinds: &[FaultKind], gap_max_ms: u64) {
         let mut now_ms = FIRST_FAULT_MS;
         while now_ms < self.faults_until_ms {
-            let burst_end_ms = (now_ms + rng.between(BURST_DURATION_MS.start, BURST_DURATION_MS.end))
-                .min(self.faults_until_ms);
+            let burst_duration_ms = rng.between(BURST_DURATION_MS.start, BURST_DURATION_MS.end);
+            let burst_end_ms = (now_ms + burst_duration_ms).min(self.faults_until_ms);
             while now_ms < burst_end_ms {
                 self.add_random_fault(rng, kinds, now_ms, burst_end_ms);
                 now_ms += rng.between(GAP_MIN_MS, gap_max_ms);
@@ -137,26 +142,19 @@ impl Plan {
         let victim_count = if hits_several_nodes { rng.between(2, self.node_count + 1) } else { 1 };
         for node in draw_nodes(rng, self.node_count, victim_count) {
             let fault = self.draw(rng, kind, node);
-            let acts_slowly = matches!(kind, FaultKind::ClockDrift | FaultKind::DiskFills);
-            let duration_max_ms = if acts_slowly { 20_000 } else { 3500 };
-            // A process that restarts within an election may be asked for its vote again.
-            let is_brief = rng.chance(1, 3) && stops_process(kind);
-            let duration_ms = if is_brief {
-                rng.between(5, DURATION_MIN_MS)
-            } else {
-                rng.between(DURATION_MIN_MS, duration_max_ms)
-            };
+            let duration_ms = draw_duration_ms(rng, kind);
             // A fault ends with its burst, unless that would leave it less than the shortest duration.
             let latest_end_ms = burst_end_ms.max(begins_ms + DURATION_MIN_MS);
             let ends_ms = (begins_ms + duration_ms).min(latest_end_ms);
-            self.add_if_allowed(Window { id: UNASSIGNED_ID, begins: begins_ms, ends: ends_ms, fault });
+            self.add_if_allowed(begins_ms..ends_ms, fault);
             if kind == FaultKind::Removal && rng.chance(2, 3) {
                 self.add_faults_during_removal(rng, node, begins_ms, ends_ms);
             }
         }
     }
 
-    /// Makes a removal unsafe for a while: a minority of other nodes is cut off, or the learner that is to take over is slow.
+    /// Endangers the quorum during a removal: isolates a minority of the other nodes, or slows down the learner that
+    /// replaces the removed node.
     fn add_faults_during_removal(
         &mut self,
         rng: &mut Stream,
@@ -165,58 +163,50 @@ impl Plan {
         ends_ms: u64,
     ) {
         let node_count = self.node_count;
-        // These faults begin a few seconds before the removal.
+        // These faults begin a few seconds before the removal, if the cluster has formed by then.
         let lead_time_ms = rng.between(2000, 4000);
-        let begins_ms =
-            removal_begins_ms.saturating_sub(lead_time_ms).max(FIRST_FAULT_MS).min(removal_begins_ms);
+        let earliest_begin_ms = FIRST_FAULT_MS.min(removal_begins_ms);
+        let begins_ms = removal_begins_ms.saturating_sub(lead_time_ms).max(earliest_begin_ms);
         let has_learner = node_count > self.initial_voter_count;
         if has_learner && rng.chance(1, 2) {
-            let learner = node_count;
-            return self.add_if_allowed(Window {
-                id: UNASSIGNED_ID,
-                begins: begins_ms,
-                ends: ends_ms,
-                fault: Fault::SlowSync { node: learner, most: 5000 },
-            });
+            // Learners have the highest numbers.
+            let last_learner = node_count;
+            let fault = Fault::SlowSync { node: last_learner, most: SLOW_LEARNER_SYNC_MAX_MS };
+            self.add_if_allowed(begins_ms..ends_ms, fault);
+            return;
         }
-        let isolated_count = (node_count - 1) / 2;
-        for other_node in nodes_after(removed_node, isolated_count, node_count) {
-            self.add_if_allowed(Window {
-                id: UNASSIGNED_ID,
-                begins: begins_ms,
-                ends: ends_ms,
-                fault: Fault::Isolation { node: other_node },
-            });
+        let largest_minority_size = (node_count - 1) / 2;
+        for node in nodes_after(removed_node, largest_minority_size, node_count) {
+            self.add_if_allowed(begins_ms..ends_ms, Fault::Isolation { node });
         }
     }
 
     /// Adds a fault, unless it ends too late, collides with another one, or exceeds the fault budget.
-    fn add_if_allowed(&mut self, mut window: Window) {
+    fn add_if_allowed(&mut self, interval_ms: Range<u64>, fault: Fault) {
+        let id = to_u64(self.windows.len()) + 1;
+        let window = Window { id, begins: interval_ms.start, ends: interval_ms.end, fault };
         let ends_too_late = window.ends >= self.faults_until_ms;
         if ends_too_late || self.windows.iter().any(|planned| collide(planned, &window)) {
             return;
         }
         let extended_plan = self.windows.iter().chain([&window]);
         let lost_voter_count = voters_taken(extended_plan.clone());
-        // At least two voters must remain.
-        let leaves_too_few_voters = lost_voter_count + 1 >= to_usize(self.initial_voter_count);
-        if window.fault.kind().takes_a_voter() && leaves_too_few_voters {
+        let remaining_voter_count = to_usize(self.initial_voter_count).saturating_sub(lost_voter_count);
+        if window.fault.kind().takes_a_voter() && remaining_voter_count < 2 {
             return;
         }
         if damaged_nodes(extended_plan).len() > minority_size(self.initial_voter_count, lost_voter_count) {
             return;
         }
-        window.id = to_u64(self.windows.len()) + 1;
         self.windows.push(window);
     }
 
-    /// Draws the parameters of a fault of this kind that hits `node`.
+    /// Draws the parameters of a fault of this kind that hits `node`. See [`Fault`] for their units.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other kinds are operations, which no burst has")]
     pub(crate) fn draw(&self, rng: &mut Stream, kind: FaultKind, node: u64) -> Fault {
         let node_count = self.node_count;
-        // For the faults of a path: a random node other than `node`, at a distance of 1 to `node_count - 1` in a circle.
-        let other_node =
-            if node_count > 1 { (node + rng.between(1, node_count) - 1) % node_count + 1 } else { node };
+        // The other end, if the fault hits a path.
+        let other_node = draw_other_node(rng, node, node_count);
         match kind {
             FaultKind::Loss => Fault::Loss { permille: rng.between(10, 400) },
             FaultKind::Duplication => Fault::Duplication { permille: rng.between(50, 500) },
@@ -236,12 +226,13 @@ impl Plan {
                 Fault::MtuBlackHole { bytes, node }
             }
             FaultKind::Partition => {
+                // Each side has at least one node, if there are two.
                 let island_size = rng.between(1, node_count.max(2));
                 Fault::Partition { island: draw_nodes(rng, node_count, island_size) }
             }
             FaultKind::OneWay => Fault::OneWay { from: node, to: other_node },
             FaultKind::Bridge => {
-                // The left half begins after the bridge.
+                // Each half has at least one node, if there are three. The left half begins after the bridge.
                 let left_half_size = rng.between(1, node_count.max(3) - 1);
                 let left = nodes_after(node, left_half_size, node_count).collect();
                 Fault::Bridge { bridge: node, left }
@@ -264,8 +255,9 @@ impl Plan {
             FaultKind::Pause => Fault::Pause { node },
             FaultKind::ClockJump => Fault::ClockJump { node, ahead: rng.between(10, 5000) },
             FaultKind::ClockDrift => {
-                let ppm = i64::try_from(rng.between(100, 400_000)).unwrap_or_default();
-                Fault::ClockDrift { node, ppm: if rng.chance(1, 2) { ppm } else { -ppm } }
+                let magnitude_ppm = rng.between(100, 400_000).cast_signed();
+                let is_fast = rng.chance(1, 2);
+                Fault::ClockDrift { node, ppm: if is_fast { magnitude_ppm } else { -magnitude_ppm } }
             }
             FaultKind::SlowSync => Fault::SlowSync { node, most: rng.between(20, 1500) },
             FaultKind::FailedSync => Fault::FailedSync { node },
@@ -282,13 +274,25 @@ impl Plan {
     }
 }
 
+/// Draws the duration of a fault of this kind, in milliseconds.
+fn draw_duration_ms(rng: &mut Stream, kind: FaultKind) -> u64 {
+    // A brief outage lets a process restart within one election, so that it may be asked for its vote twice.
+    let is_brief_outage = rng.chance(1, 3) && stops_process(kind);
+    if is_brief_outage {
+        return rng.between(5, DURATION_MIN_MS);
+    }
+    let acts_slowly = matches!(kind, FaultKind::ClockDrift | FaultKind::DiskFills);
+    let duration_max_ms = if acts_slowly { 20_000 } else { 3500 };
+    rng.between(DURATION_MIN_MS, duration_max_ms)
+}
+
 /// Returns the size of the largest minority of the initial voters that remain when `lost_voter_count` of them are removed or demoted.
 pub(crate) fn minority_size(initial_voter_count: u64, lost_voter_count: usize) -> usize {
     let remaining_voter_count = to_usize(initial_voter_count).saturating_sub(lost_voter_count);
     remaining_voter_count.saturating_sub(1) / 2
 }
 
-/// Returns the maximum number of voters that operators remove or demote in a plan. A demotion takes up to two.
+/// Returns the maximum number of voters that operators remove or demote in a plan. One `Demotion` demotes up to two.
 pub fn voters_taken<'a>(windows: impl IntoIterator<Item = &'a Window>) -> usize {
     let kinds = windows.into_iter().map(|window| window.fault.kind());
     kinds
@@ -303,21 +307,22 @@ pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTree
     damaging_windows.filter_map(|window| window.fault.target()).collect()
 }
 
-/// Returns whether two faults overlap although they must not: they are of the same kind, or both stop the same process.
+/// Returns whether two faults overlap although they must not.
 ///
-/// Faults of the same kind may overlap if they hit different nodes.
+/// They must not if both stop the same process, or if they have the same kind and the same [target](Fault::target).
+/// Faults that are at most [`SEPARATION_MS`] apart count as overlapping.
 pub(crate) fn collide(first: &Window, second: &Window) -> bool {
     let is_overlapping =
         first.ends + SEPARATION_MS >= second.begins && second.ends + SEPARATION_MS >= first.begins;
-    let is_same_kind = first.fault.kind() == second.fault.kind();
-    let is_same_node = first.fault.target().is_some() && first.fault.target() == second.fault.target();
-    let stops_node = |fault: &Fault| stops_process(fault.kind());
-    let both_stop_node = is_same_node && stops_node(&first.fault) && stops_node(&second.fault);
-    let is_duplicate = is_same_kind && (is_same_node || first.fault.target().is_none());
-    is_overlapping && (both_stop_node || is_duplicate)
+    let first_kind = first.fault.kind();
+    let second_kind = second.fault.kind();
+    // Two network faults have the same target, `None`.
+    let has_same_target = first.fault.target() == second.fault.target();
+    let both_stop_process = stops_process(first_kind) && stops_process(second_kind);
+    is_overlapping && has_same_target && (first_kind == second_kind || both_stop_process)
 }
 
-/// Checks that the process of the node ends or pauses during the fault.
+/// Returns whether a fault of this kind ends or pauses the process of its node.
 fn stops_process(kind: FaultKind) -> bool {
     use FaultKind::{BitRot, DiskWiped, Misdirection, OldDisk, Pause, PowerLoss};
     use FaultKind::{ReorderedWrites, Restart, TornWrites, WrongProgram};
@@ -326,36 +331,49 @@ fn stops_process(kind: FaultKind) -> bool {
         || matches!(kind, Restart | DiskWiped | OldDisk | BitRot | Misdirection | Pause | WrongProgram)
 }
 
-/// Returns the `count` nodes that follow `node`. Node 1 follows the last one.
-fn nodes_after(node: u64, count: u64, node_count: u64) -> impl Iterator<Item = u64> {
-    (0..count).map(move |offset| (node + offset) % node_count + 1)
+/// Returns the node that is `distance` places after `node`. Node 1 follows the last one.
+fn node_after(node: u64, distance: u64, node_count: u64) -> u64 {
+    (node + distance - 1) % node_count + 1
 }
 
-/// Draws `count` different nodes, by removing random ones from the list of all.
-fn draw_nodes(rng: &mut Stream, node_count: u64, count: u64) -> Vec<u64> {
-    let mut remaining_nodes: Vec<u64> = (1..=node_count).collect();
-    for last_index in (count..node_count).rev() {
-        let index = rng.below(last_index + 1);
-        remaining_nodes.remove(to_usize(index));
+/// Returns the `wanted_count` nodes that follow `node`.
+fn nodes_after(node: u64, wanted_count: u64, node_count: u64) -> impl Iterator<Item = u64> {
+    (1..=wanted_count).map(move |distance| node_after(node, distance, node_count))
+}
+
+/// Draws a node other than `node`, or returns `node` if it is the only one.
+fn draw_other_node(rng: &mut Stream, node: u64, node_count: u64) -> u64 {
+    if node_count <= 1 {
+        return node;
     }
-    remaining_nodes
+    node_after(node, rng.between(1, node_count), node_count)
+}
+
+/// Draws `wanted_count` different nodes, in ascending order.
+fn draw_nodes(rng: &mut Stream, node_count: u64, wanted_count: u64) -> Vec<u64> {
+    let mut nodes: Vec<u64> = (1..=node_count).collect();
+    while to_u64(nodes.len()) > wanted_count {
+        let index = rng.below(to_u64(nodes.len()));
+        nodes.remove(to_usize(index));
+    }
+    nodes
 }
 
 impl FaultKind {
     /// Returns the smallest number of nodes with which a fault of this kind makes sense.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the guards select groups of kinds")]
     fn node_count_min(self) -> u64 {
-        use FaultKind::{Bridge, Corruption, Delay, Duplication, Isolation, Loss, Misdelivery};
-        use FaultKind::{Reordering, Ring, Truncation};
+        use FaultKind::{Bridge, Corruption, Delay, Duplication, Forgery, HandOver, Isolation, Loss};
+        use FaultKind::{Misdelivery, Reordering, Ring, Truncation};
         match self {
             Ring => 4,
             Bridge | Misdelivery => 3,
-            // These affect clients, too.
+            Forgery | HandOver => 2,
+            // These also hit the messages between a single node and its clients.
             Loss | Duplication | Reordering | Delay | Corruption | Truncation | Isolation => 1,
+            _ if self.is_of_network() => 2,
+            // The other nodes must still be a majority.
             _ if self.damages() || self.takes_a_voter() => 3,
-            FaultKind::HandOver => 2,
-            // The kinds that are declared before `PowerLoss` hit the path between two nodes.
-            _ if self < FaultKind::PowerLoss => 2,
             _ => 1,
         }
     }

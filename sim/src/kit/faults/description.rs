@@ -27,8 +27,8 @@ impl fmt::Display for Fault {
             }
             Fault::Ring => f.write_str("each node reaches only its two neighbours"),
             Fault::Isolation { node } => write!(f, "node {node} is isolated"),
-            Fault::Flapping { first, second, period } => {
-                write!(f, "nodes {first} and {second} lose and find each other every {period} ms")
+            Fault::Flapping { first, second, period: period_ms } => {
+                write!(f, "nodes {first} and {second} lose and find each other every {period_ms} ms")
             }
             Fault::Unreachable { node } => write!(f, "the clients do not reach node {node}"),
             Fault::Misdelivery { permille } => {
@@ -42,9 +42,11 @@ impl fmt::Display for Fault {
             }
             Fault::Restart { node } => write!(f, "node {node} is killed"),
             Fault::DiskWiped { node } => write!(f, "node {node} is killed and its disk emptied"),
-            Fault::OldDisk { node, age } => write!(f, "node {node} gets its disk of {age} ms ago"),
+            Fault::OldDisk { node, age: age_ms } => write!(f, "node {node} gets its disk of {age_ms} ms ago"),
             Fault::Pause { node } => write!(f, "node {node} is paused"),
-            Fault::ClockJump { node, ahead } => write!(f, "the clock of node {node} jumps {ahead} ms ahead"),
+            Fault::ClockJump { node, ahead: jump_ms } => {
+                write!(f, "the clock of node {node} jumps {jump_ms} ms ahead")
+            }
             Fault::ClockDrift { node, ppm } => write!(f, "the clock of node {node} drifts by {ppm} ppm"),
             Fault::SlowSync { node, most: delay_max_ms } => {
                 write!(f, "syncs of node {node} take up to {delay_max_ms} ms")
@@ -76,42 +78,41 @@ impl fmt::Display for Fault {
             Fault::Decay => f.write_str("old records decay on several nodes"),
             Fault::UnreadableState => f.write_str("the application cannot decode its own state"),
             Fault::Ailment { node, what: gray_failure } => write!(f, "node {node} {gray_failure}"),
-            Fault::SlowMachine { node, command, query } => {
+            Fault::SlowMachine { node, command: command_ms, query: query_max_ms } => {
                 write!(
                     f,
-                    "the state machine of node {node} takes {command} ms for a command, up to {query} ms for a query"
+                    "the state machine of node {node} takes {command_ms} ms for a command, up to {query_max_ms} ms for a query"
                 )
             }
-            Fault::Strike { transition, step, victim } => f.write_str(
-                &format!("step {step} of the next {transition:?} costs its {victim:?}").to_lowercase(),
-            ),
+            Fault::Strike { transition, step, victim } => {
+                // `Debug` prints the names of the variants, as in "step 2 of the next snapshot costs its leader".
+                let text = format!("step {step} of the next {transition:?} costs its {victim:?}");
+                f.write_str(&text.to_lowercase())
+            }
             Fault::Poison => f.write_str("a command makes the state machine fail"),
             Fault::WrongDatabase { node, by: substitute } => {
-                write!(
-                    f,
-                    "node {node} restarts with a database that is {}",
-                    format!("{substitute:?}").to_lowercase()
-                )
+                // "empty", "stale" or "foreign".
+                let adjective = format!("{substitute:?}").to_lowercase();
+                write!(f, "node {node} restarts with a database that is {adjective}")
             }
             Fault::FailingRestore { node } => write!(f, "node {node} cannot restore snapshots"),
             Fault::WrongFounder { node, has_other_program } => {
-                write!(
-                    f,
-                    "node {node} begins with another {}",
-                    if *has_other_program { "program" } else { "state" }
-                )
+                let wrong_part = if *has_other_program { "program" } else { "state" };
+                write!(f, "node {node} begins with another {wrong_part}")
             }
             Fault::Divergence { node } => write!(f, "node {node} returns wrong results"),
             Fault::RollingRestart => f.write_str("an operator restarts the nodes one by one"),
             Fault::RollingUpgrade => f.write_str("an operator upgrades the nodes one by one"),
-            Fault::VolumeReplacement { nodes } => {
-                write!(f, "an operator replaces the volumes of hosts {nodes:?}")
+            Fault::VolumeReplacement { nodes: hosts } => {
+                write!(f, "an operator replaces the volumes of hosts {hosts:?}")
             }
             Fault::ScaleUp => f.write_str("an operator adds a node"),
-            Fault::ScaleDown { node } => write!(f, "an operator drains and removes the node on host {node}"),
-            Fault::WallClock { node, ahead } => {
-                let direction = if *ahead < 0 { "behind" } else { "ahead" };
-                write!(f, "the wall clock of node {node} is {} s {direction}", ahead.unsigned_abs())
+            Fault::ScaleDown { node: host } => {
+                write!(f, "an operator drains and removes the node on host {host}")
+            }
+            Fault::WallClock { node, ahead: offset_seconds } => {
+                let direction = if *offset_seconds < 0 { "behind" } else { "ahead" };
+                write!(f, "the wall clock of node {node} is {} s {direction}", offset_seconds.unsigned_abs())
             }
         }
     }

@@ -1,4 +1,7 @@
-//! Counts the effects of faults by kind, and the faults that had any effect.
+//! Counts what the faults of a run actually did.
+//!
+//! An *effect* is one consequence of a fault, such as a dropped message or a killed process. A fault can have many
+//! effects, or none.
 
 use std::collections::BTreeSet;
 
@@ -8,24 +11,24 @@ use serde::{Deserialize, Serialize};
 
 use super::FaultKind;
 
-/// Number of effects of each kind of fault.
+/// The number of effects of each kind of fault, and the faults that caused them.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Effects {
     by_kind: SortedMap<FaultKind, u64>,
-    /// IDs of the faults that had an effect.
+    /// [IDs](super::Window::id) of the faults that had at least one effect.
     effective: BTreeSet<u64>,
 }
 
 impl Effects {
-    /// Counts an effect of the fault with this ID and kind.
+    /// Records one effect of the fault with this ID and kind.
     pub fn count(&mut self, fault_id: u64, kind: FaultKind) {
         *self.by_kind.entry(kind).or_default() += 1;
         self.effective.insert(fault_id);
     }
 
-    /// Returns the number of effects of a kind.
+    /// Returns the number of effects of all faults of this kind.
     pub fn of(&self, kind: FaultKind) -> u64 {
-        self.by_kind.get(&kind).copied().unwrap_or_default()
+        self.by_kind.get(&kind).copied().unwrap_or(0)
     }
 
     /// Returns the number of distinct faults that had an effect.
@@ -33,12 +36,12 @@ impl Effects {
         to_u64(self.effective.len())
     }
 
-    /// Checks that the fault with this ID had an effect.
+    /// Returns whether the fault with this ID had an effect.
     pub fn had(&self, fault_id: u64) -> bool {
         self.effective.contains(&fault_id)
     }
 
-    /// Adds the counts by kind of another run.
+    /// Adds the effect counts of another run. Its fault IDs are ignored, because they are unique only within a run.
     pub fn add(&mut self, other_run: &Effects) {
         for (kind, count) in &other_run.by_kind {
             *self.by_kind.entry(*kind).or_default() += count;

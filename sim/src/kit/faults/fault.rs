@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::targeted::{Transition, Victim};
 
-/// Maximum number of nodes in any simulation. The keys of some random streams have no space for more.
+/// Maximum number of nodes in the largest simulations.
+///
+/// The keys of some random streams pack a node number with other numbers, and would collide with more nodes.
 pub const NODES_MAX_LARGE: u64 = 60;
 
 /// A fault. Nodes are numbered from 1, shares are per thousand, and times are in milliseconds.
@@ -37,7 +39,7 @@ pub enum Fault {
         /// Longest delay, in milliseconds.
         most: u64,
     },
-    /// A clogged link, as in FoundationDB: messages from one node to another wait until the fault ends.
+    /// Messages from one node to another are held back until the fault ends. FoundationDB calls this a clogged link.
     Clog {
         /// The sender.
         from: u64,
@@ -93,7 +95,7 @@ pub enum Fault {
         first: u64,
         /// The other end.
         second: u64,
-        /// Time for which the path is broken, and then works, in milliseconds.
+        /// Duration of each broken phase and of each working phase, in milliseconds.
         period: u64,
     },
     /// Clients cannot reach a node, but the other nodes can.
@@ -106,7 +108,7 @@ pub enum Fault {
         /// Share of the messages, per thousand.
         permille: u64,
     },
-    /// One node also sends messages that no correct node sends.
+    /// A Byzantine fault: besides its normal messages, one node sends messages that no correct node sends.
     Forgery {
         /// The faulty node.
         node: u64,
@@ -194,7 +196,7 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// A write to a node's disk lands at the wrong position.
+    /// A misdirected write: a write to a node's disk lands at the wrong position.
     Misdirection {
         /// The node.
         node: u64,
@@ -209,7 +211,7 @@ pub enum Fault {
         /// The member.
         node: u64,
     },
-    /// An operator demotes a voter, and the next voter too, if enough voters remain.
+    /// An operator demotes a voter to a learner. If enough voters remain, the operator demotes a second one.
     Demotion {
         /// The voter.
         node: u64,
@@ -230,7 +232,7 @@ pub enum Fault {
         /// The node that is backed up.
         node: u64,
     },
-    /// The founding node restarts with an empty disk and its original configuration, which lists no peers.
+    /// The founding node, which bootstrapped the cluster, restarts with an empty disk and its original configuration, which lists no peers.
     FounderEmptied {
         /// The founding node.
         node: u64,
@@ -278,14 +280,14 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// A gray failure: a deployment has a lasting fault, which the nodes must report or work around.
+    /// A gray failure: a node keeps running but is impaired, which the cluster must report or work around.
     Ailment {
         /// The node.
         node: u64,
         /// The kind of gray failure.
         what: Ailment,
     },
-    /// The state machine of a node is slow, if it runs on its own thread.
+    /// The state machine of a node is slow. This has an effect only if the state machine runs on its own thread.
     SlowMachine {
         /// The node.
         node: u64,
@@ -294,21 +296,23 @@ pub enum Fault {
         /// Longest time for a query or a snapshot, in milliseconds.
         query: u64,
     },
-    /// A client sends a command on which the state machine panics or fails, until a corrected binary is deployed.
+    /// A poison pill: a client sends a command on which the state machine panics or fails, until a corrected binary is deployed.
     Poison,
     /// The state machine of a node cannot restore the snapshots of its leader.
     FailingRestore {
         /// The node.
         node: u64,
     },
-    /// At the end of the fault, a node restarts with another database, if all other nodes have their state.
+    /// At the end of the fault, a node restarts with a wrong database, unless another node has lost its state.
     WrongDatabase {
         /// The node.
         node: u64,
         /// What replaces its database.
         by: Substitute,
     },
-    /// A targeted fault: at a step of a transition, a host briefly loses power or a message is lost, at most once.
+    /// A targeted fault: at one step of a [`Transition`], a host briefly loses power or a message is lost.
+    ///
+    /// It hits at most once.
     Strike {
         /// The transition.
         transition: Transition,
@@ -317,7 +321,8 @@ pub enum Fault {
         /// What is hit.
         victim: Victim,
     },
-    /// An initial member begins with another state or another binary. It is corrected, and starts again on an empty disk.
+    /// An initial member starts with another state or binary than its peers. It later restarts correctly, on an empty
+    /// disk.
     WrongFounder {
         /// The node.
         node: u64,
@@ -343,7 +348,9 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns the node whose process, clock or disk is affected, or `None` for a fault of the network or of several nodes.
+    /// Returns the single node whose process, clock, disk or membership the fault affects.
+    ///
+    /// Returns `None` for a fault of messages, even if it names a node, and for a fault that names no single node.
     pub fn target(&self) -> Option<u64> {
         match self {
             Fault::PowerLoss { node }
@@ -416,7 +423,7 @@ impl Fault {
     #[must_use]
     #[expect(clippy::wildcard_enum_match_arm, reason = "the parameters of all other faults have no limits")]
     pub fn has_sound_sizes(&self) -> bool {
-        const DURATION_MAX_MS: u64 = 3_600_000;
+        const DURATION_MAX_MS: u64 = 60 * 60 * 1000;
         // A drift of -1,000,000 ppm would stop the clock.
         const DRIFT_MAX_PPM: i64 = 900_000;
         match self {
@@ -432,22 +439,26 @@ impl Fault {
             Fault::SlowMachine { command: command_ms, query: query_max_ms, .. } => {
                 *command_ms <= DURATION_MAX_MS && (1..=DURATION_MAX_MS).contains(query_max_ms)
             }
-            Fault::Flapping { period, .. } => (1..=DURATION_MAX_MS).contains(period),
-            Fault::OldDisk { age, .. } => (1..=DURATION_MAX_MS).contains(age),
-            Fault::ClockJump { ahead, .. } => *ahead <= DURATION_MAX_MS,
+            Fault::Flapping { period: period_ms, .. } => (1..=DURATION_MAX_MS).contains(period_ms),
+            Fault::OldDisk { age: age_ms, .. } => (1..=DURATION_MAX_MS).contains(age_ms),
+            Fault::ClockJump { ahead: jump_ms, .. } => *jump_ms <= DURATION_MAX_MS,
             Fault::ClockDrift { ppm, .. } => (-DRIFT_MAX_PPM..=DRIFT_MAX_PPM).contains(ppm),
             Fault::SlowSync { most: delay_max_ms, .. } => (1..=DURATION_MAX_MS).contains(delay_max_ms),
             _ => true,
         }
     }
 
-    /// Returns the nodes that count as faulty. A fault of the path between two nodes counts only against the first node.
+    /// Returns the nodes that count as faulty, for example to decide whether a quorum is healthy.
+    ///
+    /// These are the [nodes that the fault names](Self::nodes), but only one end of a faulty path.
     pub fn victims(&self) -> Vec<u64> {
-        let mut nodes = self.nodes();
-        if matches!(self, Fault::Clog { .. } | Fault::OneWay { .. } | Fault::Flapping { .. }) {
-            nodes.truncate(1);
+        if let Fault::Clog { from: node, .. }
+        | Fault::OneWay { from: node, .. }
+        | Fault::Flapping { first: node, .. } = self
+        {
+            return vec![*node];
         }
-        nodes
+        self.nodes()
     }
 
     /// Returns all nodes that the fault names.
@@ -471,17 +482,17 @@ impl Fault {
 /// A fault with its start and end, in milliseconds from the start of the run.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Window {
-    /// ID in the plan. The random draws of the fault depend on the ID, so the ID stays the same when other faults are removed.
+    /// ID in the plan. It seeds the random draws of the fault, so shrinking a plan never renumbers its faults.
     pub id: u64,
-    /// Start of the fault.
+    /// Start of the fault, in milliseconds.
     pub begins: u64,
-    /// End of the fault.
+    /// End of the fault, in milliseconds.
     pub ends: u64,
     /// The fault.
     pub fault: Fault,
 }
 
-/// A gray failure: a lasting fault of one host, or of all.
+/// A kind of gray failure: one host, or every host, keeps running but is impaired.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ailment {
@@ -495,7 +506,8 @@ pub enum Ailment {
     ClosedGossipPort,
     /// The node receives heartbeats, but neither entries nor snapshots.
     Starved,
-    /// The node restarts, and for a while its DNS name resolves to another node. Connections that are made meanwhile stay.
+    /// The node restarts, and for a while its DNS name resolves to another node. Connections that reach that node
+    /// stay open afterwards.
     StaleName,
 }
 
@@ -539,7 +551,7 @@ pub enum Substitute {
 /// The crash mode: how a process ends, and which of its unsynced writes survive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Cut {
-    /// Only the process ends. Its writes up to some point stay visible, but unsynced ones can still be lost.
+    /// Only the process ends. Its completed writes stay in the page cache, where a later power loss can destroy them.
     Killed,
     /// The power fails, and all unsynced writes are lost.
     Lost,

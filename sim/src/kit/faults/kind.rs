@@ -1,4 +1,4 @@
-//! The kinds of faults, by name.
+//! The kinds of faults, their names and their classification.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cut, Fault};
 
+/// Defines [`FaultKind`] with one variant for each variant of [`Fault`], from pairs of a variant and its name.
 macro_rules! kinds {
     ($($kind:ident $name:literal,)*) => {
         /// A kind of fault. Each is described at the [`Fault`] of the same name.
@@ -34,8 +35,9 @@ macro_rules! kinds {
     };
 }
 
-// The order matters: `is_of_network`, `is_of`, `is_operation` and `is_procedure` each select a range of this list.
+// The order matters, because some groups of kinds are selected by comparison.
 kinds! {
+    // Faults of the network: `is_of_network`.
     Loss "loss",
     Duplication "duplication",
     Reordering "reordering",
@@ -52,6 +54,7 @@ kinds! {
     Flapping "flapping",
     Misdelivery "misdelivery",
     Unreachable "unreachable",
+    // Faults of single nodes, and simple requests of an operator.
     Forgery "forgery",
     PowerLoss "power-loss",
     TornWrites "torn-writes",
@@ -73,6 +76,7 @@ kinds! {
     Removal "removal",
     Demotion "demotion",
     HandOver "hand-over",
+    // Operations: `is_operation`.
     Recovery "recovery",
     Restore "restore",
     FounderEmptied "founder-emptied",
@@ -102,68 +106,80 @@ kinds! {
 }
 
 impl FaultKind {
-    /// Checks that the fault hits blocks of a disk, which only a store with files has.
+    /// Returns whether the fault hits individual disk blocks, and so needs a store that writes files.
     pub fn needs_blocks(self) -> bool {
         use FaultKind::{BitRot, Misdirection, ReadErrors, ReorderedWrites, TornWrites};
         matches!(self, TornWrites | ReorderedWrites | ReadErrors | Misdirection | BitRot)
     }
 
-    /// Checks that the fault needs the files of a segment log.
+    /// Returns whether the fault needs a store that keeps its log in segment files.
     pub fn needs_segments(self) -> bool {
         matches!(self, FaultKind::DiskFills | FaultKind::Decay)
     }
 
-    /// Returns whether a world supports the fault.
-    ///
-    /// Only the pure world has the faults that change whole messages, which TLS prevents between real sockets, and those that
-    /// reach into a running process.
+    /// Returns whether a world can inject the fault. The pure world can inject all of them.
     pub fn is_of(self, world: WorldKind) -> bool {
-        use FaultKind::{Clone, Decay, DiskFills, Divergence, Forgery, Misdelivery, SplitBrain};
-        use FaultKind::{WallClock, WrongFounder, WrongProgram};
-        let changes_messages = matches!(self, Misdelivery | Forgery);
-        // This is a range in the order of declaration.
-        let reaches_into_process = (Divergence..=WrongFounder).contains(&self);
-        let has_only_pure_model =
-            matches!(self, Clone | WallClock | WrongProgram | Decay | DiskFills | SplitBrain);
-        let needs_pure_world = changes_messages || reaches_into_process || has_only_pure_model;
+        use FaultKind::{
+            Ailment, Decay, DiskFills, Divergence, FailingRestore, Forgery, Misdelivery, Poison,
+        };
+        use FaultKind::{
+            SlowMachine, SplitBrain, Strike, WallClock, WrongDatabase, WrongFounder, WrongProgram,
+        };
+        let is_prevented_by_tls = matches!(self, Misdelivery | Forgery);
+        let needs_access_to_process = matches!(
+            self,
+            Divergence
+                | Ailment
+                | SlowMachine
+                | Poison
+                | FailingRestore
+                | WrongDatabase
+                | Strike
+                | WrongFounder
+        );
+        let is_unimplemented_in_turmoil =
+            matches!(self, FaultKind::Clone | WallClock | WrongProgram | Decay | DiskFills | SplitBrain);
+        let needs_pure_world = is_prevented_by_tls || needs_access_to_process || is_unimplemented_in_turmoil;
         world == WorldKind::Pure || !needs_pure_world
     }
 
-    /// Checks that the fault is a procedure of the operations manual.
+    /// Returns whether the fault is a routine maintenance procedure from the manual.
     pub fn is_procedure(self) -> bool {
-        // The procedures are declared last.
-        self >= FaultKind::RollingRestart
+        use FaultKind::{RollingRestart, RollingUpgrade, ScaleDown, ScaleUp, VolumeReplacement};
+        matches!(self, RollingRestart | RollingUpgrade | VolumeReplacement | ScaleUp | ScaleDown)
     }
 
-    /// Checks that the fault is an action of an operator that no client may notice.
+    /// Returns whether the fault is an operator's action that must be invisible to clients.
     pub fn is_graceful(self) -> bool {
-        self == FaultKind::HandOver || (self.is_procedure() && self != FaultKind::VolumeReplacement)
+        use FaultKind::{HandOver, RollingRestart, RollingUpgrade, ScaleDown, ScaleUp};
+        matches!(self, HandOver | RollingRestart | RollingUpgrade | ScaleUp | ScaleDown)
     }
 
-    /// Checks that the fault is a request of an operator to the cluster.
+    /// Returns whether the fault is a request of an operator to the cluster.
     pub fn is_request(self) -> bool {
         use FaultKind::{Demotion, HandOver, JointRemoval, Reassignments, Removal};
         matches!(self, Removal | Demotion | HandOver | JointRemoval | Reassignments)
     }
 
-    /// Checks that the fault is an operation on the whole cluster. Such faults are not part of the bursts.
+    /// Returns whether the fault is an *operation*: an incident or procedure that is planned on its own, never in a
+    /// [burst](super::bursts()).
     pub fn is_operation(self) -> bool {
-        // The operations are declared after all faults of the bursts.
+        // The operations are declared last.
         self >= FaultKind::Recovery
     }
 
-    /// Checks that the fault hits only the network.
+    /// Returns whether the fault hits only the network.
     pub fn is_of_network(self) -> bool {
         // The network faults are declared first.
         self < FaultKind::Forgery
     }
 
-    /// Checks that the cluster has a voter less after the fault, permanently or for some time.
+    /// Returns whether the fault reduces the number of voters, permanently or for some time.
     pub fn takes_a_voter(self) -> bool {
         matches!(self, FaultKind::Removal | FaultKind::Demotion)
     }
 
-    /// Checks that a node may be unable to serve even after the fault has ended.
+    /// Returns whether the fault destroys durable data, so that the node may be unable to serve even afterwards.
     pub fn damages(self) -> bool {
         use FaultKind::{BitRot, DiskWiped, Misdirection, OldDisk};
         matches!(self, DiskWiped | OldDisk | Misdirection | BitRot)
@@ -208,7 +224,7 @@ impl fmt::Display for WorldKind {
 }
 
 impl Fault {
-    /// Returns what happens to unsynced writes when this fault cuts the power.
+    /// Returns which unsynced writes survive if this fault cuts the power. Except for two kinds of faults, none do.
     #[must_use]
     pub fn power_cut(&self) -> Cut {
         let kind = self.kind();

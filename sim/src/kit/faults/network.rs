@@ -1,8 +1,10 @@
-//! Network faults: the active faults, and the fate of each message.
+//! Applies the active network faults to each message.
 //!
-//! Both worlds use this module: the turmoil world for each UDP datagram, the pure world for each message. A fault draws
-//! from its own random stream for each path, and only while it is active. So the effect of one fault on a path never
-//! depends on the other active faults.
+//! The turmoil world calls this module for each UDP datagram, the pure world for each message. A *path* is one direction
+//! between two hosts. A fault draws from its own random stream for each path, and only while it is active. So the effect
+//! of one fault on a path never depends on the other active faults.
+
+use core::ops::Range;
 
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Seed;
@@ -12,14 +14,15 @@ use super::{Effects, Fault, FaultKind, Window};
 use crate::kit::runtime::choice::{Choices, Draw};
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 
-/// The key of a fault's random stream on one path is `fault_id * FAULT_KEY_FACTOR + sender * SENDER_KEY_FACTOR + receiver`.
+/// Packs a sender and a receiver into the key of a random stream. It exceeds every host number.
 const SENDER_KEY_FACTOR: u64 = 100;
+/// Packs a fault ID and the key of a path into the key of a random stream. It exceeds every key of a path.
 const FAULT_KEY_FACTOR: u64 = 10_000;
 const MICROS_PER_MILLI: u64 = 1000;
 /// Time by which a duplicate is later than a message without faults, in microseconds.
-const DUPLICATE_LAG_MICROS: core::ops::Range<u64> = 100..50_000;
+const DUPLICATE_LAG_MICROS: Range<u64> = 100..50_000;
 
-/// A host: the number of a node, or the host of the clients.
+/// A host, by number: [`Host::CLIENTS`], or the number of a node, from 1.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct Host(pub u64);
 
@@ -52,7 +55,7 @@ pub enum Fate {
     },
 }
 
-/// Damage to a message. The number is random, and selects the position.
+/// Damage to a message. Each variant holds a random number, which selects the position once the length is known.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 pub enum Damage {
     /// One bit is flipped.
@@ -85,18 +88,25 @@ pub struct NetworkFaults {
     /// The random streams: one for the delays of each path, and one for each fault on each path.
     choices: Choices,
     /// Delay of a message without faults, in microseconds.
-    base_delay_micros: core::ops::Range<u64>,
+    base_delay_micros: Range<u64>,
     node_count: u64,
     can_duplicate_for_clients: bool,
-    /// A host at another site, and the additional delay of its messages in microseconds.
-    distant_host: Option<(Host, u64)>,
+    distant_host: Option<DistantHost>,
     /// The network faults that have begun and not ended.
     active: Vec<Window>,
 }
 
+/// A host in another data center than all others.
+#[derive(Clone, Copy, Debug)]
+struct DistantHost {
+    host: Host,
+    /// Additional delay of each message from or to the host.
+    extra_delay_micros: u64,
+}
+
 impl NetworkFaults {
     /// Creates a network without faults. `base_delay_micros` is the delay of a message in microseconds.
-    pub fn new(seed: Seed, node_count: u64, base_delay_micros: core::ops::Range<u64>) -> NetworkFaults {
+    pub fn new(seed: Seed, node_count: u64, base_delay_micros: Range<u64>) -> NetworkFaults {
         NetworkFaults {
             choices: Choices::new(seed),
             base_delay_micros,
@@ -107,7 +117,7 @@ impl NetworkFaults {
         }
     }
 
-    /// Never duplicates messages between clients and nodes. This is for a world in which they stand for data on a stream.
+    /// Never duplicates messages between clients and nodes. Use this if clients are modelled as using reliable streams.
     #[must_use]
     pub fn without_duplicates_for_clients(mut self) -> NetworkFaults {
         self.can_duplicate_for_clients = false;
@@ -117,7 +127,7 @@ impl NetworkFaults {
     /// Delays each message from or to one host by this many more microseconds.
     #[must_use]
     pub fn with_distant(mut self, host: Host, extra_delay_micros: u64) -> NetworkFaults {
-        self.distant_host = Some((host, extra_delay_micros));
+        self.distant_host = Some(DistantHost { host, extra_delay_micros });
         self
     }
 
@@ -142,7 +152,7 @@ impl NetworkFaults {
         &self.active
     }
 
-    /// Decides the fate of a message of `message_length` bytes that is sent at `now_ns`, in nanoseconds.
+    /// Decides whether, when and how a message arrives that is sent at `now_ns`. Counts the `effects` of the faults.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a fault that does not hit this message lets it be")]
     pub fn fate(
         &mut self,
@@ -152,7 +162,7 @@ impl NetworkFaults {
         now_ns: u64,
         effects: &mut Effects,
     ) -> Fate {
-        // The key of the path's random streams. A fault prefixes it with its ID.
+        // Identifies the path in the keys of random streams.
         let path_key = from.0 * SENDER_KEY_FACTOR + to.0;
         let base_delay_micros = self.draw_base_delay_micros(from, to, path_key);
         let mut overtakes = false;
@@ -169,14 +179,15 @@ impl NetworkFaults {
                 Fault::Loss { permille } if rng.chance(*permille, 1000) => record_drop(&mut dropped_by, kind),
                 Fault::Duplication { permille } if rng.chance(*permille, 1000) => {
                     let can_duplicate = is_between_nodes || self.can_duplicate_for_clients;
-                    duplicate_delay_micros = can_duplicate.then(|| {
-                        base_delay_micros + rng.between(DUPLICATE_LAG_MICROS.start, DUPLICATE_LAG_MICROS.end)
-                    });
+                    if can_duplicate {
+                        let lag_micros = rng.between(DUPLICATE_LAG_MICROS.start, DUPLICATE_LAG_MICROS.end);
+                        duplicate_delay_micros = Some(base_delay_micros + lag_micros);
+                    }
                     can_duplicate
                 }
                 Fault::Reordering { permille, most: delay_max_ms } if rng.chance(*permille, 1000) => {
                     overtakes = true;
-                    // The end is exclusive, so the range is not empty even if the longest delay is 0.
+                    // From 1 µs to 1 µs above the maximum, so that even a maximum of 0 delays the message.
                     extra_delay_micros += rng.between(1, delay_max_ms * MICROS_PER_MILLI + 2);
                     true
                 }
@@ -187,8 +198,8 @@ impl NetworkFaults {
                 Fault::Clog { from: sender, to: receiver }
                     if from == Host(*sender) && to == Host(*receiver) =>
                 {
-                    extra_delay_micros +=
-                        (window.ends * MICROS_PER_MILLI).saturating_sub(now_ns / MICROSECOND);
+                    let fault_ends_micros = window.ends * MICROS_PER_MILLI;
+                    extra_delay_micros += fault_ends_micros.saturating_sub(now_ns / MICROSECOND);
                     true
                 }
                 Fault::Corruption { permille } if rng.chance(*permille, 1000) => {
@@ -205,17 +216,7 @@ impl NetworkFaults {
                     misdelivered_to = can_misdeliver.then_some(third_host);
                     can_misdeliver
                 }
-                fault
-                    if is_path_cut(
-                        fault,
-                        from,
-                        to,
-                        self.node_count,
-                        message_length,
-                        window.begins,
-                        now_ns,
-                    ) =>
-                {
+                _ if self.blocks(window, from, to, message_length, now_ns) => {
                     record_drop(&mut dropped_by, kind)
                 }
                 _ => false,
@@ -238,71 +239,74 @@ impl NetworkFaults {
 
     /// Draws the delay of a message without faults, in microseconds.
     fn draw_base_delay_micros(&mut self, from: Host, to: Host, path_key: u64) -> u64 {
-        let distance_micros = match self.distant_host {
-            // Exactly one end of the path is the distant host.
-            Some((host, micros)) if (from == host) != (to == host) => micros,
-            Some(_) | None => 0,
-        };
         let range = &self.base_delay_micros;
-        distance_micros + self.choices.stream(Draw::Delay, path_key).between(range.start, range.end)
+        let mut delay_micros = self.choices.stream(Draw::Delay, path_key).between(range.start, range.end);
+        if let Some(DistantHost { host, extra_delay_micros }) = self.distant_host
+            && from != to
+            && (from == host || to == host)
+        {
+            delay_micros += extra_delay_micros;
+        }
+        delay_micros
     }
+
+    /// Returns whether the fault of `window` drops all messages of this length on this path at this time.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other faults cut nothing")]
+    fn blocks(&self, window: &Window, from: Host, to: Host, message_length: usize, now_ns: u64) -> bool {
+        let fault = &window.fault;
+        if let Fault::Isolation { node } = fault {
+            return from == Host(*node) || to == Host(*node);
+        }
+        if let Fault::Unreachable { node } = fault {
+            return is_path_between(from, to, Host::CLIENTS, Host(*node));
+        }
+        if !from.is_node() || !to.is_node() {
+            return false;
+        }
+        // All other faults cut only paths between nodes, which they name by number.
+        let Host(from_node) = from;
+        let Host(to_node) = to;
+        match fault {
+            Fault::Partition { island } => island.contains(&from_node) != island.contains(&to_node),
+            Fault::OneWay { from: sender, to: receiver } => from_node == *sender && to_node == *receiver,
+            Fault::Bridge { bridge, left } => {
+                let crosses_halves = left.contains(&from_node) != left.contains(&to_node);
+                crosses_halves && from_node != *bridge && to_node != *bridge
+            }
+            Fault::Ring => {
+                let distance = from_node.abs_diff(to_node);
+                let are_neighbours = distance == 1 || distance == self.node_count - 1;
+                !are_neighbours
+            }
+            Fault::Flapping { first, second, period: period_ms } => {
+                let elapsed_ms = (now_ns / MILLISECOND).saturating_sub(window.begins);
+                // A period of 0 counts as 1 ms.
+                let period_number = elapsed_ms / (*period_ms).max(1);
+                let is_broken_period = period_number.is_multiple_of(2);
+                is_broken_period && is_path_between(from, to, Host(*first), Host(*second))
+            }
+            Fault::MtuBlackHole { bytes: mtu_bytes, node } => {
+                let is_affected_path = from_node == *node || to_node == *node;
+                is_affected_path && to_u64(message_length) > *mtu_bytes
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Returns whether the path `from` → `to` connects the hosts `first` and `second`, in either direction.
+fn is_path_between(from: Host, to: Host, first: Host, second: Host) -> bool {
+    (from == first && to == second) || (from == second && to == first)
 }
 
 /// Records that a fault of this kind drops a message, and returns whether that counts as an effect of the fault.
 ///
-/// Only faults of the first kind that drops the message have an effect.
+/// It does not count if a fault of another kind has already dropped the message.
 fn record_drop(dropped_by: &mut Option<FaultKind>, kind: FaultKind) -> bool {
-    let first_kind = *dropped_by.get_or_insert(kind);
-    first_kind == kind
-}
-
-/// Checks that a fault drops all messages of this length on this path at this time.
-#[expect(clippy::wildcard_enum_match_arm, reason = "all other faults cut nothing")]
-fn is_path_cut(
-    fault: &Fault,
-    from: Host,
-    to: Host,
-    node_count: u64,
-    message_length: usize,
-    began_ms: u64,
-    now_ns: u64,
-) -> bool {
-    if let Fault::Isolation { node } = fault {
-        return from == Host(*node) || to == Host(*node);
+    if dropped_by.is_none() {
+        *dropped_by = Some(kind);
     }
-    if let Fault::Unreachable { node } = fault {
-        return [(Host::CLIENTS, Host(*node)), (Host(*node), Host::CLIENTS)].contains(&(from, to));
-    }
-    if !from.is_node() || !to.is_node() {
-        return false;
-    }
-    // All other faults cut only paths between nodes, which they name by number.
-    let Host(from) = from;
-    let Host(to) = to;
-    match fault {
-        Fault::Partition { island } => island.contains(&from) != island.contains(&to),
-        Fault::OneWay { from: sender, to: receiver } => from == *sender && to == *receiver,
-        Fault::Bridge { bridge, left } => {
-            let crosses_halves = left.contains(&from) != left.contains(&to);
-            crosses_halves && from != *bridge && to != *bridge
-        }
-        Fault::Ring => {
-            let distance = from.abs_diff(to);
-            let are_neighbours = distance == 1 || distance == node_count - 1;
-            !are_neighbours
-        }
-        Fault::Flapping { first, second, period } => {
-            let is_affected_path = [(*first, *second), (*second, *first)].contains(&(from, to));
-            let period_number = (now_ns / MILLISECOND).saturating_sub(began_ms) / (*period).max(1);
-            let is_broken_period = period_number.is_multiple_of(2);
-            is_affected_path && is_broken_period
-        }
-        Fault::MtuBlackHole { bytes, node } => {
-            let is_affected_path = from == *node || to == *node;
-            is_affected_path && to_u64(message_length) > *bytes
-        }
-        _ => false,
-    }
+    *dropped_by == Some(kind)
 }
 
 #[cfg(test)]

@@ -1,41 +1,48 @@
-//! What a targeted fault waits for, and what it hits.
+//! The parameters of a targeted fault, [`Fault::Strike`](super::Fault::Strike).
+//!
+//! Some activities of a cluster are so short that a fault at a random time rarely hits them. A targeted fault waits for
+//! such an activity, and hits at one of its steps.
+//!
+//! The names of the variants are also those in scenario files.
 
 use serde::{Deserialize, Serialize};
 
-/// Work of a cluster that has several steps, and is over too soon to meet a fault by chance.
+/// The activity that a targeted fault waits for. It consists of several steps, such as messages and disk writes.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Transition {
     /// A node builds and saves a snapshot, and compacts its log.
     Snapshot,
-    /// A node receives a snapshot.
+    /// A snapshot transfer: a node receives a snapshot from the leader.
     Transfer,
-    /// A node requests the chunks of its state on disk.
+    /// A node whose state machine is kept on disk fetches that state from a peer, in chunks.
     Fetch,
-    /// A node announces itself, and the members change.
+    /// A node joins the cluster, which changes the membership.
     Join,
     /// A node exports its state for a backup.
     Backup,
     /// A node finds damaged records, and replaces them.
     Repair,
-    /// The feature level is raised.
+    /// The cluster raises its feature level.
     Upgrade,
-    /// A leader asks its successor to campaign.
+    /// A leadership transfer: a leader asks its successor to campaign.
     HandOver,
 }
 
-/// What a targeted fault hits. If the step has no such victim, the fault hits the node that takes the step.
+/// What a targeted fault hits: a node loses power, or a message is lost.
+///
+/// If the step has no such victim, for example because it sends no message, the fault hits [`Victim::Node`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Victim {
     /// The node that takes the step.
     Node,
-    /// The node to which it sends.
+    /// The receiver of the message that the step sends.
     Peer,
     /// The leader.
     Leader,
-    /// Its message or reply.
+    /// The message or reply that the step sends.
     Message,
 }

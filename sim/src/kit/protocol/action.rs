@@ -1,4 +1,4 @@
-//! The values that a protocol and the simulator exchange: its start, its actions, its setting and its verdicts.
+//! The types that a protocol and the simulator exchange: start arguments, actions, run parameters and check results.
 
 use core::fmt::{self, Debug};
 use core::ops::{Range, RangeInclusive};
@@ -7,7 +7,10 @@ use core::time::Duration;
 use rivven_cluster::rng::Seed;
 use serde::{Deserialize, Serialize};
 
-/// The arguments of [`Protocol::start`](super::Protocol::start).
+/// Maximum number of nodes in a run.
+pub(super) const NODES_MAX: u64 = 60;
+
+/// The arguments of [`Protocol::start`](super::Protocol::start). `R` is the type of the records on the disk.
 #[derive(Clone, Copy, Debug)]
 pub struct Start<'a, R> {
     /// Number of the node, from 1.
@@ -30,7 +33,7 @@ pub enum Action<I, R, A> {
         /// Input for the receiver.
         input: I,
     },
-    /// Writes a record. It becomes durable with the next sync.
+    /// Appends a record to the node's disk. It becomes durable with the next sync.
     Write(R),
     /// Makes all records written so far durable. The node receives this input when the sync completes.
     Sync(I),
@@ -56,24 +59,26 @@ pub enum Action<I, R, A> {
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct RequestId(pub u64);
 
-/// The size, latencies and duration of a run. Times are in milliseconds unless the field name says otherwise.
+/// The parameters of a run: its size, its latencies, and the ends of its phases.
+///
+/// Values are drawn at random from the ranges. Points in time count from the start of the run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Setting {
     /// Minimum and maximum number of nodes. The maximum is at most 60.
     pub nodes: RangeInclusive<u64>,
-    /// Range of the time between two requests.
+    /// Time between two requests, in milliseconds.
     pub request_interval: Range<u64>,
-    /// Range of the delay of a message, without faults.
+    /// Delay of a message without faults, in microseconds.
     pub message_micros: Range<u64>,
-    /// Range of the duration of a sync, without faults.
+    /// Duration of a sync without faults, in microseconds.
     pub sync_micros: Range<u64>,
-    /// Time by which all faults have ended.
+    /// Time by which all faults have ended, in milliseconds.
     pub faults_until: u64,
-    /// Time by which the protocol must have recovered. Requests that are sent later must be answered.
+    /// Time by which the protocol must have recovered, in milliseconds. Requests that are sent later must be answered.
     pub recovered_by: u64,
-    /// Time at which clients stop sending requests.
+    /// Time at which clients stop sending requests, in milliseconds.
     pub requests_until: u64,
-    /// End of the run.
+    /// Time at which the run ends, in milliseconds.
     pub ends: u64,
 }
 
@@ -101,12 +106,15 @@ impl Setting {
         for range in [&self.request_interval, &self.message_micros, &self.sync_micros] {
             assert!(!range.is_empty(), "a range of the setting is empty: {range:?}");
         }
-        let phases = [self.faults_until, self.recovered_by, self.requests_until, self.ends];
-        assert!(phases.is_sorted(), "the phases of the setting are not in order: {phases:?}");
+        let phase_ends_ms = [self.faults_until, self.recovered_by, self.requests_until, self.ends];
+        assert!(phase_ends_ms.is_sorted(), "the phases of the setting are not in order: {phase_ends_ms:?}");
     }
 }
 
-/// A violated invariant. [`shrink`](super::shrink) and [`inevitable`](super::inevitable) compare violations by `rule`, and ignore `what`.
+/// A violated invariant, or *rule*.
+///
+/// The searches [`shrink`](super::shrink) and [`inevitable`](super::inevitable) treat two violations of the same rule as
+/// the same failure, even if their descriptions differ.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Violation {
     /// Name of the invariant, such as `atomicity`.
@@ -124,8 +132,8 @@ impl Violation {
     pub const LINEARIZABILITY: &str = "linearizability";
 
     /// Creates a violation of the invariant named `rule`.
-    pub fn new(rule: impl Into<String>, what: impl Into<String>) -> Violation {
-        Violation { rule: rule.into(), what: what.into() }
+    pub fn new(rule: impl Into<String>, description: impl Into<String>) -> Violation {
+        Violation { rule: rule.into(), what: description.into() }
     }
 }
 
@@ -142,10 +150,7 @@ pub type Verdict = Result<(), Violation>;
 ///
 /// # Errors
 ///
-/// If `holds` is false, returns a violation of the invariant named `rule`, with the description from `what`.
-pub fn ensure(holds: bool, rule: &str, what: impl FnOnce() -> String) -> Verdict {
-    if holds { Ok(()) } else { Err(Violation::new(rule, what())) }
+/// If `condition` is false, returns a violation of the invariant named `rule`, with the description from `describe`.
+pub fn ensure(condition: bool, rule: &str, describe: impl FnOnce() -> String) -> Verdict {
+    if condition { Ok(()) } else { Err(Violation::new(rule, describe())) }
 }
-
-/// Maximum number of nodes in a run.
-pub(super) const NODES_MAX: u64 = 60;

@@ -12,10 +12,11 @@ use crate::kit::faults::Cut;
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Disk<R> {
     records: Vec<R>,
-    /// Number of records, from the first one on, that survive a loss of power.
+    /// Length of the prefix of `records` that survives a power loss.
     durable_count: usize,
 }
 
+// Deriving it would require `R: Default`.
 impl<R> Default for Disk<R> {
     fn default() -> Disk<R> {
         Disk { records: Vec::new(), durable_count: 0 }
@@ -31,7 +32,7 @@ impl<R> Disk<R> {
         self.records.push(record);
     }
 
-    /// Marks the first `record_count` records as durable, because a sync has ended that covered them.
+    /// Marks the first `record_count` records as durable, when their sync completes. Durable records stay durable.
     pub(super) fn mark_durable(&mut self, record_count: usize) {
         assert!(record_count <= self.records.len(), "a sync covers records that are not there");
         self.durable_count = self.durable_count.max(record_count);
@@ -42,7 +43,7 @@ impl<R> Disk<R> {
         self.records.len() - self.durable_count
     }
 
-    /// Removes the last `lost_count` records, because the node lost power.
+    /// Simulates a power loss that destroys the last `lost_count` records.
     pub(super) fn lose_power(&mut self, lost_count: usize) {
         assert!(lost_count <= self.unsynced_count(), "a loss of power takes durable records");
         self.records.truncate(self.records.len() - lost_count);
@@ -55,22 +56,23 @@ impl<R> Disk<R> {
     /// A killed process loses none. A loss of power destroys records that are not durable: all of them ([`Cut::Lost`]),
     /// all from a random one on ([`Cut::Torn`]), or a random subset ([`Cut::Reordered`]).
     pub(super) fn crash(&mut self, crash_mode: Cut, rng: &mut Stream) {
-        let durable_count = self.durable_count;
         let unsynced_count = self.unsynced_count();
         match crash_mode {
             Cut::Killed => {}
             Cut::Lost => self.lose_power(unsynced_count),
             Cut::Torn => {
+                // Anything from none to all of the unsynced records survives.
                 let kept_count = rng.below(to_u64(unsynced_count).saturating_add(1));
                 self.lose_power(unsynced_count - to_usize(kept_count));
             }
             Cut::Reordered => {
-                let unsynced_records = self.records.split_off(durable_count);
+                let unsynced_records = self.records.split_off(self.durable_count);
                 for record in unsynced_records {
                     if rng.chance(1, 2) {
                         self.records.push(record);
                     }
                 }
+                // As after any power loss, the surviving records are on the disk itself.
                 self.durable_count = self.records.len();
             }
         }

@@ -1,6 +1,7 @@
-//! Draws a run for the [report](crate::kit::report): the actions of each node, and the messages.
+//! Adds the events of a run to its picture, from which the [HTML timeline](crate::kit::report) is rendered.
 //!
-//! These functions do nothing unless the trace has a picture.
+//! The picture has one lane for each node, and one for all clients. These functions do nothing unless the trace has a
+//! picture. Values appear as their `Debug` output, which [`brief`] truncates.
 
 use core::fmt::Debug;
 
@@ -20,21 +21,26 @@ pub(super) enum Cause {
     Timer,
 }
 
-/// A message between two hosts. Each message of a run has its own number.
+/// Travels with a message, so that the picture can connect its arrival with its sending.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MessageTag {
+    /// Unique within a run.
     pub(super) number: u64,
     pub(super) from: Host,
 }
 
 impl MessageTag {
-    fn addressed_to(self, to: Host) -> MessageId {
+    /// Returns the ID by which the picture knows the message.
+    fn id_with_receiver(self, to: Host) -> MessageId {
         MessageId { number: self.number, from: lane_of(self.from), to: lane_of(to) }
     }
 }
 
 fn lane_of(host: Host) -> Lane {
-    if host == Host::CLIENTS { Lane::Clients } else { Lane::Node(host.0) }
+    match host {
+        Host::CLIENTS => Lane::Clients,
+        Host(node) => Lane::Node(node),
+    }
 }
 
 /// Draws the start of a process.
@@ -49,9 +55,9 @@ pub(super) fn draw_process_start(trace: &Trace, now_ns: u64, node: u64, record_c
 pub(super) fn draw_input(trace: &Trace, now_ns: u64, node: u64, cause: Cause, input: &impl Debug) {
     let lane = Lane::Node(node);
     trace.draw(|picture| match cause {
-        Cause::Message(message) => {
-            let text = format!("from {}: {}", lane_of(message.from), brief(input));
-            picture.arrives(now_ns, message.addressed_to(Host(node)), text);
+        Cause::Message(tag) => {
+            let text = format!("from {}: {}", lane_of(tag.from), brief(input));
+            picture.arrives(now_ns, tag.id_with_receiver(Host(node)), text);
         }
         Cause::Sync => {
             picture.event(now_ns, lane, Kind::Input, format!("the sync is done: {}", brief(input)))
@@ -60,7 +66,7 @@ pub(super) fn draw_input(trace: &Trace, now_ns: u64, node: u64, cause: Cause, in
     });
 }
 
-/// Draws a timeout of a machine, which is due at its deadline.
+/// Draws a call of `handle_timeout` on the machine of a node.
 pub(super) fn draw_timeout(trace: &Trace, now_ns: u64, node: u64) {
     trace.draw(|picture| {
         picture.event(now_ns, Lane::Node(node), Kind::Timeout, "a deadline has come".to_owned());
@@ -72,10 +78,11 @@ pub(super) fn draw_output_without_action(trace: &Trace, now_ns: u64, node: u64, 
     trace.draw(|picture| picture.event(now_ns, Lane::Node(node), Kind::Output, text));
 }
 
-/// Returns the text for an output, or `None` if the trace has no picture.
+/// Returns the text for [`draw_output_without_action`], or `None` if the trace has no picture.
 pub(super) fn describe_if_drawing(trace: &Trace, output: &impl Debug) -> Option<String> {
     let mut text = None;
-    trace.draw(|_| text = Some(brief(output)));
+    // The closure runs only if there is a picture.
+    trace.draw(|_picture| text = Some(brief(output)));
     text
 }
 
@@ -100,9 +107,9 @@ pub(super) fn draw_action<I: Debug, R: Debug, A>(
 }
 
 /// Draws a message that a node sends, or a request that a client sends.
-pub(super) fn draw_send(trace: &Trace, now_ns: u64, message: MessageTag, to: u64, input: &impl Debug) {
+pub(super) fn draw_send(trace: &Trace, now_ns: u64, tag: MessageTag, to: u64, input: &impl Debug) {
     trace.draw(|picture| {
-        picture.sends(now_ns, message.addressed_to(Host(to)), format!("to node {to}: {}", brief(input)));
+        picture.sends(now_ns, tag.id_with_receiver(Host(to)), format!("to node {to}: {}", brief(input)));
     });
 }
 
@@ -110,14 +117,14 @@ pub(super) fn draw_send(trace: &Trace, now_ns: u64, message: MessageTag, to: u64
 pub(super) fn draw_reply(
     trace: &Trace,
     now_ns: u64,
-    message: MessageTag,
+    tag: MessageTag,
     request_id: RequestId,
     reply: &impl Debug,
 ) {
     trace.draw(|picture| {
         picture.sends(
             now_ns,
-            message.addressed_to(Host::CLIENTS),
+            tag.id_with_receiver(Host::CLIENTS),
             format!("reply to request {}: {}", request_id.0, brief(reply)),
         );
     });
@@ -127,12 +134,12 @@ pub(super) fn draw_reply(
 pub(super) fn draw_reply_arrival(
     trace: &Trace,
     now_ns: u64,
-    message: MessageTag,
+    tag: MessageTag,
     request_id: RequestId,
     reply: &impl Debug,
 ) {
     trace.draw(|picture| {
         let text = format!("request {} is answered: {}", request_id.0, brief(reply));
-        picture.arrives(now_ns, message.addressed_to(Host::CLIENTS), text);
+        picture.arrives(now_ns, tag.id_with_receiver(Host::CLIENTS), text);
     });
 }

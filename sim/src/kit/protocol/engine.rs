@@ -8,7 +8,7 @@ use rivven_cluster::rng::Seed;
 
 use super::drawing::{self, MessageTag};
 use super::network::Network;
-use super::world::{Node, NodeEvent};
+use super::world::NodeEvent;
 use super::{Protocol, Request, RequestId, Scenario, Setting, Trace, Verdict, Violation, World, registers};
 use crate::kit::faults::{Effects, Host};
 use crate::kit::linearizability::Undecided;
@@ -35,9 +35,9 @@ pub struct Report {
     pub effects: Effects,
     /// Number of times that each [mark](super::Action::Mark) was reached.
     pub marks: BTreeMap<&'static str, u64>,
-    /// Whether the linearizability check gave up on a register, because the search took too many steps.
+    /// Whether the linearizability check reached its step limit, and so gave no result for a register.
     pub undecided: bool,
-    /// Number of records in the trace.
+    /// Number of events that the trace has recorded.
     pub records: u64,
     /// Hash of the trace. The same scenario always has the same hash.
     pub hash: u64,
@@ -48,17 +48,27 @@ pub fn run<P: Protocol>(protocol: &P, scenario: &Scenario, trace: Trace) -> Repo
     run_with_reseed(protocol, scenario, trace, None)
 }
 
-/// Runs a scenario as [`run`] does. `reseed` is a time and the seed for all random draws from then on.
+/// A change of the seed in the middle of a run, which tries another continuation of the same past.
+#[derive(Clone, Copy)]
+pub(super) struct Reseed {
+    /// Time since the start of the run.
+    pub(super) at: Duration,
+    /// Seed of all random draws from then on.
+    pub(super) seed: Seed,
+}
+
+/// Runs a scenario as [`run`] does, with an optional change of the seed.
 pub(super) fn run_with_reseed<P: Protocol>(
     protocol: &P,
     scenario: &Scenario,
     trace: Trace,
-    reseed: Option<(Duration, Seed)>,
+    reseed: Option<Reseed>,
 ) -> Report {
     let mut run = Run::new(protocol.clone(), scenario, trace);
-    let verdict = caught(|| run.run_to_end(reseed));
-    let verdict =
-        verdict.unwrap_or_else(|panic_message| Err(Violation::new(Violation::PANIC, panic_message)));
+    let verdict = match caught(|| run.run_to_end(reseed)) {
+        Ok(verdict) => verdict,
+        Err(panic_message) => Err(Violation::new(Violation::PANIC, panic_message)),
+    };
     Report {
         violation: verdict.err(),
         simulated: Duration::from_nanos(run.world.now_ns),
@@ -68,19 +78,19 @@ pub(super) fn run_with_reseed<P: Protocol>(
     }
 }
 
-/// A future event.
+/// A future event. A `fault_index` is an index into [`Scenario::faults`].
 pub(super) enum Event<P: Protocol> {
     /// The first process of a node starts.
     Start { node: u64 },
     /// A node gets a message, the end of a sync, or a timer.
     Node { node: u64, event: NodeEvent<P> },
-    /// A client sends a request, unless the protocol skips it. `number` counts these events from 1, including skipped ones.
-    Request { number: u64 },
-    /// A client gets an answer.
-    Reply { message: MessageTag, to: RequestId, reply: P::Reply },
-    /// A fault begins or ends. `fault_index` is its index in the plan, here and below.
-    Fault { fault_index: usize, begins: bool },
-    /// A node loses power, if this fault is still waiting for a write.
+    /// The protocol is asked for the next client request, and may decline. Attempts are numbered from 1.
+    Request { attempt_number: u64 },
+    /// A reply reaches its client.
+    Reply { tag: MessageTag, request_id: RequestId, reply: P::Reply },
+    /// A fault begins or ends.
+    Fault { fault_index: usize, is_active: bool },
+    /// A node loses power, unless an earlier event has already carried out this fault, or the fault has ended.
     PowerLoss { node: u64, fault_index: usize },
 }
 
@@ -91,12 +101,14 @@ pub(super) struct Run<'a, P: Protocol> {
     pub(super) scenario: &'a Scenario,
     /// The seed of requests and of new processes.
     pub(super) seed: Seed,
+    /// Future events, by time in nanoseconds.
     pub(super) queue: Queue<Event<P>>,
     pub(super) world: World<P>,
     pub(super) network: Network,
     /// The random streams of disks and faults.
     pub(super) choices: Choices,
     pub(super) trace: Trace,
+    /// The counters so far. The other fields are set when the run ends.
     pub(super) report: Report,
     /// Number of messages that were sent so far.
     message_count: u64,
@@ -113,7 +125,7 @@ impl<P: Protocol> Run<'_, P> {
             scenario,
             seed,
             queue: Queue::default(),
-            world: World::new((0..scenario.nodes).map(|_| Node::new()).collect()),
+            world: World::new(scenario.nodes),
             choices: Choices::new(seed.child("choices", 0)),
             trace,
             report: Report::default(),
@@ -121,22 +133,23 @@ impl<P: Protocol> Run<'_, P> {
         }
     }
 
-    fn run_to_end(&mut self, reseed: Option<(Duration, Seed)>) -> Verdict {
+    fn run_to_end(&mut self, reseed: Option<Reseed>) -> Verdict {
+        let start_ns = 0;
+        let end_ns = self.setting.ends * MILLISECOND;
         for node in 1..=self.scenario.nodes {
-            self.queue.push(0, Event::Start { node });
+            self.queue.push(start_ns, Event::Start { node });
         }
         for (fault_index, window) in self.scenario.faults.iter().enumerate() {
-            self.queue.push(window.begins * MILLISECOND, Event::Fault { fault_index, begins: true });
-            self.queue.push(window.ends * MILLISECOND, Event::Fault { fault_index, begins: false });
+            self.queue.push(window.begins * MILLISECOND, Event::Fault { fault_index, is_active: true });
+            self.queue.push(window.ends * MILLISECOND, Event::Fault { fault_index, is_active: false });
         }
-        self.queue.push(0, Event::Request { number: 1 });
-        let end_ns = self.setting.ends * MILLISECOND;
-        if let Some((at, seed)) = reseed {
+        self.queue.push(start_ns, Event::Request { attempt_number: 1 });
+        if let Some(Reseed { at, seed }) = reseed {
             let reseed_at_ns = saturating_u64(at.as_nanos());
             self.run_until(reseed_at_ns.min(end_ns))?;
             self.reseed(seed);
         }
-        // Events at the very end are included.
+        // The bound is exclusive, and events at `end_ns` belong to the run.
         self.run_until(end_ns + 1)?;
         self.world.now_ns = end_ns;
         self.check_final_invariants()
@@ -153,14 +166,20 @@ impl<P: Protocol> Run<'_, P> {
     /// Processes all events that are due before `until_ns`, in nanoseconds.
     fn run_until(&mut self, until_ns: u64) -> Verdict {
         let mut events_at_this_instant = 0;
-        while self.queue.next_at().is_some_and(|at| at < until_ns) {
-            let Some((at, event)) = self.queue.pop() else { break };
-            events_at_this_instant = if at == self.world.now_ns { events_at_this_instant + 1 } else { 0 };
+        while let Some(next_at_ns) = self.queue.next_at()
+            && next_at_ns < until_ns
+            && let Some((at_ns, event)) = self.queue.pop()
+        {
+            if at_ns == self.world.now_ns {
+                events_at_this_instant += 1;
+            } else {
+                events_at_this_instant = 0;
+            }
             assert!(
                 events_at_this_instant < EVENTS_PER_INSTANT_MAX,
                 "time does not advance; `handle_timeout` must move or clear the deadline"
             );
-            self.world.now_ns = at;
+            self.world.now_ns = at_ns;
             self.handle_event(event)?;
         }
         Ok(())
@@ -170,16 +189,16 @@ impl<P: Protocol> Run<'_, P> {
         match event {
             Event::Start { node } => self.start_process(node),
             Event::Node { node, event } => self.dispatch(node, event),
-            Event::Request { number } => {
-                self.send_request(number);
+            Event::Request { attempt_number } => {
+                self.send_request(attempt_number);
                 Ok(())
             }
-            Event::Reply { message, to: request_id, reply } => {
-                drawing::draw_reply_arrival(&self.trace, self.world.now_ns, message, request_id, &reply);
+            Event::Reply { tag, request_id, reply } => {
+                drawing::draw_reply_arrival(&self.trace, self.world.now_ns, tag, request_id, &reply);
                 self.receive_reply(request_id, reply);
                 Ok(())
             }
-            Event::Fault { fault_index, begins } => self.set_fault_active(fault_index, begins),
+            Event::Fault { fault_index, is_active } => self.set_fault_active(fault_index, is_active),
             Event::PowerLoss { node, fault_index } => {
                 if self.world.node_mut(node).pending_power_loss == Some(fault_index) {
                     self.crash(node, fault_index);
@@ -189,14 +208,14 @@ impl<P: Protocol> Run<'_, P> {
         }
     }
 
-    /// Sends a request of a client, and schedules the next one.
-    fn send_request(&mut self, request_number: u64) {
+    /// Schedules the next attempt, and sends a client request unless the protocol declines.
+    fn send_request(&mut self, attempt_number: u64) {
         let now_ns = self.world.now_ns;
-        let mut rng = self.seed.stream("request", request_number);
-        let interval = &self.setting.request_interval;
-        let next_request_at = now_ns + rng.between(interval.start, interval.end) * MILLISECOND;
-        if next_request_at < self.setting.requests_until * MILLISECOND {
-            self.queue.push(next_request_at, Event::Request { number: request_number + 1 });
+        let mut rng = self.seed.stream("request", attempt_number);
+        let interval_ms = &self.setting.request_interval;
+        let next_attempt_at_ns = now_ns + rng.between(interval_ms.start, interval_ms.end) * MILLISECOND;
+        if next_attempt_at_ns < self.setting.requests_until * MILLISECOND {
+            self.queue.push(next_attempt_at_ns, Event::Request { attempt_number: attempt_number + 1 });
         }
         let id = RequestId(self.report.requests + 1);
         let Some((to, input)) = self.protocol.request(id, self.scenario.nodes, &mut rng) else { return };
@@ -206,6 +225,7 @@ impl<P: Protocol> Run<'_, P> {
         self.send_to_node(Host::CLIENTS, to, input);
     }
 
+    /// Records the first reply to a request, and ignores later ones.
     fn receive_reply(&mut self, request_id: RequestId, reply: P::Reply) {
         let now = self.world.now();
         if let Some(request) = self.world.unanswered_request_mut(request_id) {
@@ -216,27 +236,28 @@ impl<P: Protocol> Run<'_, P> {
         }
     }
 
-    /// Returns the identity of a new message from this sender.
+    /// Allocates the tag of a new message from this sender.
     pub(super) fn next_message_tag(&mut self, from: Host) -> MessageTag {
         self.message_count += 1;
         MessageTag { number: self.message_count, from }
     }
 
-    /// Checks the rules for the end of a run: those of the protocol, linearizability, and liveness.
+    /// Checks the invariants for the end of a run: those of the protocol, linearizability, and liveness.
     fn check_final_invariants(&mut self) -> Verdict {
         self.protocol.check_end(&self.world)?;
-        match registers::check(registers::calls(&self.protocol, &self.world)) {
+        let register_calls = registers::calls(&self.protocol, &self.world);
+        match registers::check(register_calls) {
             Ok(verdict) => verdict?,
             Err(Undecided { .. }) => self.report.undecided = true,
         }
         let recovered_by_ns = self.setting.recovered_by * MILLISECOND;
         for (request_number, request) in (1..).zip(&self.world.requests) {
-            if request.reply.is_none() && request.called.as_nanos() >= recovered_by_ns {
-                let sent_at = request.called;
+            let sent_at = request.called;
+            if request.reply.is_none() && sent_at.as_nanos() >= recovered_by_ns {
                 let input = &request.input;
-                let what =
+                let description =
                     format!("request {request_number}, sent at {sent_at}, was never answered: {input:?}");
-                return Err(Violation::new(Violation::LIVENESS, what));
+                return Err(Violation::new(Violation::LIVENESS, description));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Tries every order of events in a small world of a protocol, without a seed.
+//! Bounded model checking: tries every order of a few events of a protocol, without a seed.
 //!
 //! The nodes, disks and processes are the same as in the engine. Instead of a queue that is ordered by time, there is a
 //! set of events that can happen next. The [search](crate::kit::search::explore) tries each of them from each state. This
@@ -23,9 +23,9 @@ use super::{
     registers,
 };
 use crate::kit::runtime::panics::caught;
-use crate::kit::search::explore::{self, Fingerprint, SmallWorld};
+use crate::kit::search::explore::{self as search, Fingerprint, SmallWorld};
 
-/// Number of random draws from which the possible requests of a client are collected.
+/// Number of calls of [`Protocol::request`], each with another seed, that yield the candidates for the next request.
 const REQUEST_SAMPLE_COUNT: u64 = 8;
 
 /// A protocol whose states can be cloned and hashed, as [`explore()`] requires.
@@ -80,18 +80,19 @@ pub fn explore<P: Explorable>(protocol: &P, nodes: u64, limits: Limits, states_m
             return explored;
         }
     }
-    let state = State::new(protocol, nodes, limits);
-    let Explored { states, steps, is_all, violation } = explore::explore(&state, states_max);
-    let violation = violation.map(|(path, message)| (state.describe_events(&path), message));
-    Explored { states, steps, is_all, violation }
+    let initial_state = State::new(protocol, nodes, limits);
+    let explored = search::explore(&initial_state, states_max);
+    let violation =
+        explored.violation.map(|(events, description)| (initial_state.describe_events(&events), description));
+    Explored { states: explored.states, steps: explored.steps, is_all: explored.is_all, violation }
 }
 
-/// Identifies a message or a request.
+/// Identifies a [`Packet`] by its sender, receiver and content.
 type PacketHash = u64;
 /// Number of a node, from 1.
 type NodeNumber = u64;
 
-/// The sender of all requests.
+/// Stands in for a node number as the sender of requests.
 const CLIENT_NUMBER: NodeNumber = 0;
 
 /// An event that can happen next.
@@ -126,34 +127,49 @@ struct Packet<I> {
 }
 
 impl<I: Hash> Packet<I> {
-    fn new(from: u64, to: u64, input: I) -> Rc<Packet<I>> {
+    fn new(from: NodeNumber, to: NodeNumber, input: I) -> Rc<Packet<I>> {
         let mut hasher = Fingerprint::default();
         (from, to, &input).hash(&mut hasher);
         Rc::new(Packet { from, to, input, hash: hasher.finish() })
     }
 
-    /// Returns the key by which messages in flight are sorted. Of those with the same key, only the first can arrive.
-    ///
-    /// Without reordering, all messages from one node to another share a key, so they arrive in the order of their sending.
-    fn order_key(&self, may_reorder: bool) -> (NodeNumber, NodeNumber, Option<PacketHash>) {
-        (self.from, self.to, may_reorder.then_some(self.hash))
+    /// Returns the FIFO queue in which this message waits.
+    fn queue_key(&self, may_reorder: bool) -> QueueKey {
+        QueueKey { from: self.from, to: self.to, hash: may_reorder.then_some(self.hash) }
     }
+}
+
+/// Identifies a FIFO queue of messages in flight. Only the first message of a queue can arrive.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct QueueKey {
+    from: NodeNumber,
+    to: NodeNumber,
+    /// Gives each distinct message its own queue. `None` if the messages between two nodes must stay in order.
+    hash: Option<PacketHash>,
+}
+
+/// The timers that are due first.
+struct NextTimers {
+    /// Time on the world's clock.
+    at_ns: u64,
+    /// The nodes that have a timer at that time.
+    nodes: Vec<NodeNumber>,
 }
 
 /// A sync in progress. It covers the first `record_count` records of the disk.
 #[derive(Clone, Hash)]
 struct PendingSync<I> {
-    node: u64,
+    node: NodeNumber,
     record_count: usize,
     /// The input that the node gets when the sync ends.
     input: I,
 }
 
-/// A state of the small world: the nodes, the messages and syncs in progress, and the remaining limits.
+/// A state of the search: the nodes, the messages and syncs in progress, and the remaining limits.
 struct State<P: Protocol> {
     protocol: P,
     world: World<P>,
-    /// Messages in the network, sorted by [`Packet::order_key`].
+    /// Messages in the network, sorted by [`QueueKey`], and then in the order in which they were sent.
     in_flight: Vec<Rc<Packet<Input<P>>>>,
     /// Syncs in progress, by node, and then in the order in which they began.
     pending_syncs: Vec<PendingSync<Input<P>>>,
@@ -196,10 +212,9 @@ impl<P: Explorable> State<P> {
             power_losses: limit_if_tolerated(FaultKind::PowerLoss, limits.power_losses),
             ..limits
         };
-        let world = World::new((0..node_count).map(|_| Node::new()).collect());
         State {
             protocol: protocol.clone(),
-            world,
+            world: World::new(node_count),
             in_flight: Vec::new(),
             pending_syncs: Vec::new(),
             remaining_limits,
@@ -216,64 +231,77 @@ impl<P: Explorable> State<P> {
             return Vec::new();
         }
         let request_number = to_u64(self.world.requests.len()) + 1;
-        let sample_request = |sample_number: u64| {
+        let mut requests = Vec::new();
+        for sample_number in 0..REQUEST_SAMPLE_COUNT {
             let mut rng = Seed::new(request_number).stream("request", sample_number);
-            let (to, input) =
-                self.protocol.request(RequestId(request_number), self.node_count(), &mut rng)?;
-            Some(Packet::new(CLIENT_NUMBER, to, input))
-        };
-        let mut requests: Vec<_> = (0..REQUEST_SAMPLE_COUNT).filter_map(sample_request).collect();
+            if let Some((to, input)) =
+                self.protocol.request(RequestId(request_number), self.node_count(), &mut rng)
+            {
+                requests.push(Packet::new(CLIENT_NUMBER, to, input));
+            }
+        }
         requests.sort_by_key(|request| request.hash);
         requests.dedup_by_key(|request| request.hash);
         requests
     }
 
-    /// Returns the one of the [possible requests](Self::possible_requests) that has this hash.
-    fn possible_request(&self, hash: PacketHash) -> Rc<Packet<Input<P>>> {
+    /// Returns the [possible request](Self::possible_requests) with this hash.
+    fn find_request(&self, hash: PacketHash) -> Rc<Packet<Input<P>>> {
         let request = self.possible_requests().into_iter().find(|request| request.hash == hash);
         request.expect("a client may send it")
     }
 
-    /// Returns the messages that may arrive next. If the protocol needs messages in order, only the first one of each
-    /// path may.
+    /// Returns the index in `in_flight` of the first message with this hash.
+    fn message_index(&self, hash: PacketHash) -> usize {
+        self.in_flight.iter().position(|packet| packet.hash == hash).expect("it is on its way")
+    }
+
+    /// Returns the messages that may arrive next: the first one of each [queue](QueueKey).
     fn deliverable_messages(&self) -> Vec<PacketHash> {
         let may_reorder = self.protocol.survives(FaultKind::Reordering);
-        let mut packets: Vec<&Rc<Packet<Input<P>>>> = self.in_flight.iter().collect();
-        packets.dedup_by_key(|packet| packet.order_key(may_reorder));
+        let mut packets: Vec<_> = self.in_flight.iter().collect();
+        packets.dedup_by_key(|packet| packet.queue_key(may_reorder));
         packets.into_iter().map(|packet| packet.hash).collect()
     }
 
-    /// Returns the time of the earliest timer, in nanoseconds of the world's clock, and all nodes that have a timer then.
-    fn next_timers(&self) -> Option<(u64, Vec<NodeNumber>)> {
+    /// Returns the earliest timers of all nodes, or `None` if no timer is set.
+    fn next_timers(&self) -> Option<NextTimers> {
         let mut timers = Vec::new();
         for (node_number, node) in (1..).zip(&self.world.nodes) {
             if let Some(process) = &node.running_process
-                && let Some(deadline) = process.next_deadline()
+                && let Some(local_deadline) = process.next_deadline()
             {
-                timers.push((node.clock.world_nanos_at(deadline).max(self.world.now_ns), node_number));
+                // An overdue timer fires now.
+                let at_ns = node.clock.world_nanos_at(local_deadline).max(self.world.now_ns);
+                timers.push((at_ns, node_number));
             }
         }
-        let earliest_at = timers.iter().map(|(at, _)| *at).min()?;
-        let earliest_timers = timers.into_iter().filter(|(at, _)| *at == earliest_at);
-        Some((earliest_at, earliest_timers.map(|(_, node_number)| node_number).collect()))
+        let earliest_at_ns = timers.iter().map(|(at_ns, _)| *at_ns).min()?;
+        timers.retain(|(at_ns, _)| *at_ns == earliest_at_ns);
+        let nodes = timers.into_iter().map(|(_, node_number)| node_number).collect();
+        Some(NextTimers { at_ns: earliest_at_ns, nodes })
     }
 
-    /// Returns the time for the next request or answer.
+    /// Returns the timestamp of the next request or reply in the history of the clients.
     ///
-    /// Each request and each answer adds a nanosecond, so that no two have the same time. So two calls overlap in the
-    /// history only if the second one began before the first one was answered.
+    /// The world's clock stands still between timers, so each request and each reply adds a nanosecond. Two calls then
+    /// overlap in the history only if the second one began before the first one got its reply.
     fn next_history_time(&self) -> Instant {
-        let answered_count = self.world.requests.iter().filter(|request| request.reply.is_some()).count();
-        let client_event_count = to_u64(self.world.requests.len() + answered_count);
+        let reply_count = self.world.requests.iter().filter(|request| request.reply.is_some()).count();
+        let client_event_count = to_u64(self.world.requests.len() + reply_count);
         Instant::from_nanos(self.world.now_ns + client_event_count)
     }
 
-    /// Carries out an event, and checks the rules.
+    /// Carries out an event, and checks the invariants.
     fn apply_event(&mut self, event: Event) -> Verdict {
         match event {
-            Event::Start => (1..=self.node_count()).try_for_each(|node| self.start_process(node))?,
+            Event::Start => {
+                for node in 1..=self.node_count() {
+                    self.start_process(node)?;
+                }
+            }
             Event::Request(hash) => {
-                let request = self.possible_request(hash);
+                let request = self.find_request(hash);
                 let called_at = self.next_history_time();
                 self.remaining_limits.requests -= 1;
                 self.world.requests.push(Request {
@@ -284,8 +312,18 @@ impl<P: Explorable> State<P> {
                 self.world.assert_node_exists(request.to);
                 self.handle_input(request.to, request.input.clone())?;
             }
-            Event::Arrive(hash) | Event::Duplicate(hash) | Event::Lose(hash) => {
-                self.apply_message_event(event, hash)?
+            Event::Arrive(hash) => {
+                let packet = self.in_flight.remove(self.message_index(hash));
+                self.handle_input(packet.to, packet.input.clone())?;
+            }
+            Event::Duplicate(hash) => {
+                let packet = Rc::clone(&self.in_flight[self.message_index(hash)]);
+                self.remaining_limits.copies -= 1;
+                self.handle_input(packet.to, packet.input.clone())?;
+            }
+            Event::Lose(hash) => {
+                self.in_flight.remove(self.message_index(hash));
+                self.remaining_limits.losses -= 1;
             }
             Event::Sync(node) => {
                 let index = self.pending_syncs.iter().position(|sync| sync.node == node);
@@ -308,40 +346,24 @@ impl<P: Explorable> State<P> {
         self.check_linearizability_and_end()
     }
 
-    /// Checks the history of the registers, and the rules for the end of a run if this state can be the end.
+    /// Checks linearizability. If nothing is left to do, also checks the invariants for the end of a run.
     fn check_linearizability_and_end(&self) -> Verdict {
+        let register_calls = registers::calls(&self.protocol, &self.world);
         // An error means that the check has reached its step limit, which does not happen with so few calls.
-        if let Ok(verdict) = registers::check(registers::calls(&self.protocol, &self.world)) {
+        if let Ok(verdict) = registers::check(register_calls) {
             verdict?;
         }
-        let is_quiet =
+        let is_quiescent =
             self.in_flight.is_empty() && self.pending_syncs.is_empty() && self.next_timers().is_none();
-        if is_quiet && self.possible_requests().is_empty() {
-            // The check may change the protocol. It gets a clone, so that this does not affect runs that continue from
-            // here.
+        if is_quiescent && self.possible_requests().is_empty() {
+            // `check_end` may mutate the protocol, and the search may continue from this state with a crash.
             self.protocol.clone().check_end(&self.world)?;
         }
         Ok(())
     }
 
-    /// Delivers a message, delivers it and keeps a copy, or loses it.
-    fn apply_message_event(&mut self, event: Event, hash: PacketHash) -> Verdict {
-        let index = self.in_flight.iter().position(|packet| packet.hash == hash).expect("it is on its way");
-        if matches!(event, Event::Duplicate(_)) {
-            self.remaining_limits.copies -= 1;
-            let packet = Rc::clone(&self.in_flight[index]);
-            return self.handle_input(packet.to, packet.input.clone());
-        }
-        let packet = self.in_flight.remove(index);
-        if matches!(event, Event::Lose(_)) {
-            self.remaining_limits.losses -= 1;
-            return Ok(());
-        }
-        self.handle_input(packet.to, packet.input.clone())
-    }
-
-    /// Starts a process. The syncs and timers of the previous one are gone.
-    fn start_process(&mut self, node_number: u64) -> Verdict {
+    /// Starts a process, which replaces any previous one. The syncs and timers of the previous one are dropped.
+    fn start_process(&mut self, node_number: NodeNumber) -> Verdict {
         let now_ns = self.world.now_ns;
         let node_count = self.node_count();
         self.pending_syncs.retain(|sync| sync.node != node_number);
@@ -350,16 +372,16 @@ impl<P: Explorable> State<P> {
         self.drain_outputs(node_number)
     }
 
-    fn handle_input(&mut self, node_number: u64, input: Input<P>) -> Verdict {
+    fn handle_input(&mut self, node_number: NodeNumber, input: Input<P>) -> Verdict {
         let (process, local_now) = self.running_process(node_number);
         process.machine.handle(local_now, input);
         self.drain_outputs(node_number)
     }
 
-    fn fire_timer(&mut self, node_number: u64) -> Verdict {
+    fn fire_timer(&mut self, node_number: NodeNumber) -> Verdict {
         self.remaining_limits.timers -= 1;
-        if let Some((fires_at, _)) = self.next_timers() {
-            self.world.now_ns = fires_at;
+        if let Some(next_timers) = self.next_timers() {
+            self.world.now_ns = next_timers.at_ns;
         }
         let (process, local_now) = self.running_process(node_number);
         match process.take_due_timer(local_now) {
@@ -370,17 +392,17 @@ impl<P: Explorable> State<P> {
     }
 
     /// Returns the process of a node, and the time on its clock.
-    fn running_process(&mut self, node_number: u64) -> (&mut RunningProcess<P>, Instant) {
+    fn running_process(&mut self, node_number: NodeNumber) -> (&mut RunningProcess<P>, Instant) {
         let now_ns = self.world.now_ns;
         let node = self.world.node_mut(node_number);
         let local_now = node.clock.local_time(now_ns);
         (node.running_process.as_mut().expect("the next process starts at once"), local_now)
     }
 
-    /// Performs the actions of a node until its machine has no more outputs. Then checks the rules.
+    /// Performs the actions of a node until its machine has no more outputs. Then checks the invariants.
     ///
     /// Messages from the node to itself are handled here, too, because they arrive at once.
-    fn drain_outputs(&mut self, node_number: u64) -> Verdict {
+    fn drain_outputs(&mut self, node_number: NodeNumber) -> Verdict {
         let mut self_messages = VecDeque::new();
         for _ in 0..OUTPUTS_MAX {
             let (process, _) = self.running_process(node_number);
@@ -400,7 +422,7 @@ impl<P: Explorable> State<P> {
 
     fn perform_action(
         &mut self,
-        node_number: u64,
+        node_number: NodeNumber,
         action: ActionOf<P>,
         self_messages: &mut VecDeque<Input<P>>,
     ) {
@@ -409,10 +431,9 @@ impl<P: Explorable> State<P> {
             Action::Send { to, input } => {
                 self.world.assert_node_exists(to);
                 self.in_flight.push(Packet::new(node_number, to, input));
-                // If messages may overtake each other, their order does not matter. Sorting them makes equal states
-                // look equal.
+                // The stable sort keeps each queue in order, and gives equivalent states the same fingerprint.
                 let may_reorder = self.protocol.survives(FaultKind::Reordering);
-                self.in_flight.sort_by_key(|packet| packet.order_key(may_reorder));
+                self.in_flight.sort_by_key(|packet| packet.queue_key(may_reorder));
             }
             Action::Write(record) => self.world.node_mut(node_number).disk.write(record),
             Action::Sync(input) => {
@@ -421,40 +442,41 @@ impl<P: Explorable> State<P> {
                 self.pending_syncs.sort_by_key(|sync| sync.node);
             }
             Action::Wait { after, input } => {
-                let (process, now) = self.running_process(node_number);
-                process.set_timer(now + after, input);
+                let (process, local_now) = self.running_process(node_number);
+                process.set_timer(local_now + after, input);
             }
-            Action::Reply { to, reply } => {
-                let now = self.next_history_time();
-                if let Some(request) = self.world.unanswered_request_mut(to) {
-                    request.reply = Some((now, reply));
+            Action::Reply { to: request_id, reply } => {
+                let replied_at = self.next_history_time();
+                if let Some(request) = self.world.unanswered_request_mut(request_id) {
+                    request.reply = Some((replied_at, reply));
                 }
             }
             Action::Mark(_) => {}
         }
     }
 
-    /// Returns a description of each event in a sequence.
-    fn describe_events(&self, path: &[Event]) -> Vec<String> {
+    /// Replays events from this state, and returns a description of each.
+    fn describe_events(&self, events: &[Event]) -> Vec<String> {
         let mut state = self.clone();
-        let describe_event = |event: &Event| {
-            let text = state.describe(*event);
-            // The last event breaks a rule, which the search has already reported.
-            let _ = caught(|| state.apply_event(*event));
-            text
-        };
-        path.iter().map(describe_event).collect()
+        let mut descriptions = Vec::new();
+        for &event in events {
+            descriptions.push(state.describe(event));
+            // The last event violates an invariant, which the search has already reported.
+            let _ = caught(|| state.apply_event(event));
+        }
+        descriptions
     }
 
+    /// Describes an event that can happen next.
     fn describe(&self, event: Event) -> String {
-        let describe_message = |hash: u64, outcome: &str| {
-            let packet = self.in_flight.iter().find(|packet| packet.hash == hash).expect("it is on its way");
+        let describe_message = |hash: PacketHash, outcome: &str| {
+            let packet = &self.in_flight[self.message_index(hash)];
             format!("a message from node {} to node {} {outcome}: {:?}", packet.from, packet.to, packet.input)
         };
         match event {
             Event::Start => "all nodes start".to_owned(),
             Event::Request(hash) => {
-                let request = self.possible_request(hash);
+                let request = self.find_request(hash);
                 let number = self.world.requests.len() + 1;
                 format!("request {number} arrives at node {}: {:?}", request.to, request.input)
             }
@@ -487,7 +509,7 @@ impl<P: Explorable> SmallWorld for State<P> {
         }
         let remaining = self.remaining_limits;
         let mut events = Vec::new();
-        let has_torn_writes = self.protocol.survives(FaultKind::TornWrites);
+        let tolerates_torn_writes = self.protocol.survives(FaultKind::TornWrites);
         for (node_number, node) in (1..).zip(&self.world.nodes) {
             if remaining.kills > 0 {
                 events.push(Event::Kill(node_number));
@@ -495,20 +517,19 @@ impl<P: Explorable> SmallWorld for State<P> {
             if remaining.power_losses > 0 {
                 let unsynced_count = node.disk.unsynced_count();
                 // Without torn writes, a power loss always destroys all unsynced records.
-                let lost_count_min = if has_torn_writes { 0 } else { unsynced_count };
-                events.extend(
-                    (lost_count_min..=unsynced_count)
-                        .map(|lost_count| Event::PowerLoss { node: node_number, lost_count }),
-                );
+                let lost_count_min = if tolerates_torn_writes { 0 } else { unsynced_count };
+                for lost_count in lost_count_min..=unsynced_count {
+                    events.push(Event::PowerLoss { node: node_number, lost_count });
+                }
             }
             if self.pending_syncs.iter().any(|sync| sync.node == node_number) {
                 events.push(Event::Sync(node_number));
             }
         }
-        if let Some((_, node_numbers)) = self.next_timers()
+        if let Some(next_timers) = self.next_timers()
             && remaining.timers > 0
         {
-            events.extend(node_numbers.into_iter().map(Event::Timer));
+            events.extend(next_timers.nodes.into_iter().map(Event::Timer));
         }
         for hash in self.deliverable_messages() {
             if remaining.losses > 0 {
@@ -524,10 +545,12 @@ impl<P: Explorable> SmallWorld for State<P> {
     }
 
     fn happen(&mut self, event: &Event) {
-        let verdict = caught(|| self.apply_event(*event));
-        let verdict = verdict.unwrap_or_else(|message| Err(Violation::new(Violation::PANIC, message)));
+        let verdict = match caught(|| self.apply_event(*event)) {
+            Ok(verdict) => verdict,
+            Err(panic_message) => Err(Violation::new(Violation::PANIC, panic_message)),
+        };
         if let Err(violation) = verdict {
-            // The search expects a panic for a broken rule. `resume_unwind` prints no message on standard error.
+            // The search detects a violation by a panic. Unlike `panic!`, `resume_unwind` prints no message.
             resume_unwind(Box::new(violation.to_string()));
         }
     }
@@ -540,13 +563,14 @@ impl<P: Explorable> SmallWorld for State<P> {
             let Some(process) = &node.running_process else { continue };
             (node.clock.local_time(self.world.now_ns), &process.machine, process.timers.len())
                 .hash(&mut hasher);
+            // Sequence numbers are left out: only the order of the timers matters.
             for ((due, _sequence), input) in &process.timers {
                 (due, input).hash(&mut hasher);
             }
         }
         self.in_flight.len().hash(&mut hasher);
         for packet in &self.in_flight {
-            packet.hash.hash(&mut hasher);
+            Hash::hash(&packet.hash, &mut hasher);
         }
         for Request { input, called, reply } in &self.world.requests {
             (input, called, reply).hash(&mut hasher);

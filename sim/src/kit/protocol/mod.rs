@@ -1,8 +1,8 @@
 //! Simulates your own protocol, whose nodes are sans-IO [`Machine`]s.
 //!
-//! You implement one trait, [`Protocol`]. It defines how a node starts, what its outputs do, which requests clients
-//! send, and which invariants must hold. The engine simulates the network, the disks, the clocks and the faults. A seed
-//! determines the whole run:
+//! You implement one trait, [`Protocol`]. It defines how a node starts, which [`Action`]s its outputs stand for, which
+//! requests clients send, and which invariants must hold. The simulator provides the network, the disks, the clocks and
+//! the faults. A seed determines the whole run:
 //!
 //! ```text
 //!   seed ─► Scenario: number of nodes, fault plan ──► JSON file: edit it, shrink it, keep it
@@ -20,15 +20,15 @@
 //! [`main`] gives your protocol a command line. `docs/test/protocol.md` shows every step, from an empty crate to a
 //! minimal failing scenario.
 //!
-//! # What the engine guarantees
+//! # What the simulator guarantees
 //!
 //! - **Network.** Messages from one host to another arrive in order, unless a [reordering](FaultKind::Reordering) lets
 //!   some overtake others. The second copy of a [duplicated](FaultKind::Duplication) message may arrive after newer
 //!   messages. Messages in flight still arrive if their sender crashes. A message to a node that is down is lost. The
 //!   network never duplicates a reply to a client.
 //! - **Disk.** A [written](Action::Write) record survives if the process is killed, and the next process reads it. It
-//!   is guaranteed to survive a power loss only after a [sync](Action::Sync). A process that recovers a record must
-//!   therefore sync before it relies on that record.
+//!   is guaranteed to survive a power loss only after a [sync](Action::Sync). A record that a process finds at
+//!   its start may still be unsynced, so the process must sync before it relies on that record.
 //! - **Clocks.** The clock of a process starts at zero and is monotonic. It may drift or jump forward.
 //! - **Atomicity.** A process is never interrupted between an input and the last of its outputs.
 

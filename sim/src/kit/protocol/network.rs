@@ -10,6 +10,7 @@ use crate::kit::runtime::arrivals::Arrivals;
 /// The network faults, and the order of the messages on each path.
 pub(super) struct Network {
     faults: NetworkFaults,
+    /// Keeps the messages on each path in FIFO order.
     arrivals: Arrivals,
 }
 
@@ -22,6 +23,7 @@ pub(super) struct Delivery {
 
 impl Network {
     pub(super) fn new(seed: Seed, node_count: u64, setting: &Setting) -> Network {
+        // Clients are modelled as using reliable streams, which deliver each request and reply at most once.
         let faults = NetworkFaults::new(seed, node_count, setting.message_micros.clone())
             .without_duplicates_for_clients();
         Network { faults, arrivals: Arrivals::default() }
@@ -37,10 +39,11 @@ impl Network {
         self.faults.set_active(window, is_active);
     }
 
-    /// Sends a message at `now_ns`. Returns `None` if it is lost.
+    /// Decides when a message arrives that is sent at `now_ns`, or returns `None` if it is lost. Counts the `effects` of
+    /// the faults.
     ///
     /// A message from a node to itself arrives at once.
-    pub(super) fn send(
+    pub(super) fn decide_delivery(
         &mut self,
         from: Host,
         to: Host,
@@ -50,16 +53,22 @@ impl Network {
         if from == to {
             return Some(Delivery { at_ns: now_ns, duplicate_at_ns: None });
         }
-        // No fault of a custom protocol depends on the length of a message.
+        // Messages are not serialized, and no fault that is injected here depends on their length.
         let message_length = 0;
         let outcome = self.faults.fate(from, to, message_length, now_ns, effects);
-        let Fate::Delivered { delay, overtakes, again: duplicate_delay, .. } = outcome else {
+        let Fate::Delivered {
+            delay: delay_micros,
+            overtakes: may_overtake,
+            again: duplicate_delay_micros,
+            ..
+        } = outcome
+        else {
             return None;
         };
-        let at = self.arrivals.schedule((from, to), now_ns + delay * MICROSECOND, overtakes);
-        Some(Delivery {
-            at_ns: at,
-            duplicate_at_ns: duplicate_delay.map(|duplicate_delay| now_ns + duplicate_delay * MICROSECOND),
-        })
+        let earliest_at_ns = now_ns + delay_micros * MICROSECOND;
+        let at_ns = self.arrivals.schedule((from, to), earliest_at_ns, may_overtake);
+        // A duplicate is exempt from the FIFO order.
+        let duplicate_at_ns = duplicate_delay_micros.map(|micros| now_ns + micros * MICROSECOND);
+        Some(Delivery { at_ns, duplicate_at_ns })
     }
 }

@@ -7,28 +7,29 @@ use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::kit::trace::Record;
 
-/// Maximum time that a loss of power waits for a write, in nanoseconds.
+/// Maximum time that a power loss is pending, in nanoseconds.
 ///
-/// It waits because it does the most harm while a record is not durable.
-const WRITE_WAIT_MAX_NS: u64 = 200 * MILLISECOND;
+/// A power loss does the most harm while a record is not durable. So it does not hit when its fault begins, but is
+/// *pending* until the node writes a record or this time has passed.
+const POWER_LOSS_WAIT_MAX_NS: u64 = 200 * MILLISECOND;
 
 impl<P: Protocol> Run<'_, P> {
     /// Begins or ends a fault of the plan.
     pub(super) fn set_fault_active(&mut self, fault_index: usize, is_active: bool) -> Verdict {
-        let scenario = self.scenario;
-        let window = &scenario.faults[fault_index];
+        let window = &self.scenario.faults[fault_index];
         let verb = if is_active { "begins" } else { "ends" };
         self.trace
             .record_text(self.world.now_ns, format_args!("fault {} {verb}: {}", window.id, window.fault));
-        let record = Record::Fault { id: window.id, fault: &window.fault, begins: is_active };
-        self.trace.draw(|picture| picture.record(self.world.now_ns, &record));
+        let trace_record = Record::Fault { id: window.id, fault: &window.fault, begins: is_active };
+        self.trace.draw(|picture| picture.record(self.world.now_ns, &trace_record));
         self.network.set_active(window, is_active);
-        let Some(node) = window.fault.target() else { return Ok(()) };
+        let Some(node_number) = window.fault.target() else { return Ok(()) };
         if is_active {
-            self.begin_node_fault(node, fault_index, window);
-            return Ok(());
+            self.begin_node_fault(node_number, fault_index, window);
+            Ok(())
+        } else {
+            self.end_node_fault(node_number, fault_index, window)
         }
-        self.end_node_fault(node, fault_index, window)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds hit the network")]
@@ -36,28 +37,37 @@ impl<P: Protocol> Run<'_, P> {
         let now_ns = self.world.now_ns;
         let node = self.world.node_mut(node_number);
         match &window.fault {
-            Fault::Restart { .. } => return self.crash(node_number, fault_index),
+            Fault::Restart { .. } => self.crash(node_number, fault_index),
             Fault::PowerLoss { .. } | Fault::TornWrites { .. } | Fault::ReorderedWrites { .. } => {
                 node.pending_power_loss = Some(fault_index);
+                // The node is down for at least half of the fault's duration.
                 let half_duration_ns = (window.ends - window.begins) * MILLISECOND / 2;
-                let event = Event::PowerLoss { node: node_number, fault_index };
-                return self.queue.push(now_ns + half_duration_ns.min(WRITE_WAIT_MAX_NS), event);
+                let wait_ns = half_duration_ns.min(POWER_LOSS_WAIT_MAX_NS);
+                self.queue.push(now_ns + wait_ns, Event::PowerLoss { node: node_number, fault_index });
             }
             Fault::Pause { .. } => {
                 if let Some(process) = &mut node.running_process {
                     process.pause();
                 }
+                self.on_timing_fault(node_number, window);
             }
-            Fault::ClockJump { ahead, .. } => node.clock.jump(now_ns, ahead * MILLISECOND),
-            Fault::ClockDrift { ppm, .. } => node.clock.set_drift(now_ns, *ppm),
-            Fault::SlowSync { .. } => {
-                // Its effect is counted later, at each slow sync.
-                node.slow_sync_fault = Some(fault_index);
-                return;
+            Fault::ClockJump { ahead: jump_ms, .. } => {
+                node.clock.jump(now_ns, jump_ms * MILLISECOND);
+                self.on_timing_fault(node_number, window);
             }
-            _ => return,
+            Fault::ClockDrift { ppm, .. } => {
+                node.clock.set_drift(now_ns, *ppm);
+                self.on_timing_fault(node_number, window);
+            }
+            // Its effect is counted later, at each slow sync.
+            Fault::SlowSync { .. } => node.slow_sync_fault = Some(fault_index),
+            _ => {}
         }
-        if node.running_process.is_some() {
+    }
+
+    /// Counts the effect of a pause or a clock fault, if a process runs, and reschedules the timers of the node.
+    fn on_timing_fault(&mut self, node_number: u64, window: &Window) {
+        if self.world.node_mut(node_number).running_process.is_some() {
             self.report.effects.count(window.id, window.fault.kind());
         }
         self.schedule_timer_event(node_number);
@@ -76,11 +86,13 @@ impl<P: Protocol> Run<'_, P> {
                     node.pending_power_loss = None;
                 }
                 node.crash_faults.remove(&fault_index);
+                // The node stays down if another fault has crashed it, too.
                 return self.start_process(node_number);
             }
             Fault::Pause { .. } => {
                 let Some(process) = &mut node.running_process else { return Ok(()) };
-                for event in process.resume() {
+                let queued_events = process.resume();
+                for event in queued_events {
                     self.dispatch(node_number, event)?;
                 }
             }
@@ -95,18 +107,19 @@ impl<P: Protocol> Run<'_, P> {
         Ok(())
     }
 
-    /// Triggers a pending loss of power after every second write on average, while the record may not be durable yet.
+    /// Called after each write. With a probability of 1/2, lets a pending power loss hit within the duration of a sync.
     pub(super) fn maybe_schedule_power_loss(&mut self, node_number: u64) {
         let Some(fault_index) = self.world.node_mut(node_number).pending_power_loss else { return };
-        let rng = self.choices.stream(Draw::PowerLoss, self.scenario.faults[fault_index].id);
+        let fault_id = self.scenario.faults[fault_index].id;
+        let rng = self.choices.stream(Draw::PowerLoss, fault_id);
         if rng.chance(1, 2) {
-            let delay_ns = rng.below(self.setting.sync_micros.end) * MICROSECOND;
-            self.queue
-                .push(self.world.now_ns + delay_ns, Event::PowerLoss { node: node_number, fault_index });
+            let sync_max_micros = self.setting.sync_micros.end;
+            let at_ns = self.world.now_ns + rng.below(sync_max_micros) * MICROSECOND;
+            self.queue.push(at_ns, Event::PowerLoss { node: node_number, fault_index });
         }
     }
 
-    /// Stops the process of a node, and keeps the node down until the fault ends.
+    /// Kills the process of a node or cuts its power, and keeps the node down until the fault ends.
     pub(super) fn crash(&mut self, node_number: u64, fault_index: usize) {
         let window = &self.scenario.faults[fault_index];
         let kind = window.fault.kind();
@@ -116,7 +129,8 @@ impl<P: Protocol> Run<'_, P> {
         node.pending_power_loss = None;
         node.crash_faults.insert(fault_index);
         node.disk.crash(crash_mode, self.choices.stream(Draw::PowerLoss, window.id));
-        if node.running_process.take().is_some() {
+        let was_running = node.running_process.take().is_some();
+        if was_running {
             self.trace.draw(|picture| picture.add_process_end(self.world.now_ns, node_number));
             self.report.effects.count(window.id, kind);
         }

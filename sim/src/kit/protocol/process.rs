@@ -6,11 +6,11 @@ use super::drawing::{self, Cause};
 use super::engine::{Event, Run};
 use super::world::NodeEvent;
 use super::{Action, ActionOf, Input, Protocol, Verdict};
-use crate::kit::faults::{Fault, FaultKind, Host, Window};
+use crate::kit::faults::{Fault, FaultKind, Host};
 use crate::kit::runtime::MICROSECOND;
 use crate::kit::runtime::choice::Draw;
 
-/// Maximum number of outputs after one input.
+/// Maximum number of outputs after one input. A machine with more is assumed to be stuck in a loop.
 pub(super) const OUTPUTS_MAX: u64 = 100_000;
 
 impl<P: Protocol> Run<'_, P> {
@@ -18,7 +18,8 @@ impl<P: Protocol> Run<'_, P> {
     pub(super) fn start_process(&mut self, node_number: u64) -> Verdict {
         let now_ns = self.world.now_ns;
         let node = self.world.node_mut(node_number);
-        if node.running_process.is_some() || !node.crash_faults.is_empty() {
+        let is_kept_down = !node.crash_faults.is_empty();
+        if node.running_process.is_some() || is_kept_down {
             return Ok(());
         }
         let record_count = node.disk.records().len();
@@ -37,21 +38,20 @@ impl<P: Protocol> Run<'_, P> {
             queued_events.push(event);
             return Ok(());
         }
+        // The processes of a node are numbered from 1.
+        let current_process_number = node.process_count;
         match event {
-            NodeEvent::Input { message, input } => {
-                self.handle_input(node_number, Cause::Message(message), input)
-            }
+            NodeEvent::Input { tag, input } => self.handle_input(node_number, Cause::Message(tag), input),
             NodeEvent::Synced { process_number, record_count, input } => {
-                let is_of_earlier_process = process_number != node.process_count;
-                if is_of_earlier_process {
+                if process_number != current_process_number {
                     return Ok(());
                 }
                 node.disk.mark_durable(record_count);
                 self.handle_input(node_number, Cause::Sync, input)
             }
-            NodeEvent::Timer { process_number, at } => {
-                let is_stale = process_number != node.process_count || process.timer_event_at_ns != Some(at);
-                if is_stale {
+            NodeEvent::Timer { process_number, at_ns } => {
+                let was_rescheduled = process.timer_event_at_ns != Some(at_ns);
+                if process_number != current_process_number || was_rescheduled {
                     return Ok(());
                 }
                 process.timer_event_at_ns = None;
@@ -70,7 +70,9 @@ impl<P: Protocol> Run<'_, P> {
         self.drain_outputs(node_number)
     }
 
-    /// Handles the first timer that is due. If more are due, it schedules another event for the same time.
+    /// Fires one due timer: one that an [`Action::Wait`] has set, or else the deadline of the machine.
+    ///
+    /// If more are due, `drain_outputs` schedules another timer event for the same time.
     fn fire_timer(&mut self, node_number: u64) -> Verdict {
         let now_ns = self.world.now_ns;
         let node = self.world.node_mut(node_number);
@@ -87,7 +89,7 @@ impl<P: Protocol> Run<'_, P> {
         self.drain_outputs(node_number)
     }
 
-    /// Performs the actions of a node until its machine has no more outputs. Then checks the rules.
+    /// Performs the actions of a node until its machine has no more outputs. Then checks the invariants.
     fn drain_outputs(&mut self, node_number: u64) -> Verdict {
         let now_ns = self.world.now_ns;
         for _ in 0..OUTPUTS_MAX {
@@ -100,12 +102,13 @@ impl<P: Protocol> Run<'_, P> {
                 return self.protocol.check(&self.world);
             };
             self.trace.record_text(now_ns, format_args!("node {node_number} -> {output:?}"));
-            let text = drawing::describe_if_drawing(&self.trace, &output);
+            // The output is described here, because `actions` consumes it.
+            let output_text = drawing::describe_if_drawing(&self.trace, &output);
             let actions = self.protocol.actions(node_number, output);
             if actions.is_empty()
-                && let Some(text) = text
+                && let Some(output_text) = output_text
             {
-                drawing::draw_output_without_action(&self.trace, now_ns, node_number, text);
+                drawing::draw_output_without_action(&self.trace, now_ns, node_number, output_text);
             }
             for action in actions {
                 self.perform_action(node_number, action);
@@ -120,15 +123,18 @@ impl<P: Protocol> Run<'_, P> {
         let now_ns = self.world.now_ns;
         let node = self.world.node_mut(node_number);
         let Some(process) = &mut node.running_process else { return };
-        let timer_event_at_ns = process.next_deadline().map(|due| node.clock.world_nanos_at(due).max(now_ns));
-        // An event that was queued for another time stays in the queue, and `dispatch` ignores it.
-        if process.timer_event_at_ns != timer_event_at_ns
-            && let Some(timer_event_at_ns) = timer_event_at_ns
-        {
-            let event = NodeEvent::Timer { process_number: node.process_count, at: timer_event_at_ns };
-            self.queue.push(timer_event_at_ns, Event::Node { node: node_number, event });
+        let Some(local_deadline) = process.next_deadline() else {
+            process.timer_event_at_ns = None;
+            return;
+        };
+        // An overdue timer fires now.
+        let at_ns = node.clock.world_nanos_at(local_deadline).max(now_ns);
+        if process.timer_event_at_ns != Some(at_ns) {
+            // An event that was queued for another time stays in the queue, and `dispatch` ignores it.
+            process.timer_event_at_ns = Some(at_ns);
+            let event = NodeEvent::Timer { process_number: node.process_count, at_ns };
+            self.queue.push(at_ns, Event::Node { node: node_number, event });
         }
-        process.timer_event_at_ns = timer_event_at_ns;
     }
 
     fn perform_action(&mut self, node_number: u64, action: ActionOf<P>) {
@@ -143,18 +149,19 @@ impl<P: Protocol> Run<'_, P> {
             Action::Sync(input) => self.start_sync(node_number, input),
             Action::Wait { after, input } => {
                 let node = self.world.node_mut(node_number);
-                let due = node.clock.local_time(now_ns) + after;
+                let local_deadline = node.clock.local_time(now_ns) + after;
                 if let Some(process) = &mut node.running_process {
-                    process.set_timer(due, input);
+                    process.set_timer(local_deadline, input);
                 }
             }
-            Action::Reply { to, reply } => {
-                let message = self.next_message_tag(Host(node_number));
-                drawing::draw_reply(&self.trace, now_ns, message, to, &reply);
-                if let Some(delivery) =
-                    self.network.send(Host(node_number), Host::CLIENTS, now_ns, &mut self.report.effects)
-                {
-                    self.queue.push(delivery.at_ns, Event::Reply { message, to, reply });
+            Action::Reply { to: request_id, reply } => {
+                let from = Host(node_number);
+                let tag = self.next_message_tag(from);
+                drawing::draw_reply(&self.trace, now_ns, tag, request_id, &reply);
+                let delivery =
+                    self.network.decide_delivery(from, Host::CLIENTS, now_ns, &mut self.report.effects);
+                if let Some(delivery) = delivery {
+                    self.queue.push(delivery.at_ns, Event::Reply { tag, request_id, reply });
                 }
             }
             Action::Mark(mark) => *self.report.marks.entry(mark).or_default() += 1,
@@ -165,36 +172,38 @@ impl<P: Protocol> Run<'_, P> {
     pub(super) fn send_to_node(&mut self, from: Host, to: u64, input: Input<P>) {
         self.world.assert_node_exists(to);
         let now_ns = self.world.now_ns;
-        let message = self.next_message_tag(from);
-        drawing::draw_send(&self.trace, now_ns, message, to, &input);
-        let Some(delivery) = self.network.send(from, Host(to), now_ns, &mut self.report.effects) else {
-            return self.trace.record_text(now_ns, format_args!("lost on the way to node {to}: {input:?}"));
+        let tag = self.next_message_tag(from);
+        drawing::draw_send(&self.trace, now_ns, tag, to, &input);
+        let Some(delivery) = self.network.decide_delivery(from, Host(to), now_ns, &mut self.report.effects)
+        else {
+            self.trace.record_text(now_ns, format_args!("lost on the way to node {to}: {input:?}"));
+            return;
         };
-        for at in core::iter::once(delivery.at_ns).chain(delivery.duplicate_at_ns) {
-            let event = NodeEvent::Input { message, input: input.clone() };
-            self.queue.push(at, Event::Node { node: to, event });
+        let new_event = || Event::Node { node: to, event: NodeEvent::Input { tag, input: input.clone() } };
+        self.queue.push(delivery.at_ns, new_event());
+        if let Some(duplicate_at_ns) = delivery.duplicate_at_ns {
+            self.queue.push(duplicate_at_ns, new_event());
         }
     }
 
+    /// Starts a sync of all records that are written so far. The node gets `input` when it completes.
     fn start_sync(&mut self, node_number: u64, input: Input<P>) {
         let now_ns = self.world.now_ns;
-        let latency_range_micros = &self.setting.sync_micros;
-        let mut duration_micros = self
-            .choices
-            .stream(Draw::Disk, node_number)
-            .between(latency_range_micros.start, latency_range_micros.end);
+        let range_micros = &self.setting.sync_micros;
+        let rng = self.choices.stream(Draw::Disk, node_number);
+        let mut duration_micros = rng.between(range_micros.start, range_micros.end);
         let node = self.world.node_mut(node_number);
         if let Some(fault_index) = node.slow_sync_fault
-            && let Window { id, fault: Fault::SlowSync { most: delay_max_ms, .. }, .. } =
-                &self.scenario.faults[fault_index]
+            && let window = &self.scenario.faults[fault_index]
+            && let Fault::SlowSync { most: delay_max_ms, .. } = window.fault
         {
             let delay_max_micros = delay_max_ms * 1000;
-            duration_micros += self.choices.draw_below(Draw::Fault, *id, delay_max_micros);
-            self.report.effects.count(*id, FaultKind::SlowSync);
+            duration_micros += self.choices.stream(Draw::Fault, window.id).below(delay_max_micros);
+            self.report.effects.count(window.id, FaultKind::SlowSync);
         }
-        // Syncs end in the order in which they began.
-        node.last_sync_ends_at_ns =
-            (now_ns + duration_micros * MICROSECOND).max(node.last_sync_ends_at_ns + 1);
+        // Syncs end in the order in which they began, at least 1 ns apart.
+        let earliest_end_ns = node.last_sync_ends_at_ns + 1;
+        node.last_sync_ends_at_ns = (now_ns + duration_micros * MICROSECOND).max(earliest_end_ns);
         let event = NodeEvent::Synced {
             process_number: node.process_count,
             record_count: node.disk.records().len(),

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 use rivven_cluster::primitives::lock;
 
-use super::engine::run_with_reseed;
+use super::engine::{Reseed, run_with_reseed};
 use super::{Answer, Protocol, Question, Report, Scenario, Trace, Violation, run};
 use crate::kit::faults::Effects;
 use crate::kit::search::inevitable::search;
@@ -141,7 +141,7 @@ pub fn inevitable<P: Protocol + Sync>(
     let rule = report.violation?.rule;
     let violates = |at: Duration, attempt: u64| {
         let seed = scenario.root_seed().child("other luck", attempt);
-        let report = run_with_reseed(protocol, scenario, Trace::off(), Some((at, seed)));
+        let report = run_with_reseed(protocol, scenario, Trace::off(), Some(Reseed { at, seed }));
         report.violation.is_some_and(|violation| violation.rule == rule)
     };
     Some(search(report.simulated, question, &violates))

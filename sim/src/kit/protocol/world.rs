@@ -159,7 +159,8 @@ impl<P: Protocol> World<P> {
         &self.requests
     }
 
-    pub(super) fn new(nodes: Vec<Node<P>>) -> World<P> {
+    pub(super) fn new(node_count: u64) -> World<P> {
+        let nodes = (0..node_count).map(|_| Node::new()).collect();
         World { now_ns: 0, nodes, requests: Vec::new() }
     }
 
@@ -294,9 +295,9 @@ impl<P: Protocol> RunningProcess<P> {
 #[derive(Clone)]
 pub(super) enum NodeEvent<P: Protocol> {
     /// A message or a request arrives.
-    Input { message: MessageTag, input: Input<P> },
+    Input { tag: MessageTag, input: Input<P> },
     /// A sync of a process ends. It makes the first `record_count` records of the disk durable.
     Synced { process_number: u64, record_count: usize, input: Input<P> },
     /// The next timer of a process is due, unless the process has set an earlier or later one since.
-    Timer { process_number: u64, at: u64 },
+    Timer { process_number: u64, at_ns: u64 },
 }

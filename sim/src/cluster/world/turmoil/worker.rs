@@ -1,12 +1,13 @@
-//! A client of the turmoil world: sends the calls that the application draws, with the production client.
+//! A worker of the turmoil world: sends the commands and queries that the application generates, through a [`Client`].
 
+use core::ops::Range;
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use rivven_cluster::primitives::lock;
 use rivven_cluster::quic::{Answered, Client, ClientError, ClientSession, Committed};
-use rivven_cluster::rng::Seed;
+use rivven_cluster::rng::{Seed, Stream};
 use tokio::time::timeout;
 
 use crate::cluster::app::history::{History, Outcome};
@@ -17,19 +18,25 @@ use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::hosts::clock::sim_nanos;
 use crate::kit::trace::{Record, Trace};
 
-/// A timeout that no run reaches, in milliseconds: about 50 days.
-const NO_TIMEOUT_MILLIS: u64 = (1 << 32) - 1;
+/// While faults are injected, one call in this many is cancelled if it takes long enough.
+const CANCEL_ONE_IN: u64 = 50;
+/// Time after which such a call is cancelled.
+const CANCEL_AFTER_MILLIS: Range<u64> = 1..300;
+/// Timeout of all other calls: about 50 days, which no run reaches.
+const UNREACHED_TIMEOUT_MILLIS: u64 = (1 << 32) - 1;
 
-/// One client.
+/// A simulated user of the cluster, with one call in flight at a time.
 pub(super) struct Worker {
+    /// Identifies the worker in the history and the trace, where it is called a client.
     pub(super) number: u64,
     pub(super) app: DefaultApp,
-    /// The client during the faults, with a short timeout.
+    /// The client that is used while faults are injected.
     pub(super) short_timeout_client: Client,
-    /// The client after the faults, with a long timeout.
+    /// The client that is used after the faults.
     pub(super) long_timeout_client: Client,
     pub(super) history: Arc<Mutex<History>>,
     pub(super) trace: Arc<Mutex<Trace>>,
+    /// Access to the phase and the parameters (the *shape*) of the run, and to its checkers.
     pub(super) actor: Actor,
 }
 
@@ -37,7 +44,9 @@ impl Worker {
     /// Sends calls until the workload ends.
     pub(super) async fn run(self, seed: Seed) {
         let mut rng = seed.stream("workload", self.number);
+        // What the application remembers between the calls of this worker.
         let mut app_memory = Default::default();
+        // The ID of the latest call. Operations are numbered from 1.
         let mut ticket = Ticket { client: self.number, operation: 0 };
         let mut session = None;
         let mut were_faults_over = false;
@@ -46,35 +55,43 @@ impl Worker {
             let are_faults_over = self.actor.phase() > Phase::Faults;
             if are_faults_over != were_faults_over {
                 were_faults_over = are_faults_over;
+                // The session belongs to the client that was used so far.
                 session = None;
             }
             let client = if are_faults_over { &self.long_timeout_client } else { &self.short_timeout_client };
             ticket.operation += 1;
             let call = self.app.call(&mut app_memory, ticket, &mut rng);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
-            let injects_cancellation = self.actor.injects_fault_one_in(50);
-            let timeout_millis = if injects_cancellation { rng.between(1, 300) } else { NO_TIMEOUT_MILLIS };
+            let timeout_millis = if self.actor.injects_fault_one_in(CANCEL_ONE_IN) {
+                rng.between(CANCEL_AFTER_MILLIS.start, CANCEL_AFTER_MILLIS.end)
+            } else {
+                UNREACHED_TIMEOUT_MILLIS
+            };
             let call_future = execute_call(client, ticket, &call, &mut session, session_lifetime);
-            let outcome = match (timeout(Duration::from_millis(timeout_millis), call_future).await, &call) {
-                (Ok(outcome), _) => outcome,
-                (Err(_), Call::Query(_)) => Outcome::Failed { reason: "cancelled".to_owned() },
-                (Err(_), Call::Command(_)) => Outcome::Unknown,
+            let outcome = match timeout(Duration::from_millis(timeout_millis), call_future).await {
+                Ok(outcome) => outcome,
+                Err(_elapsed) => outcome_of_cancelled(&call),
             };
             if let Outcome::Done { answer, .. } = &outcome {
+                // The application may base its next calls on the answer.
                 self.app.told(&mut app_memory, &call, answer);
             }
-            self.finish_call(ticket, outcome);
-            let (think_millis_start, think_millis_end) = self.actor.shape().think;
-            let think_time_factor = self.actor.shape().pace_at(self.actor.millis_elapsed());
-            tokio::time::sleep(Duration::from_millis(
-                think_time_factor * rng.between(think_millis_start, think_millis_end),
-            ))
-            .await;
+            self.record_outcome(ticket, outcome);
+            tokio::time::sleep(self.draw_think_time(&mut rng)).await;
+            // Some scenarios have a period in which nothing goes through the Raft log.
             self.actor.wait_while_idle(Traffic::Log).await;
         }
     }
 
-    fn finish_call(&self, ticket: Ticket, outcome: Outcome) {
+    /// Draws the pause before the next call.
+    fn draw_think_time(&self, rng: &mut Stream) -> Duration {
+        let (start_millis, end_millis) = self.actor.shape().think;
+        let slowdown_factor = self.actor.shape().pace_at(self.actor.millis_elapsed());
+        Duration::from_millis(slowdown_factor * rng.between(start_millis, end_millis))
+    }
+
+    /// Adds the outcome of a call to the trace and the history, and reports the completed call to the checkers.
+    fn record_outcome(&self, ticket: Ticket, outcome: Outcome) {
         let record =
             Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: outcome.name() };
         lock(&self.trace).record(sim_nanos(), &record);
@@ -86,7 +103,15 @@ impl Worker {
     }
 }
 
-/// Executes a call. Every other client sends its commands in a session.
+/// A cancelled command may still be committed, but a cancelled query has no effect.
+fn outcome_of_cancelled(call: &Call) -> Outcome {
+    match call {
+        Call::Query(_) => Outcome::Failed { reason: "cancelled".to_owned() },
+        Call::Command(_) => Outcome::Unknown,
+    }
+}
+
+/// Executes a call. Workers with an even number send their commands in a session.
 async fn execute_call(
     client: &Client,
     ticket: Ticket,
@@ -101,6 +126,7 @@ async fn execute_call(
                 Err(error) => Outcome::Failed { reason: error.to_string() },
             };
         }
+        // The ticket becomes a prefix, by which the checkers find the command in the log.
         Call::Command(command) => ticket.wrap(command),
     };
     let proposal_result = if ticket.client.is_multiple_of(2) {
@@ -115,7 +141,9 @@ async fn execute_call(
     }
 }
 
-/// Proposes a command in a session, which it opens if necessary, so that the command is executed at most once.
+/// Proposes a command in a session, so that it is executed at most once. Opens a session if there is none.
+///
+/// The session is put back unless it has expired or the call is cancelled.
 async fn propose_in_session(
     client: &Client,
     command: Bytes,
@@ -124,10 +152,11 @@ async fn propose_in_session(
 ) -> Result<Committed, ClientError> {
     let open_session = match session.take() {
         Some(open_session) => open_session,
-        // If the session was opened but the answer was lost, the command was still not executed.
         None => match client.open_session(session_lifetime).await {
+            Ok(new_session) => new_session,
+            // It is unknown whether the session was opened, but the command was certainly not executed.
             Err(ClientError::Unknown(reason)) => return Err(ClientError::Unavailable(reason)),
-            result => result?,
+            Err(error) => return Err(error),
         },
     };
     let proposal_result = open_session.propose(command).await;

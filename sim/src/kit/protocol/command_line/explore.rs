@@ -1,18 +1,20 @@
-//! The command `explore`: tries every order of events in a small world.
+//! The command `explore`: model checking, which tries every order of a bounded number of events.
 
 use clap::ArgMatches;
 
+use super::outcome::Outcome;
 use crate::kit::protocol::{Explored, Limits, Protocol};
 use crate::kit::search::argument_value;
 
-/// Tries every order of events, and prints the result. Returns whether all invariants held.
-pub(super) fn explore<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<bool, String> {
-    let Some(explore) = P::EXPLORE else {
+/// Tries every order of events, and prints the result. Fails if an order violates an invariant.
+pub(super) fn explore<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<Outcome, String> {
+    let Some(search) = P::EXPLORE else {
         return Err("`explore` is not enabled for this protocol; set `Protocol::EXPLORE` to `Some(explore)`"
             .to_owned());
     };
     let allowed_node_counts = protocol.setting().nodes;
-    let node_count = *matches.get_one("nodes").unwrap_or(allowed_node_counts.start());
+    let default_node_count = *allowed_node_counts.start();
+    let node_count = matches.get_one("nodes").copied().unwrap_or(default_node_count);
     if !allowed_node_counts.contains(&node_count) {
         return Err(format!("--nodes {node_count} is outside the protocol's range {allowed_node_counts:?}"));
     }
@@ -20,30 +22,30 @@ pub(super) fn explore<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result
     let Limits { requests, timers, losses, copies, kills, power_losses } = limits;
     print!("nodes: {node_count}; at most requests: {requests}, timers: {timers}, losses: {losses}, ");
     println!("copies: {copies}, kills: {kills}, power-losses: {power_losses}");
-    let Explored { states, steps, is_all: is_complete, violation } =
-        explore(protocol, node_count, limits, argument_value(matches, "states"));
+    let states_max = argument_value(matches, "states");
+    let Explored { states: state_count, steps: event_count, is_all: is_complete, violation } =
+        search(protocol, node_count, limits, states_max);
     let completeness = if is_complete { "search complete" } else { "search incomplete" };
-    println!("{states} states ({completeness}), {steps} events tried");
-    match &violation {
-        None => println!("no violation"),
-        Some((path, message)) => {
-            println!("VIOLATION {message}");
-            for (number, event) in (1..).zip(path) {
-                println!("{number:>4}  {event}");
-            }
-        }
+    println!("{state_count} states ({completeness}), {event_count} events tried");
+    let Some((events, description)) = violation else {
+        println!("no violation");
+        return Ok(Outcome::Passed);
+    };
+    println!("VIOLATION {description}");
+    for (event_number, event) in (1..).zip(events) {
+        println!("{event_number:>4}  {event}");
     }
-    Ok(violation.is_none())
+    Ok(Outcome::Failed)
 }
 
-/// Parses the limits. Those that are not given keep their defaults.
+/// Parses the `--limit` flags, such as `--limit kills=2`. Limits without a flag keep their defaults.
 fn parse_limits(matches: &ArgMatches) -> Result<Limits, String> {
     let mut limits = Limits::default();
     for text in matches.get_many::<String>("limit").unwrap_or_default() {
         let invalid_limit =
             || format!("invalid --limit {text}: expected WHAT=COUNT with a count up to 255; see --help");
         let (event_name, count) = text.split_once('=').ok_or_else(invalid_limit)?;
-        let limit = match event_name {
+        let limit_field = match event_name {
             "requests" => &mut limits.requests,
             "timers" => &mut limits.timers,
             "losses" => &mut limits.losses,
@@ -52,7 +54,7 @@ fn parse_limits(matches: &ArgMatches) -> Result<Limits, String> {
             "power-losses" => &mut limits.power_losses,
             _ => return Err(invalid_limit()),
         };
-        *limit = count.parse().map_err(|_| invalid_limit())?;
+        *limit_field = count.parse().map_err(|_| invalid_limit())?;
     }
     Ok(limits)
 }

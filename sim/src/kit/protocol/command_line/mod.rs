@@ -6,6 +6,7 @@
 mod arguments;
 mod explain;
 mod explore;
+mod outcome;
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -17,6 +18,7 @@ use std::time::Instant;
 use clap::ArgMatches;
 
 use self::arguments::{path_argument, root_command, write_file};
+use self::outcome::Outcome;
 use super::{
     KINDS, Protocol, Report, Scenario, Seeds, Shrunk, Summary, Trace, Violation, as_test, run, shrink, sweep,
 };
@@ -24,7 +26,9 @@ use crate::kit::faults::Window;
 use crate::kit::search::argument_value;
 
 const EXIT_SUCCESS: u8 = 0;
-const EXIT_VIOLATION: u8 = 1;
+/// An invariant is violated, or a sweep has missed a coverage mark.
+const EXIT_FAILURE: u8 = 1;
+/// The command line or a file is invalid.
 const EXIT_ERROR: u8 = 2;
 
 /// Runs the command line of a protocol. Call it from your own `main`.
@@ -49,6 +53,7 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
     protocol.setting().assert_valid();
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let program = arguments.first().map(|program| program.to_string_lossy().into_owned()).unwrap_or_default();
+    // A bare `--` only separates arguments, and does not count as one.
     let has_no_command = arguments.iter().skip(1).all(|argument| argument == "--");
     if has_no_command {
         arguments = vec![program.clone().into(), "sweep".into()];
@@ -56,7 +61,9 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
     let matches = match root_command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => {
+            // If printing fails, there is no other way to report that.
             let _ = error.print();
+            // clap also returns `--help` as an error, but prints it to standard output.
             return if error.use_stderr() { EXIT_ERROR } else { EXIT_SUCCESS };
         }
     };
@@ -65,8 +72,8 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
         std::panic::set_hook(Box::new(|_| {}));
     }
     match execute(protocol, &matches, &program) {
-        Ok(true) => EXIT_SUCCESS,
-        Ok(false) => EXIT_VIOLATION,
+        Ok(Outcome::Passed) => EXIT_SUCCESS,
+        Ok(Outcome::Failed) => EXIT_FAILURE,
         Err(error) => {
             eprintln!("error: {error}");
             EXIT_ERROR
@@ -74,9 +81,13 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
     }
 }
 
-/// Runs the command. Returns whether it succeeds, which for most commands means that no invariant is violated.
-fn execute<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str) -> Result<bool, String> {
-    let (command, matches) = matches.subcommand().ok_or("specify a command; see --help")?;
+/// Runs the command. `program` is the name of this binary, and the error is a message for the user.
+fn execute<P: Protocol + Sync>(
+    protocol: &P,
+    root_matches: &ArgMatches,
+    program: &str,
+) -> Result<Outcome, String> {
+    let (command, matches) = root_matches.subcommand().ok_or("specify a command; see --help")?;
     match command {
         "run" => {
             let scenario = Scenario::draw(protocol, argument_value(matches, "seed"));
@@ -87,21 +98,16 @@ fn execute<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str
             run_and_print(protocol, &load_scenario(protocol, matches)?, path_argument(matches, "trace"))
         }
         "sweep" => run_sweep(protocol, matches, program),
-        "shrink" => {
-            let scenario = load_scenario(protocol, matches)?;
-            let Some(shrunk) = shrink(protocol, &scenario, argument_value(matches, "runs")) else {
-                println!("no violation: there is nothing to shrink");
-                return Ok(true);
-            };
-            save_scenario(path_argument(matches, "save"), &shrunk.scenario)?;
-            print_shrunk(&shrunk, scenario.faults.len());
-            if let Some(path) = path_argument(matches, "save") {
-                println!("replay: {program} replay {}", path.display());
-            }
-            Ok(false)
+        "shrink" => run_shrink(protocol, matches, program),
+        // These two explain a violation, so finding one is no failure.
+        "report" => {
+            explain::write_timeline(protocol, &load_scenario(protocol, matches)?, matches, program)?;
+            Ok(Outcome::Passed)
         }
-        "report" => explain::write_timeline(protocol, &load_scenario(protocol, matches)?, matches, program),
-        "inevitable" => explain::print_inevitable(protocol, &load_scenario(protocol, matches)?, matches),
+        "inevitable" => {
+            explain::print_inevitable(protocol, &load_scenario(protocol, matches)?, matches)?;
+            Ok(Outcome::Passed)
+        }
         "explore" => explore::explore(protocol, matches),
         _ => unreachable!("clap rejects other commands"),
     }
@@ -112,8 +118,8 @@ fn load_scenario<P: Protocol>(protocol: &P, matches: &ArgMatches) -> Result<Scen
     let Some(path) = path_argument(matches, "file") else {
         return Ok(Scenario::draw(protocol, argument_value(matches, "seed")));
     };
-    let text = fs::read_to_string(path);
-    let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let text =
+        fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     Scenario::parse(protocol, &text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
@@ -127,68 +133,81 @@ fn run_and_print<P: Protocol>(
     protocol: &P,
     scenario: &Scenario,
     trace_path: Option<&Path>,
-) -> Result<bool, String> {
+) -> Result<Outcome, String> {
     let mut writer: Option<Box<dyn Write + Send>> = None;
     if let Some(path) = trace_path {
         let file = File::create(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         writer = Some(Box::new(BufWriter::new(file)));
     }
-    let report = run(protocol, scenario, Trace::new(writer, None));
-    let Scenario { seed, nodes, faults, .. } = scenario;
-    println!("seed: {seed}, nodes: {nodes}, faults: {} (- had no effect)", faults.len());
+    let picture = None;
+    let report = run(protocol, scenario, Trace::new(writer, picture));
+    let Scenario { seed, nodes: node_count, faults, .. } = scenario;
+    println!("seed: {seed}, nodes: {node_count}, faults: {} (- had no effect)", faults.len());
     for window in faults {
         let effect_marker = if report.effects.had(window.id) { ' ' } else { '-' };
         println!(" {effect_marker}{}", describe_fault(window));
     }
-    let Report { simulated, requests, replies, .. } = &report;
-    println!("{replies} of {requests} requests were answered in {simulated:.1?} of simulated time");
+    let Report { simulated: duration, requests: request_count, replies: reply_count, .. } = &report;
+    println!("{reply_count} of {request_count} requests were answered in {duration:.1?} of simulated time");
     match &report.violation {
         None => println!("no violation"),
         Some(violation) => println!("VIOLATION {violation}"),
     }
     println!("trace-hash: {:016x}", report.hash);
-    Ok(report.violation.is_none())
+    Ok(if report.violation.is_none() { Outcome::Passed } else { Outcome::Failed })
 }
 
-fn describe_fault(Window { id, begins, ends, fault }: &Window) -> String {
-    format!("{id:>3} {begins:>6} to {ends:>6} ms  {fault}")
+fn describe_fault(window: &Window) -> String {
+    let Window { id, begins: begins_ms, ends: ends_ms, fault } = window;
+    format!("{id:>3} {begins_ms:>6} to {ends_ms:>6} ms  {fault}")
 }
 
-fn run_sweep<P: Protocol + Sync>(protocol: &P, matches: &ArgMatches, program: &str) -> Result<bool, String> {
+fn run_sweep<P: Protocol + Sync>(
+    protocol: &P,
+    matches: &ArgMatches,
+    program: &str,
+) -> Result<Outcome, String> {
     let first_seed: u64 = argument_value(matches, "from");
     let seed_count: u64 = argument_value(matches, "seeds");
-    let range = first_seed
-        ..first_seed.checked_add(seed_count).ok_or("the last seed must fit into 64 bits; lower --from")?;
-    let seeds =
-        Seeds { range, shard: argument_value(matches, "shard"), jobs: argument_value(matches, "jobs") };
+    let end_seed =
+        first_seed.checked_add(seed_count).ok_or("the last seed must fit into 64 bits; lower --from")?;
+    let seeds = Seeds {
+        range: first_seed..end_seed,
+        shard: argument_value(matches, "shard"),
+        jobs: argument_value(matches, "jobs"),
+    };
     #[cfg(feature = "cli")]
     let progress_bar = {
-        let (_, shard_count) = seeds.shard;
+        let (_shard_number, shard_count) = seeds.shard;
         indicatif::ProgressBar::new(seed_count / shard_count)
     };
     let started_at = Instant::now();
-    let summary = sweep(protocol, seeds, move |Scenario { seed, .. }, report| {
+    let summary = sweep(protocol, seeds, move |scenario, report| {
         if let Some(violation) = &report.violation {
-            let print_violation =
-                || println!("seed {seed}: VIOLATION {violation}\n  replay: {program} run --seed {seed}");
+            let seed = scenario.seed;
+            let text = format!("seed {seed}: VIOLATION {violation}\n  replay: {program} run --seed {seed}");
             #[cfg(feature = "cli")]
-            let print_violation = || progress_bar.suspend(print_violation);
-            print_violation();
+            progress_bar.suspend(|| println!("{text}"));
+            #[cfg(not(feature = "cli"))]
+            println!("{text}");
         }
         #[cfg(feature = "cli")]
         progress_bar.inc(1);
+        // The sweep continues, even after a violation.
         true
     });
     println!("{} seeds in {:.1?}", summary.seeds, started_at.elapsed());
     print_summary(protocol, &summary);
-    Ok(summary.violations.is_empty() && summary.missed_marks().is_empty())
+    let has_passed = summary.violations.is_empty() && summary.missed_marks().is_empty();
+    Ok(if has_passed { Outcome::Passed } else { Outcome::Failed })
 }
 
 fn print_summary<P: Protocol>(protocol: &P, summary: &Summary) {
-    let Summary { simulated, requests, replies, .. } = summary;
-    println!("{replies} of {requests} requests were answered in {simulated:.0?} of simulated time");
+    let Summary { simulated: duration, requests: request_count, replies: reply_count, .. } = summary;
+    println!("{reply_count} of {request_count} requests were answered in {duration:.0?} of simulated time");
     println!("effects of the faults:");
-    for kind in KINDS.iter().filter(|kind| protocol.survives(**kind)) {
+    let injected_kinds = KINDS.iter().filter(|kind| protocol.survives(**kind));
+    for kind in injected_kinds {
         println!("  {:<18} {:>12}", kind.name(), summary.effects.of(*kind));
     }
     if !summary.marks.is_empty() {
@@ -210,11 +229,35 @@ fn print_summary<P: Protocol>(protocol: &P, summary: &Summary) {
     }
 }
 
+fn run_shrink<P: Protocol + Sync>(
+    protocol: &P,
+    matches: &ArgMatches,
+    program: &str,
+) -> Result<Outcome, String> {
+    let scenario = load_scenario(protocol, matches)?;
+    let Some(shrunk) = shrink(protocol, &scenario, argument_value(matches, "runs")) else {
+        println!("no violation: there is nothing to shrink");
+        return Ok(Outcome::Passed);
+    };
+    let save_path = path_argument(matches, "save");
+    save_scenario(save_path, &shrunk.scenario)?;
+    print_shrunk(&shrunk, scenario.faults.len());
+    if let Some(path) = save_path {
+        println!("replay: {program} replay {}", path.display());
+    }
+    Ok(Outcome::Failed)
+}
+
+/// Prints the shrunk scenario, and the source code of a regression test for it.
 fn print_shrunk(shrunk: &Shrunk<Scenario, Violation>, original_fault_count: usize) {
-    let Shrunk { scenario: Scenario { nodes, faults, .. }, violation, runs } = shrunk;
+    let Shrunk { scenario, violation, runs: run_count } = shrunk;
+    let Scenario { nodes: node_count, faults, .. } = scenario;
     println!("VIOLATION {violation}");
-    println!("after {runs} runs, nodes: {nodes}, faults: {} of {original_fault_count}", faults.len());
-    for window in faults.iter() {
+    println!(
+        "after {run_count} runs, nodes: {node_count}, faults: {} of {original_fault_count}",
+        faults.len()
+    );
+    for window in faults {
         println!("  {}", describe_fault(window));
     }
     println!("\n{}", as_test(shrunk));
