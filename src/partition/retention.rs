@@ -48,10 +48,12 @@ const SMALL_CHUNK_DIVISOR: u32 = 16;
 /// Size up to which a chunk counts as small.
 const SMALL_CHUNK_BYTES: u64 = 16 * 1024;
 /// Number of seconds by which two clocks may differ although both are right.
-pub(super) const CLOCK_SKEW_SECONDS_MAX: u32 = 60;
+const CLOCK_SKEW_SECONDS_MAX: u64 = 60;
 
 /// Value of `Chunk::contradicted_by` if no earlier timestamp contradicts the chunk's own.
 const NO_CONTRADICTION: WallSeconds = WallSeconds(0);
+/// Value of `Chunks::newest_timestamp` and `Chunks::last_timestamp` until a batch has a timestamp. It is below every timestamp.
+const NO_TIMESTAMP_YET: WallSeconds = WallSeconds(0);
 
 /// The retention policy of a topic, which applies to each of its partitions separately.
 ///
@@ -65,6 +67,12 @@ pub struct Retention {
     /// Age is measured with the wall clocks of the partition leaders. A clock that stays ahead deletes records too
     /// early.
     pub seconds: Option<u32>,
+}
+
+impl Retention {
+    pub(super) fn keeps_everything(self) -> bool {
+        self.bytes.is_none() && self.seconds.is_none()
+    }
 }
 
 impl fmt::Display for Retention {
@@ -91,7 +99,7 @@ pub struct Chunks {
     chunks: VecDeque<Chunk>,
     /// Total size of the chunks.
     bytes: u64,
-    /// Highest timestamp of any batch, or 0 if no batch has had one.
+    /// Highest timestamp of any batch, or [`NO_TIMESTAMP_YET`].
     newest_timestamp: WallSeconds,
     /// Timestamp of the last batch that has one. It is below `newest_timestamp` after a clock was set back.
     last_timestamp: WallSeconds,
@@ -109,8 +117,8 @@ struct Chunk {
     /// Offset after its last record.
     end: Offset,
     bytes: u64,
-    /// Timestamp of its first batch. If the batch after this chunk has a lower timestamp than the chunk's last batch, it is
-    /// raised to that of the last batch, so that the peak is remembered.
+    /// Timestamp of its first batch. If timestamps fall right after this chunk, it holds the timestamp of the chunk's last batch
+    /// instead, so that the peak is remembered.
     first_timestamp: WallSeconds,
     /// Time at which its last record was written, if known.
     last_written_at: WallSeconds,
@@ -128,7 +136,7 @@ impl Chunks {
         self.add(first, end, batch_bytes, timestamp, written_at);
     }
 
-    /// Appends an uncommitted batch of `batch_bytes` bytes. Its age does not count from its timestamp `timestamp`.
+    /// Appends an uncommitted batch of `batch_bytes` bytes. Its age is unknown, regardless of `timestamp`.
     pub(crate) fn push_uncommitted(
         &mut self,
         first: Offset,
@@ -164,61 +172,69 @@ impl Chunks {
         self.update_timestamps(&new_chunk);
         self.bytes += bytes;
         let chunk_bytes_max = chunk_limit(self.bytes, SMALL_CHUNK_BYTES);
-        let log_seconds =
-            self.last_timestamp.0.saturating_sub(self.oldest_timestamp.unwrap_or(self.last_timestamp).0);
-        let span_seconds_max = chunk_limit(log_seconds.into(), CLOCK_SKEW_SECONDS_MAX.into());
+        let log_span_seconds = match self.oldest_timestamp {
+            Some(oldest_timestamp) => seconds_ahead(self.last_timestamp, oldest_timestamp),
+            None => 0,
+        };
+        let span_seconds_max = chunk_limit(log_span_seconds, CLOCK_SKEW_SECONDS_MAX);
         let can_merge = |last_chunk: &Chunk| {
-            let is_within_span =
-                u64::from(timestamp.0.abs_diff(last_chunk.first_timestamp.0)) <= span_seconds_max;
+            let span_seconds = timestamp.unix().abs_diff(last_chunk.first_timestamp.unix());
             let has_same_clock = !has_timestamp_fallen && last_chunk.contradicted_by == contradicted_by;
-            last_chunk.bytes + bytes <= chunk_bytes_max && is_within_span && has_same_clock
+            last_chunk.bytes + bytes <= chunk_bytes_max && span_seconds <= span_seconds_max && has_same_clock
         };
         match self.chunks.back_mut() {
             Some(last_chunk) if can_merge(last_chunk) => {
                 last_chunk.end = end;
                 last_chunk.bytes += bytes;
                 last_chunk.received_at = None;
+                // `UNKNOWN` is the highest value, so a batch of unknown age makes the age of the whole chunk unknown.
                 last_chunk.last_written_at = last_chunk.last_written_at.max(written_at);
             }
             Some(_) | None => self.chunks.push_back(new_chunk),
         }
     }
 
-    /// Returns the lowest timestamp in the log that is far above `timestamp`, or [`NO_CONTRADICTION`].
+    /// Returns the lowest timestamp in the log that is far ahead of `timestamp`, or [`NO_CONTRADICTION`].
     ///
     /// The lowest is enough: if it lies in the future, so do all others that contradict `timestamp`.
     fn lowest_contradiction(&self, timestamp: WallSeconds) -> WallSeconds {
-        let is_far_above = |other: &WallSeconds| timestamp.0.saturating_add(CLOCK_SKEW_SECONDS_MAX) < other.0;
-        if !is_far_above(&self.newest_timestamp) {
+        if !is_far_ahead(self.newest_timestamp, timestamp) {
             return NO_CONTRADICTION;
         }
         // Avoid the scan below if the contradiction of the last chunk holds for this timestamp, too.
         if let Some(last_chunk) = self.chunks.back()
             && last_chunk.first_timestamp <= timestamp
-            && is_far_above(&last_chunk.contradicted_by)
+            && is_far_ahead(last_chunk.contradicted_by, timestamp)
         {
             return last_chunk.contradicted_by;
         }
         let earlier_timestamps =
             self.chunks.iter().map(|chunk| chunk.first_timestamp).chain(self.oldest_timestamp);
-        earlier_timestamps.filter(is_far_above).fold(self.newest_timestamp, WallSeconds::min)
+        let mut lowest = self.newest_timestamp;
+        for earlier_timestamp in earlier_timestamps {
+            if is_far_ahead(earlier_timestamp, timestamp) {
+                lowest = lowest.min(earlier_timestamp);
+            }
+        }
+        lowest
     }
 
-    /// Updates the timestamps of the index for the chunk `new_chunk`, which is about to be appended.
+    /// Updates the timestamps of the index for `new_chunk`, which is about to be appended.
     fn update_timestamps(&mut self, new_chunk: &Chunk) {
-        if new_chunk.first_timestamp < self.last_timestamp
+        let timestamp = new_chunk.first_timestamp;
+        // When timestamps fall, the last chunk that has a timestamp remembers the peak.
+        if timestamp < self.last_timestamp
             && let Some(peak_chunk) =
                 self.chunks.iter_mut().rfind(|chunk| chunk.first_timestamp != WallSeconds::UNKNOWN)
         {
             peak_chunk.first_timestamp = self.last_timestamp;
         }
-        if new_chunk.first_timestamp != WallSeconds::UNKNOWN {
-            self.newest_timestamp = self.newest_timestamp.max(new_chunk.first_timestamp);
-            self.last_timestamp = new_chunk.first_timestamp;
-            self.oldest_timestamp = Some(
-                self.oldest_timestamp
-                    .map_or(new_chunk.first_timestamp, |oldest| oldest.min(new_chunk.first_timestamp)),
-            );
+        if timestamp != WallSeconds::UNKNOWN {
+            self.newest_timestamp = self.newest_timestamp.max(timestamp);
+            self.last_timestamp = timestamp;
+            if self.oldest_timestamp.is_none_or(|oldest_timestamp| timestamp < oldest_timestamp) {
+                self.oldest_timestamp = Some(timestamp);
+            }
         }
         if new_chunk.last_written_at != WallSeconds::UNKNOWN {
             // The preceding chunks of unknown age were written no later than this one, so they inherit its time.
@@ -233,11 +249,10 @@ impl Chunks {
 
     /// Appends the chunks of a later part of the log.
     pub(crate) fn extend(&mut self, later_chunks: &Chunks) {
-        let newest_timestamp = self.newest_timestamp;
+        let previous_newest_timestamp = self.newest_timestamp;
         self.chunks.reserve_exact(later_chunks.chunks.len());
         for mut chunk in later_chunks.chunks.iter().copied() {
-            let is_contradicted =
-                chunk.last_written_at.0.saturating_add(CLOCK_SKEW_SECONDS_MAX) < newest_timestamp.0;
+            let is_contradicted = is_far_ahead(previous_newest_timestamp, chunk.last_written_at);
             if is_contradicted {
                 let earlier_contradiction = self.lowest_contradiction(chunk.last_written_at);
                 let has_own_contradiction = chunk.contradicted_by != NO_CONTRADICTION;
@@ -251,8 +266,7 @@ impl Chunks {
             self.chunks.push_back(chunk);
         }
         self.bytes += later_chunks.bytes;
-        let has_timestamps = later_chunks.newest_timestamp != WallSeconds::default();
-        if has_timestamps {
+        if later_chunks.newest_timestamp != NO_TIMESTAMP_YET {
             self.newest_timestamp = self.newest_timestamp.max(later_chunks.newest_timestamp);
             self.last_timestamp = later_chunks.last_timestamp;
         }
@@ -260,7 +274,7 @@ impl Chunks {
 
     /// Records `now` as the time at which this process received the new chunks.
     ///
-    /// So they were written before `now`, whatever the clock of their leader showed.
+    /// They must have been written before `now`, whatever the clock of their leader showed.
     pub(crate) fn mark_received(&mut self, now: Instant) {
         for chunk in self.chunks.iter_mut().rev().take_while(|chunk| chunk.received_at.is_none()) {
             chunk.received_at = Some(now);
@@ -280,9 +294,11 @@ impl Chunks {
     /// Returns the timestamp for a batch that is written now. It is lower than the last one only if a clock was wrong.
     pub(crate) fn next_timestamp(&self, wall_clock_time: Option<WallSeconds>) -> WallSeconds {
         let Some(wall_clock_time) = wall_clock_time else { return WallSeconds::UNKNOWN };
-        let is_within_skew =
-            self.last_timestamp.0 <= wall_clock_time.0.saturating_add(CLOCK_SKEW_SECONDS_MAX);
-        if is_within_skew { wall_clock_time.max(self.last_timestamp) } else { wall_clock_time }
+        if is_far_ahead(self.last_timestamp, wall_clock_time) {
+            wall_clock_time
+        } else {
+            wall_clock_time.max(self.last_timestamp)
+        }
     }
 
     /// Returns the timestamp of the last batch that has one.
@@ -295,22 +311,23 @@ impl Chunks {
     ///
     /// A timestamp that is missing, or below an earlier one, does not show that its batch was written before `time`.
     pub(crate) fn search_by_timestamp(&self, time: WallSeconds) -> Range<Offset> {
-        let mut offsets = Offset::default()..Offset::default();
-        let mut highest_timestamp = WallSeconds::default();
+        // The offsets of the chunk with the highest timestamp so far. The range is empty until there is such a chunk.
+        let mut peak_offsets = Offset::new(0)..Offset::new(0);
+        let mut highest_timestamp = NO_TIMESTAMP_YET;
         for chunk in self.chunks.iter().filter(|chunk| chunk.first_timestamp != WallSeconds::UNKNOWN) {
             if time <= chunk.first_timestamp {
-                // The range includes this chunk only if no skipped chunk lies before it.
+                // The result includes this chunk only if no chunk with a missing or lower timestamp lies in between.
                 let is_first_chunk = || chunk.first == self.chunks[0].first;
-                let is_adjacent = offsets.end == chunk.first || is_first_chunk();
-                let end = if is_adjacent { chunk.end } else { offsets.end };
-                return offsets.start..end;
+                let is_adjacent = peak_offsets.end == chunk.first || is_first_chunk();
+                let end = if is_adjacent { chunk.end } else { peak_offsets.end };
+                return peak_offsets.start..end;
             }
             if highest_timestamp <= chunk.first_timestamp {
-                offsets = chunk.first..chunk.end;
+                peak_offsets = chunk.first..chunk.end;
                 highest_timestamp = chunk.first_timestamp;
             }
         }
-        offsets
+        peak_offsets
     }
 
     /// Returns the size of the log's records in bytes, as far as it is known.
@@ -318,13 +335,18 @@ impl Chunks {
         self.bytes
     }
 
-    /// Returns whether the size is the sum of those of the chunks. Only a decoded index can lack that property.
+    /// Returns whether the total size equals the sum of the chunk sizes. This validates an index that was read from disk.
     #[cfg(feature = "storage")]
     pub(crate) fn is_size_consistent(&self) -> bool {
-        self.chunks.iter().try_fold(0, |sum: u64, chunk| sum.checked_add(chunk.bytes)) == Some(self.bytes)
+        let mut sum: u64 = 0;
+        for chunk in &self.chunks {
+            let Some(new_sum) = sum.checked_add(chunk.bytes) else { return false };
+            sum = new_sum;
+        }
+        sum == self.bytes
     }
 
-    /// Returns the latest timestamp of any batch.
+    /// Returns the highest timestamp of any batch.
     #[must_use]
     pub fn latest(&self) -> WallSeconds {
         self.newest_timestamp
@@ -338,8 +360,9 @@ impl Chunks {
         if let Some(last_chunk) = self.chunks.back_mut()
             && last_chunk.end > end
         {
-            // The size of the rest is unknown. Counting it as zero keeps the log longer, not shorter.
-            self.bytes -= core::mem::take(&mut last_chunk.bytes);
+            // The size of the remaining part is unknown. Counting it as zero makes retention keep more records, never fewer.
+            self.bytes -= last_chunk.bytes;
+            last_chunk.bytes = 0;
             last_chunk.end = end;
         }
     }
@@ -372,11 +395,12 @@ impl Chunks {
             self.chunks.iter().filter(|chunk| inputs.has_plausible_time(chunk)).peekable();
         for chunk in self.chunks.iter().take_while(|chunk| inputs.may_delete(chunk)) {
             remaining_bytes -= chunk.bytes;
-            // A chunk was written no later than the first credible chunk at or after it.
+            // A chunk was written no later than the first plausible chunk at or after it. Advance to that chunk.
             plausible_chunks.next_if(|plausible_chunk| plausible_chunk.end < chunk.end);
-            let written_at = plausible_chunks
-                .peek()
-                .map_or(WallSeconds::UNKNOWN, |plausible_chunk| plausible_chunk.last_written_at);
+            let written_at = match plausible_chunks.peek() {
+                Some(plausible_chunk) => plausible_chunk.last_written_at,
+                None => WallSeconds::UNKNOWN,
+            };
             if !inputs.meets_retention_size(remaining_bytes) && !inputs.is_expired(chunk, written_at) {
                 break;
             }
@@ -393,6 +417,16 @@ fn chunk_limit(log_size: u64, small_chunk_max: u64) -> u64 {
     let regular_limit = log_size / u64::from(CHUNK_DIVISOR);
     let small_limit = (log_size / u64::from(SMALL_CHUNK_DIVISOR)).min(small_chunk_max);
     regular_limit.max(small_limit)
+}
+
+/// Returns the number of seconds by which `time` is later than `reference`, or 0 if it is not later.
+fn seconds_ahead(time: WallSeconds, reference: WallSeconds) -> u64 {
+    time.unix().saturating_sub(reference.unix())
+}
+
+/// Returns whether `time` is later than `reference` by more than clock skew can explain.
+pub(super) fn is_far_ahead(time: WallSeconds, reference: WallSeconds) -> bool {
+    seconds_ahead(time, reference) > CLOCK_SKEW_SECONDS_MAX
 }
 
 /// The inputs that determine which records retention may delete.
@@ -428,20 +462,23 @@ impl Keep {
         if chunk.last_written_at == WallSeconds::UNKNOWN {
             return true;
         }
-        let is_future = |time: WallSeconds| wall_clock_time.0.saturating_add(CLOCK_SKEW_SECONDS_MAX) < time.0;
+        let is_future = |time: WallSeconds| is_far_ahead(time, wall_clock_time);
+        // If the contradicting timestamp is not in the future, it is right, and the clock was behind when this chunk was written.
         let was_clock_behind = chunk.contradicted_by != NO_CONTRADICTION && !is_future(chunk.contradicted_by);
         !is_future(chunk.last_written_at) && !was_clock_behind
     }
 
+    /// Returns whether a chunk has exceeded the retention time, counted from its receipt by this process or from `written_at`.
     fn is_expired(&self, chunk: &Chunk, written_at: WallSeconds) -> bool {
         let Some(retention_seconds) = self.retention.seconds else { return false };
-        let expires_at =
-            chunk.received_at.map(|received_at| received_at + Duration::from_secs(retention_seconds.into()));
-        if expires_at.is_some_and(|until| until < self.now) {
+        let retention_time = Duration::from_secs(retention_seconds.into());
+        if chunk.received_at.is_some_and(|received_at| received_at + retention_time < self.now) {
             return true;
         }
         let Some(wall_clock_time) = self.wall else { return false };
-        written_at.0.checked_add(retention_seconds).is_some_and(|kept_until| kept_until < wall_clock_time.0)
+        // An unknown `written_at` is later than any real time, so its age is 0.
+        let age_seconds = seconds_ahead(wall_clock_time, written_at);
+        age_seconds > u64::from(retention_seconds)
     }
 }
 

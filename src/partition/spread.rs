@@ -6,13 +6,13 @@ use super::metadata::{Metadata, NodeRecord, NodeState};
 use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 
-/// How many more replicas a rack must have than another one, for a move between them to improve the spread.
+/// Minimum difference between the replica counts of two racks at which moving a replica improves the spread.
 const IMBALANCE_MIN: usize = 2;
 
-/// The racks of the nodes that can take a replica: those that are active and not draining.
+/// The racks of the *available* nodes, which can take a replica because they are active and not draining.
 pub(crate) struct Racks<'a> {
     metadata: &'a Metadata,
-    /// Number of those nodes in each rack. `None` counts the nodes without one.
+    /// Number of available nodes in each rack. The key `None` stands for the nodes without a rack.
     available_by_rack: SortedMap<Option<&'a str>, usize>,
 }
 
@@ -20,6 +20,7 @@ pub(crate) struct Racks<'a> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Crowding<'a> {
     pub(crate) rack: &'a str,
+    /// Number of the partition's replicas in the rack.
     pub(crate) replicas: usize,
 }
 
@@ -39,28 +40,37 @@ impl<'a> Racks<'a> {
         partition: &super::metadata::Partition,
         replication_factor: u16,
     ) -> bool {
-        partition.in_sync.len() < partition.replicas.len().max(replication_factor.into())
+        let in_sync_count = partition.in_sync.len();
+        in_sync_count < partition.replicas.len()
+            || in_sync_count < usize::from(replication_factor)
             || self.crowding(partition.original_replicas()).is_some()
     }
 
     /// Returns the rack with the most of these replicas, if one of them could move to a rack that has at least two fewer.
     pub(crate) fn crowding(&self, replicas: &[NodeId]) -> Option<Crowding<'a>> {
-        let records = || replicas.iter().filter_map(|node| self.metadata.node(*node));
-        let records_in_rack =
-            |rack: Option<&'a str>| records().filter(move |record| record.rack.as_deref() == rack);
-        let racks = records().filter_map(|record| record.rack.as_deref());
-        let rack_counts = racks.map(|rack| Crowding { rack, replicas: records_in_rack(Some(rack)).count() });
-        let fullest_rack = rack_counts.max_by_key(|crowding| crowding.replicas)?;
+        let replica_nodes = || replicas.iter().filter_map(|id| self.metadata.node(*id));
+        let replica_nodes_in =
+            |rack: Option<&'a str>| replica_nodes().filter(move |node| node.rack.as_deref() == rack);
+        let fullest_rack = replica_nodes()
+            .filter_map(|node| node.rack.as_deref())
+            .map(|rack| Crowding { rack, replicas: replica_nodes_in(Some(rack)).count() })
+            .max_by_key(|candidate| candidate.replicas)?;
         if fullest_rack.replicas < IMBALANCE_MIN {
             return None;
         }
-        let replicas_max = fullest_rack.replicas - IMBALANCE_MIN;
-        let can_take_replica = |(rack, available_count): (&Option<&'a str>, &usize)| {
-            let has_free_node =
-                records_in_rack(*rack).filter(|record| is_available(record)).count() < *available_count;
-            has_free_node && (rack.is_none() || records_in_rack(*rack).count() <= replicas_max)
-        };
-        self.available_by_rack.iter().any(can_take_replica).then_some(fullest_rack)
+        let target_replicas_max = fullest_rack.replicas - IMBALANCE_MIN;
+        for (target_rack, available_count) in &self.available_by_rack {
+            let occupied_count = replica_nodes_in(*target_rack).filter(|node| is_available(node)).count();
+            let has_free_node = occupied_count < *available_count;
+            if !has_free_node {
+                continue;
+            }
+            // A free node without a rack counts as an empty rack.
+            if target_rack.is_none() || replica_nodes_in(*target_rack).count() <= target_replicas_max {
+                return Some(fullest_rack);
+            }
+        }
+        None
     }
 }
 

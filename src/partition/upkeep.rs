@@ -1,7 +1,7 @@
-//! The work that a node asks of its store in order to find and repair damaged records, and to measure its space.
+//! Maintenance tasks that a node gives its store: to find and repair damaged records, and to measure the free space.
 //!
 //! ```text
-//!   node ── task of the store ───► driver ── Storage::upkeep ──► store
+//!   node ── Upkeep ──────────────► driver ── Storage::upkeep ──► store
 //!        ◄─ Input::upkeep_done ──        ◄─ UpkeepResult ─────
 //! ```
 //!
@@ -16,23 +16,23 @@ use super::replica::io::Batch;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
 
-/// Default limit of the scrub, in bytes per second.
+/// Default rate limit of the scrub, in bytes per second.
 pub(crate) const SCRUB_RATE: u64 = 8 * 1024 * 1024;
 
-/// A task for a store. Answer one that you do not know with [`UpkeepResult::Declined`].
+/// A maintenance task for a store. A store answers a task that it does not support with [`UpkeepResult::Declined`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Upkeep {
-    /// Verify the next few megabytes of the store. Begin with the places where reads have failed.
+    /// One *step* of a scrub: verify the next few megabytes of the store, beginning with the places where reads have failed.
     Scrub,
-    /// Durably replace those of these batches that the store cannot read.
+    /// Durably replace the store's unreadable batches with these copies.
     Repair {
         /// Partition of the batches.
         partition: PartitionId,
         /// Consecutive batches of another replica. Their checksums and leader epochs were checked.
         batches: Vec<Batch>,
     },
-    /// Measure the space for records. The node of a store that declines this halts when records fill its disk.
+    /// Measure the space for records. If the store declines this task, the node halts when records fill its disk.
     #[non_exhaustive]
     Measure {
         /// Partitions whose sizes are needed.
@@ -46,26 +46,26 @@ pub enum Upkeep {
 pub enum UpkeepResult {
     /// The store has verified a part of its data.
     Scrubbed(Scrubbed),
-    /// The store can read all batches of the task now, and had to replace this many.
+    /// The store can now read all batches of the task. The value is the number of batches that it replaced.
     Repaired(u64),
     /// The store does not support the task, or cannot do it now. The node asks again later.
     Declined,
-    /// The segment log has measured its space.
+    /// The store has measured its space.
     Measured(Space),
 }
 
-/// The space that a segment log has for records.
+/// The space that a store has for records. Only the segment log measures it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Space {
-    /// Bytes of records that the node may write without another measurement.
+    /// Hard limit: the bytes of records that the node may write without another measurement.
     pub(crate) writable_bytes: u64,
-    /// Bytes of records after which the node measures again.
+    /// Measurement interval: the bytes of written records after which the node measures again.
     pub(crate) step_bytes: u64,
     /// `None` if the free space of the disk is unknown.
     pub(crate) capacity: Option<Capacity>,
     /// `None` unless the disk is full.
     pub(crate) shortage: Option<Shortage>,
-    /// Bytes that each of the requested logs takes.
+    /// Size of each requested log, as `(partition, bytes)`.
     pub(crate) sizes: Vec<(PartitionId, u64)>,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct Capacity {
 pub(crate) struct Shortage {
     /// Bytes that must be deleted before the store accepts records again.
     pub(crate) missing_bytes: u64,
-    /// Bytes that Raft entries may take, if the store knows that.
+    /// Bytes that are still available for Raft entries, if known.
     #[serde(rename = "room_for_entries")]
     pub(crate) space_for_entries: Option<u64>,
 }
@@ -90,9 +90,9 @@ pub(crate) struct Shortage {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Scrubbed {
-    /// Bytes that were read. The node pauses in proportion to them.
+    /// Bytes that this step has read. The node's pause before the next step is proportional to this number.
     pub bytes: u64,
-    /// Bytes that are left of this pass over the store.
+    /// Bytes that the current pass over the whole store has yet to verify.
     pub remaining_bytes: u64,
     /// Whether this step has completed a pass.
     pub ends_pass: bool,
@@ -106,12 +106,12 @@ pub struct Scrubbed {
     pub is_snapshot_damaged: bool,
 }
 
-/// Disjoint ranges of offsets in the logs of partitions. The map holds the end of each range, by partition and start.
+/// Disjoint offset ranges in the logs of partitions, stored as a map from `(partition, start)` to the exclusive end.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Ranges(SortedMap<(PartitionId, Offset), Offset>);
 
 impl Ranges {
-    /// Adds a range, in place of what it overlaps. Adjacent ranges stay separate.
+    /// Adds a range, which replaces the overlapping parts of existing ranges. Adjacent ranges are not merged.
     pub(crate) fn insert(&mut self, partition: PartitionId, offsets: Range<Offset>) {
         self.remove(partition, offsets.clone());
         if !offsets.is_empty() {
@@ -119,31 +119,38 @@ impl Ranges {
         }
     }
 
-    /// Removes these offsets.
+    /// Removes these offsets, which may shorten or split existing ranges.
     pub(crate) fn remove(&mut self, partition: PartitionId, offsets: Range<Offset>) {
-        let Range { start, end } = offsets;
-        while start < end
-            && let Some(range) = self.last_starting_before(partition, end)
-            && start < range.end
+        if offsets.is_empty() {
+            return;
+        }
+        while let Some(range) = self.last_starting_before(partition, offsets.end)
+            && offsets.start < range.end
         {
             self.0.remove(&(partition, range.start));
-            let remainders = [range.start..start, end..range.end].into_iter().filter(|part| !part.is_empty());
-            self.0.extend(remainders.map(|part| ((partition, part.start), part.end)));
+            let part_before = range.start..offsets.start;
+            let part_after = offsets.end..range.end;
+            for part in [part_before, part_after] {
+                if !part.is_empty() {
+                    self.0.insert((partition, part.start), part.end);
+                }
+            }
         }
     }
 
-    /// Returns the last range that starts before `end`.
-    fn last_starting_before(&self, partition: PartitionId, end: Offset) -> Option<Range<Offset>> {
-        let ((_, start), end) = self.0.range((partition, Offset::default())..(partition, end)).next_back()?;
+    /// Returns the last range of a partition that starts before `offset`.
+    fn last_starting_before(&self, partition: PartitionId, offset: Offset) -> Option<Range<Offset>> {
+        let keys = (partition, Offset::new(0))..(partition, offset);
+        let ((_, start), end) = self.0.range(keys).next_back()?;
         Some(*start..*end)
     }
 
-    /// Returns whether a range has one of these offsets.
+    /// Returns whether any range contains one of these offsets.
     pub(crate) fn overlaps(&self, partition: PartitionId, offsets: Range<Offset>) -> bool {
         self.last_starting_before(partition, offsets.end).is_some_and(|range| offsets.start < range.end)
     }
 
-    /// Iterates over the ranges that begin at `from` or later.
+    /// Iterates over the ranges whose `(partition, start)` is at least `from`, or over all ranges if `from` is `None`.
     pub(crate) fn iter_from(
         &self,
         from: Option<(PartitionId, Offset)>,

@@ -17,7 +17,7 @@ use crate::base::time::Instant;
 /// Time without new entries after which a leader counts as idle.
 const IDLE_TIME: Duration = Duration::from_millis(1);
 
-/// Progress of the announcement.
+/// State of the *announcement*: the heartbeats that tell the followers that the whole log is committed.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Announcement {
     #[default]
@@ -30,12 +30,13 @@ pub(super) enum Announcement {
     /// The whole log is committed.
     Committed {
         committed_at: Instant,
-        /// Followers that were sent the commit index. `None` until the announcement is due.
+        /// `None` while the announcement is not due yet. Afterwards, the followers that were sent the commit index so far.
         informed_followers: Option<BTreeSet<u64>>,
     },
 }
 
 impl Announcement {
+    /// Returns the time at which the announcement becomes due, if it is waiting for [`IDLE_TIME`] to pass.
     pub(super) fn deadline(&self) -> Option<Instant> {
         if let Announcement::Committed { committed_at, informed_followers: None } = self {
             Some(*committed_at + IDLE_TIME)
@@ -44,13 +45,13 @@ impl Announcement {
         }
     }
 
-    /// Returns whether no follower has been sent the announcement yet.
-    pub(super) fn has_informed_no_follower(&self) -> bool {
-        let Announcement::Committed { informed_followers: Some(followers), .. } = self else { return true };
-        followers.is_empty()
+    /// Returns whether any follower has been sent the announcement.
+    pub(super) fn has_informed_any_follower(&self) -> bool {
+        let Announcement::Committed { informed_followers: Some(followers), .. } = self else { return false };
+        !followers.is_empty()
     }
 
-    /// Makes the announcement of a completely committed log due, without waiting for [`IDLE_TIME`].
+    /// Makes the announcement due, if the whole log is committed.
     pub(super) fn make_due(&mut self) {
         if let Announcement::Committed { informed_followers, .. } = self
             && informed_followers.is_none()
@@ -59,34 +60,36 @@ impl Announcement {
         }
     }
 
-    /// Moves to the state that the log and the time call for.
+    /// Updates the state from this node's role, its log and the time.
     pub(super) fn update(&mut self, now: Instant, raft: &raft::Raft<Log>) {
         if raft.state != StateRole::Leader {
             *self = Announcement::NotLeading;
             return;
         }
         let is_all_committed = raft.raft_log.committed == raft.raft_log.last_index();
-        match self {
+        match *self {
+            // A new leader counts as idle, so that it announces its first commit at once.
             Announcement::NotLeading => *self = Announcement::Replicating { was_idle: true },
             Announcement::Replicating { was_idle } if is_all_committed => {
-                // A leader that was idle before these entries announces their commit at once.
-                let informed_followers = if *was_idle { Some(BTreeSet::new()) } else { None };
-                *self = Announcement::Committed { committed_at: now, informed_followers };
+                *self = Announcement::Committed { committed_at: now, informed_followers: None };
+                if was_idle {
+                    self.make_due();
+                }
             }
             Announcement::Replicating { .. } => {}
-            Announcement::Committed { committed_at, informed_followers } => {
-                let is_idle = *committed_at + IDLE_TIME <= now;
+            Announcement::Committed { committed_at, .. } => {
+                let is_idle = committed_at + IDLE_TIME <= now;
                 if !is_all_committed {
                     *self = Announcement::Replicating { was_idle: is_idle };
-                } else if is_idle && informed_followers.is_none() {
-                    *informed_followers = Some(BTreeSet::new());
+                } else if is_idle {
+                    self.make_due();
                 }
             }
         }
     }
 
-    /// Sends the commit index to each follower that has the whole log, once, if the time for that has come. Returns whether it
-    /// has sent anything.
+    /// If the announcement is due, sends the commit index to each follower that has the whole log and is not informed yet.
+    /// Returns whether it sent a message.
     pub(super) fn send_if_due(&mut self, raft: &mut raft::Raft<Log>) -> bool {
         let Announcement::Committed { informed_followers: Some(informed_followers), .. } = self else {
             return false;
@@ -94,8 +97,8 @@ impl Announcement {
         let commit_index = raft.raft_log.committed;
         let mut uninformed_followers = Vec::new();
         for (node, progress) in raft.prs().iter() {
-            let is_caught_up = *node != raft.id && progress.matched == commit_index;
-            if is_caught_up && !informed_followers.contains(node) {
+            let is_caught_up_follower = *node != raft.id && progress.matched == commit_index;
+            if is_caught_up_follower && !informed_followers.contains(node) {
                 uninformed_followers.push(*node);
             }
         }

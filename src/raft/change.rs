@@ -8,7 +8,7 @@
 //!   starts no change (the erratum of Raft thesis §4.1, raft-dev, July 2015).
 //! * A leader that has ceased to be a voter is missing from the progress table of raft-rs, which soon panics. The
 //!   leader therefore steps down as soon as it applies its own removal or demotion (Raft thesis §4.2.2).
-//! * A leader may crash during joint consensus, so *any* leader that finds a joint configuration leaves it as soon as
+//! * A leader may crash during joint consensus, so *any* leader that finds a joint membership leaves it as soon as
 //!   possible. The automatic leave of raft-rs is not used.
 
 use raft::{ProgressState, StateRole};
@@ -42,31 +42,35 @@ impl Raft {
         if self.raw.raft.state != StateRole::Leader {
             return Vec::new();
         }
-        let progress = |node: NodeId| {
-            let progress = self.raw.raft.prs().get(node.value())?;
-            let matched = LogIndex::new(progress.matched);
-            Some(Progress { node, matched, is_active: progress.recent_active || node == self.id() })
-        };
-        self.membership().members().filter_map(progress).collect()
+        let mut member_progress = Vec::new();
+        for node in self.membership().members() {
+            let Some(raw_progress) = self.raw.raft.prs().get(node.value()) else { continue };
+            let matched = LogIndex::new(raw_progress.matched);
+            let is_active = raw_progress.recent_active || node == self.id();
+            member_progress.push(Progress { node, matched, is_active });
+        }
+        member_progress
     }
 
-    /// Returns the index of the next entry that each member needs. Empty unless this node leads.
+    /// Returns the index of the next entry that each member needs. Empty unless this node is the leader.
     ///
     /// A member that is receiving a snapshot needs the entries after it.
     pub(crate) fn next_indexes(&self) -> Vec<(NodeId, LogIndex)> {
         if self.raw.raft.state != StateRole::Leader {
             return Vec::new();
         }
-        let next = |node: NodeId| {
-            let progress = self.raw.raft.prs().get(node.value())?;
-            let next = match progress.state {
+        let mut next_indexes = Vec::new();
+        for node in self.membership().members() {
+            let Some(progress) = self.raw.raft.prs().get(node.value()) else { continue };
+            let next_index = match progress.state {
                 ProgressState::Probe => progress.next_idx,
+                // `next_idx` is already past the entries in flight, which the member may need again.
                 ProgressState::Replicate => progress.matched + 1,
                 ProgressState::Snapshot => progress.pending_snapshot + 1,
             };
-            Some((node, LogIndex::new(next)))
-        };
-        self.membership().members().filter_map(next).collect()
+            next_indexes.push((node, LogIndex::new(next_index)));
+        }
+        next_indexes
     }
 
     /// Returns whether a change may begin: none is pending, and an entry of the current term is committed.
@@ -87,20 +91,18 @@ impl Raft {
         self.membership().after(change, Term::new(self.raw.raft.term))
     }
 
-    /// Appends a change, if this node leads and the change is valid.
+    /// Appends a change, if this node is the leader and the change is valid. Outputs the result in either case.
     pub(super) fn handle_change(&mut self, request_id: Option<RequestId>, change: &Change) {
-        let request_ids: Vec<RequestId> = request_id.into_iter().collect();
-        if self.raw.raft.state != StateRole::Leader {
-            return self.outputs.push_back(Output::Declined { ids: request_ids, reason: Decline::NotLeader });
-        }
-        if let Err(error) = self.check_change(change) {
-            return self
-                .outputs
-                .push_back(Output::Declined { ids: request_ids, reason: Decline::Change(error) });
-        }
-        let output = match self.append_change(change) {
-            Some(first) => Output::Appended { first, ids: request_ids },
-            None => Output::Declined { ids: request_ids, reason: Decline::Busy },
+        // An output lists the requests that it answers. A change has at most one.
+        let ids: Vec<RequestId> = request_id.into_iter().collect();
+        let output = if self.raw.raft.state != StateRole::Leader {
+            Output::Declined { ids, reason: Decline::NotLeader }
+        } else if let Err(error) = self.check_change(change) {
+            Output::Declined { ids, reason: Decline::Change(error) }
+        } else if let Some(position) = self.append_change(change) {
+            Output::Appended { first: position, ids }
+        } else {
+            Output::Declined { ids, reason: Decline::Busy }
         };
         self.outputs.push_back(output);
     }
@@ -117,27 +119,27 @@ impl Raft {
         }
         assert_eq!(self.raw.raft.pending_conf_index, index.value(), "raft-rs takes what was checked");
         // raft-rs counts the `data` of an entry as uncommitted until it reads the committed entry from the log. The log
-        // stores a change without `data`, so these bytes would never be released.
+        // stores a change without `data`, so these bytes would never be released. They are released here instead.
         let appended_entry = self.raw.raft.raft_log.unstable_entries().last().cloned();
         self.raw.raft.reduce_uncommitted_size(appended_entry.as_slice());
         Some(Position { index, term })
     }
 
-    /// Ends a joint membership, if this node leads and no other change is in progress.
+    /// Appends the change that leaves a joint membership, if this node is the leader and no other change is in progress.
     pub(super) fn leave_joint_consensus(&mut self) {
         let is_leader = self.raw.raft.state == StateRole::Leader;
         if is_leader && self.membership().is_joint() && self.check_change(&Change::Leave).is_ok() {
-            // raft-rs drops it while leadership is being transferred. The next call tries again.
+            // raft-rs drops the proposal while leadership is being transferred. The next call tries again.
             let _ = self.append_change(&Change::Leave);
         }
     }
 
     /// Applies the changes of the membership up to `applied_index`, which the state machine has reached.
     pub(super) fn handle_applied(&mut self, applied_index: LogIndex) {
-        while let Some((at, change)) =
-            self.unapplied_changes.pop_front_if(|(at, _)| at.index <= applied_index)
+        while let Some((position, change)) =
+            self.unapplied_changes.pop_front_if(|(position, _)| position.index <= applied_index)
         {
-            self.apply_change(at, &change);
+            self.apply_change(position, &change);
         }
         self.raw.advance_apply_to(applied_index.value());
     }
@@ -148,10 +150,8 @@ impl Raft {
         self.raw
             .apply_conf_change(&change.to_raft())
             .expect("raft-rs accepts a change that `Membership` accepts");
-        let is_leader = self.raw.raft.state == StateRole::Leader;
-        if is_leader && !membership.is_voter(self.id()) {
-            let term = self.raw.raft.term;
-            self.raw.raft.become_follower(term, raft::INVALID_ID);
+        if !membership.is_voter(self.id()) {
+            self.handle_step_down();
         }
         self.raw.mut_store().set_membership(membership.clone());
         self.outputs.push_back(Output::Membership(membership));
@@ -166,8 +166,8 @@ impl Raft {
 
     /// Transfers leadership: `transferee` must campaign as soon as it has the whole log (Raft thesis §3.10).
     ///
-    /// Until the transfer times out, the leader appends nothing and asks no other voter, because two voters that
-    /// were asked would depose each other.
+    /// Until the transfer times out, the leader appends nothing and starts no other transfer, because two transferees would
+    /// depose each other.
     pub(super) fn handle_leadership_transfer(&mut self, transferee: NodeId) {
         let can_transfer = self.raw.raft.state == StateRole::Leader && !self.is_handing_over();
         if can_transfer && transferee != self.id() && self.membership().is_voter(transferee) {
@@ -176,7 +176,7 @@ impl Raft {
         }
     }
 
-    /// Steps down. This node can lead again in a later term, if no other voter does.
+    /// Steps down, if this node is the leader. It may be elected again in a later term.
     pub(super) fn handle_step_down(&mut self) {
         if self.raw.raft.state == StateRole::Leader {
             let term = self.raw.raft.term;
@@ -191,6 +191,8 @@ impl Raft {
     }
 
     /// Returns whether the log has an entry, not yet applied, that removes or suspends `member`.
+    ///
+    /// A suspension is a removal after which the member may rejoin as a learner.
     pub(crate) fn has_pending_removal(&self, member: NodeId) -> bool {
         self.has_pending_change(|change| change.leavers().any(|node| node == member))
     }
@@ -203,7 +205,8 @@ impl Raft {
     fn has_pending_change(&self, predicate: impl Fn(&Change) -> bool) -> bool {
         let first_unapplied = self.indexes().applied.next();
         let last_index = self.indexes().last;
-        self.raw.store().changes(first_unapplied, last_index).any(|entry| match entry.content {
+        let mut unapplied_entries = self.raw.store().changes(first_unapplied, last_index);
+        unapplied_entries.any(|entry| match entry.content {
             Content::Change(change) => predicate(&change),
             Content::Command(_) => false,
         })

@@ -1,43 +1,46 @@
-//! A copy of the committed entries that shares their memory with the log, and that compaction does not affect.
+//! A cursor over committed entries. Its clone of the log shares the entries' memory, and is not affected by compaction.
 
 use super::log::Log;
 use super::message::Entry;
 use crate::base::id::LogIndex;
 
-/// Maximum number of entries that are taken at a time.
+/// Maximum number of entries that are returned at a time.
 const BATCH_ENTRIES_MAX: usize = 16 * 1024;
 
 /// Committed entries that are still to be read.
 pub(crate) struct CommittedEntries {
     log: Log,
+    /// Index of the next entry to read.
     next_index: LogIndex,
-    last: LogIndex,
+    /// Index of the last entry to read, inclusive.
+    last_index: LogIndex,
 }
 
 impl CommittedEntries {
-    /// Copies the entries after `previous_index`, unless the log lacks some of them.
+    /// Returns the entries after `previous_index` up to `commit_index`, or `None` if `previous_index` is compacted or uncommitted.
     pub(super) fn after(
         log: &Log,
         previous_index: LogIndex,
         commit_index: LogIndex,
     ) -> Option<CommittedEntries> {
-        let last = commit_index.min(LogIndex::new(log.last_entry_index()));
-        let has_all_entries = log.start().index <= previous_index && previous_index <= last;
-        if !has_all_entries {
+        let last_index = commit_index.min(LogIndex::new(log.last_entry_index()));
+        let last_compacted_index = log.start().index;
+        if previous_index < last_compacted_index || previous_index > last_index {
             return None;
         }
-        Some(CommittedEntries { log: log.clone(), next_index: previous_index.next(), last })
+        Some(CommittedEntries { log: log.clone(), next_index: previous_index.next(), last_index })
     }
 
     /// Returns the index of the last entry.
     pub(crate) fn last(&self) -> LogIndex {
-        self.last
+        self.last_index
     }
 
     /// Takes the next entries, up to about `bytes_max` bytes. Returns `None` at the end.
     pub(crate) fn take(&mut self, bytes_max: usize) -> Option<Vec<Entry>> {
-        let entries = self.log.read(self.next_index, self.last, BATCH_ENTRIES_MAX, bytes_max);
-        self.next_index = entries.last()?.at.index.next();
+        let entries = self.log.read(self.next_index, self.last_index, BATCH_ENTRIES_MAX, bytes_max);
+        let last_entry = entries.last()?;
+        self.next_index = last_entry.at.index.next();
         Some(entries)
     }
 }

@@ -26,8 +26,9 @@
 //! or vote is being written, nor for two to four times as long afterwards.
 //!
 //! *Leadership transfers.* raft-rs abandons a transfer after the shortest timeout, even if the successor is campaigning by
-//! then. The leader would append again, so the successor would depose it, and yet lose the election. So a transfer
-//! whose successor has the whole log lasts for a second timeout, and for the longest sync if the successor is silent.
+//! then. The leader would append again, so the successor would depose it, and yet lose the election. So if the
+//! successor has the whole log, a transfer lasts for twice the shortest timeout. If the successor is also silent, it may be
+//! syncing its vote, and the transfer lasts as long as an election waits for a sync.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -45,10 +46,10 @@ use crate::base::time::Instant;
 /// The duration of one Raft tick. The election timeout and the heartbeat interval are rounded up to whole ticks.
 pub const TICK: Duration = Duration::from_millis(10);
 
-/// Longest sync that an election waits for, in longest election timeouts.
+/// Maximum time that an election waits for a disk sync, as a multiple of the longest election timeout.
 const SYNC_WAIT_TIMEOUTS_MAX: u64 = 2;
 
-/// State of an [`ElectionClock`], without the state in raft-rs.
+/// A serializable [checkpoint](super::image) of an [`ElectionClock`], without the state in raft-rs.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct ClockImage {
     rng: Stream,
@@ -65,7 +66,7 @@ pub(super) struct ClockImage {
 struct VoteSync {
     /// Time at which the write began, or `None` once it is durable.
     started_at: Option<Instant>,
-    /// Time until which the election that caused the write may still succeed, so that this node starts no other.
+    /// End of the grace period. Until then, the election that caused the write may still succeed, so this node starts no other.
     election_grace_until: Instant,
 }
 
@@ -113,6 +114,7 @@ pub(super) struct ElectionClock {
     vote_sync: VoteSync,
     /// Time at which the last leadership transfer began, rounded down to a tick.
     transfer_started_at: Instant,
+    /// The leader's last round of heartbeats, which determines whether the next one is [postponed](super::quiet).
     pub(super) heartbeat_round: HeartbeatRound,
 }
 
@@ -129,6 +131,7 @@ impl ElectionClock {
         let mut clock = ElectionClock {
             rng,
             timeout_range,
+            // Drawn below.
             timeout_ticks: 0,
             timeout_drawn_for,
             ticked_until: now,
@@ -162,22 +165,28 @@ impl ElectionClock {
     /// Records that the term and the vote are durable, and begins the grace period in which this node does not campaign.
     pub(super) fn on_vote_durable(&mut self, now: Instant) {
         let Some(started_at) = self.vote_sync.started_at.take() else { return };
-        let sync_ticks = duration_to_ticks(now.saturating_since(started_at))
-            .min(self.timeout_range.end * SYNC_WAIT_TIMEOUTS_MAX);
+        let sync_ticks = duration_to_ticks(now.saturating_since(started_at)).min(self.sync_ticks_max());
         let two_syncs_ticks = sync_ticks * 2;
-        // The position of the random timeout in its range stretches the wait from two syncs to at most four.
+        // The jitter adds up to two more syncs. It reuses the random election timeout, scaled from its range.
         let offset_in_range = to_u64(self.timeout_ticks).saturating_sub(self.timeout_range.start);
         let range_width = self.timeout_range.end - self.timeout_range.start;
         let jitter_ticks = two_syncs_ticks * offset_in_range / range_width;
         self.vote_sync.election_grace_until = now + ticks_to_duration(two_syncs_ticks + jitter_ticks);
     }
 
-    /// Checks whether an election may still be waiting for disks.
+    /// Returns the maximum number of ticks that an election waits for a disk sync.
+    fn sync_ticks_max(&self) -> u64 {
+        self.timeout_range.end * SYNC_WAIT_TIMEOUTS_MAX
+    }
+
+    /// Returns whether there is no leader, and an election may still be waiting for a disk sync of this node or of a voter.
     pub(super) fn is_election_waiting_for_sync(&self, now: Instant, raw: &RawNode<Log>) -> bool {
-        let is_writing = self.vote_sync.started_at.is_some_and(|started_at| {
-            now < started_at + ticks_to_duration(self.timeout_range.end * SYNC_WAIT_TIMEOUTS_MAX)
-        });
-        raw.raft.leader_id == raft::INVALID_ID && (is_writing || now < self.vote_sync.election_grace_until)
+        let is_writing = self
+            .vote_sync
+            .started_at
+            .is_some_and(|started_at| now < started_at + ticks_to_duration(self.sync_ticks_max()));
+        let is_leaderless = raw.raft.leader_id == raft::INVALID_ID;
+        is_leaderless && (is_writing || now < self.vote_sync.election_grace_until)
     }
 
     /// Records that this leader begins to transfer its leadership.
@@ -191,11 +200,8 @@ impl ElectionClock {
         let progress = raw.raft.prs().get(successor)?;
         let is_caught_up = progress.matched == raw.raft.raft_log.last_index();
         // See "Leadership transfers" in the module documentation.
-        let transfer_ticks_max = if progress.recent_active {
-            self.timeout_range.start * 2
-        } else {
-            self.timeout_range.end * SYNC_WAIT_TIMEOUTS_MAX
-        };
+        let transfer_ticks_max =
+            if progress.recent_active { self.timeout_range.start * 2 } else { self.sync_ticks_max() };
         let is_within_transfer_timeout =
             self.ticked_until < self.transfer_started_at + ticks_to_duration(transfer_ticks_max);
         if is_caught_up && is_within_transfer_timeout { Some(successor) } else { None }
@@ -204,6 +210,7 @@ impl ElectionClock {
     /// Replaces the timeout that raft-rs may have drawn. Must follow every call into raft-rs.
     pub(super) fn override_timeout(&mut self, raw: &mut RawNode<Log>) {
         if raw.raft.leader_id != raft::INVALID_ID {
+            // The election is over, so nothing waits for its syncs any longer.
             self.vote_sync = VoteSync::default();
         }
         if soft_state(raw) == self.timeout_drawn_for {
@@ -221,24 +228,29 @@ impl ElectionClock {
             return;
         }
         let deliverable_ticks = match ticks_until_next_effect(raw, &self.heartbeat_round) {
+            // Stop just before the tick that has the effect.
             Some(ticks_to_effect) => self.due_ticks(now).min(ticks_to_effect - 1),
             None => self.due_ticks(now),
         };
-        for _ in 0..self.drop_excess_ticks(deliverable_ticks) {
+        let tick_count = self.drop_excess_ticks(deliverable_ticks);
+        for _ in 0..tick_count {
             self.tick(raw);
         }
     }
 
-    /// Delivers all pending ticks, or after a long pause those of the longest timeout.
+    /// Delivers the pending ticks, at most those of the longest timeout. Returns whether it skipped the start of a campaign.
     ///
-    /// If `may_campaign` is false, the tick that would start a campaign is skipped. It is false while a promise to
-    /// the leader holds: after a pause, the ticks of the pause would otherwise start a campaign just after a
-    /// heartbeat. It is also false while committed entries are still to be output, because raft-rs would copy them
-    /// to search them for changes of the membership. Returns whether such a tick was skipped.
+    /// If `may_campaign` is false, a tick that would start a campaign is skipped. Among other cases, the caller passes false:
+    ///
+    /// * While this node's [promise](super::promise) to the leader holds. The ticks of a pause would otherwise start a campaign
+    ///   just after a heartbeat.
+    /// * While committed entries are still to be output. raft-rs would copy them all to search them for membership changes.
     pub(super) fn deliver_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>, may_campaign: bool) -> bool {
         self.discount_short_pause(now, raw);
         let mut has_skipped_campaign = false;
-        for _ in 0..self.drop_excess_ticks(self.due_ticks(now)) {
+        let tick_count = self.drop_excess_ticks(self.due_ticks(now));
+        for _ in 0..tick_count {
+            // On a node that is not the leader, the only effect of a tick is the election timeout.
             let starts_campaign = raw.raft.state != StateRole::Leader
                 && ticks_until_next_effect(raw, &self.heartbeat_round) == Some(1);
             if starts_campaign && !may_campaign {
@@ -261,18 +273,19 @@ impl ElectionClock {
 
     /// Shortens the current election timeout to at most `delay`.
     pub(super) fn shorten_timeout(&self, raw: &mut RawNode<Log>, delay: Duration) {
-        raw.raft.election_elapsed =
-            self.timeout_ticks.saturating_sub(to_usize(duration_to_ticks(delay)).max(1));
+        let remaining_ticks = to_usize(duration_to_ticks(delay)).max(1);
+        raw.raft.election_elapsed = self.timeout_ticks.saturating_sub(remaining_ticks);
     }
 
-    /// Restarts the election timeout without a leader, in place of a campaign.
+    /// Forgets the leader and restarts the election timeout, instead of campaigning.
     pub(super) fn skip_campaign(&mut self, raw: &mut RawNode<Log>) {
         let term = raw.raft.term;
         raw.raft.become_follower(term, raft::INVALID_ID);
         self.draw_timeout(raw);
     }
 
-    /// Drops the ticks of a leader's pause, except those up to its next heartbeat, unless all followers have timed out.
+    /// Drops the ticks of a leader's short pause, except for one heartbeat interval. A pause is short if it is below the longest
+    /// election timeout, so that not all followers have timed out.
     ///
     /// A paused leader sends no heartbeats, so it gets no responses. The pause must therefore not count towards its quorum
     /// check (Raft thesis §6.2).
@@ -292,8 +305,8 @@ impl ElectionClock {
             .map(|ticks| self.ticked_until + ticks_to_duration(ticks))
     }
 
-    /// Returns the time of this leader's last periodic heartbeat, according to the counter of raft-rs. That counter stands still
-    /// while the next heartbeat is postponed, so the result then moves forward.
+    /// Returns the time of this leader's last periodic heartbeat, according to the counter of raft-rs. The counter does not advance
+    /// while the next heartbeat is postponed, so the result can be later than the actual heartbeat.
     pub(super) fn last_heartbeat_at(&self, raw: &RawNode<Log>) -> Instant {
         let elapsed_ticks = to_u64(raw.raft.heartbeat_elapsed());
         self.ticked_until - ticks_to_duration(elapsed_ticks)
@@ -313,7 +326,7 @@ impl ElectionClock {
         }
         let is_heartbeat_postponed = self.heartbeat_round.postponed_ticks(&raw.raft) > 0;
         self.heartbeat_round.on_tick();
-        // The check for a majority is never postponed.
+        // To postpone a heartbeat, only the counter for the quorum check advances. The quorum check itself is never postponed.
         if is_heartbeat_postponed && raw.raft.election_elapsed + 1 < raw.raft.election_timeout() {
             raw.raft.election_elapsed += 1;
             return;
@@ -321,10 +334,11 @@ impl ElectionClock {
         let successor = self.campaigning_successor(raw);
         raw.tick();
         if raw.raft.state == StateRole::Leader && successor.is_some() {
-            // The tick may have made raft-rs abandon the transfer.
+            // Restore the transfer, in case the tick made raft-rs abandon it.
             raw.raft.lead_transferee = successor;
         }
-        if raw.raft.state == StateRole::Leader && raw.raft.heartbeat_elapsed() == 0 {
+        let has_sent_heartbeats = raw.raft.state == StateRole::Leader && raw.raft.heartbeat_elapsed() == 0;
+        if has_sent_heartbeats {
             self.heartbeat_round = HeartbeatRound::default();
         }
         self.override_timeout(raw);
@@ -362,7 +376,7 @@ fn soft_state(raw: &RawNode<Log>) -> SoftState {
     SoftState::of(&raw.raft)
 }
 
-/// Returns the number of ticks up to the next one that has an effect. `None` if no tick ever will.
+/// Returns the number of ticks up to and including the next one that has an effect, so at least 1. `None` if no tick ever will.
 fn ticks_until_next_effect(raw: &RawNode<Log>, heartbeat_round: &HeartbeatRound) -> Option<u64> {
     let raft = &raw.raft;
     let remaining_ticks = if raft.state == StateRole::Leader {
@@ -371,6 +385,7 @@ fn ticks_until_next_effect(raw: &RawNode<Log>, heartbeat_round: &HeartbeatRound)
         let ticks_to_quorum_check = raft.election_timeout().saturating_sub(raft.election_elapsed);
         ticks_to_heartbeat.min(ticks_to_quorum_check)
     } else if raft.promotable() || raft.leader_id != raft::INVALID_ID {
+        // At its timeout, a voter campaigns, and any other node forgets its leader.
         raft.randomized_election_timeout().saturating_sub(raft.election_elapsed)
     } else {
         return None;

@@ -444,7 +444,7 @@ impl Raft {
 
     /// Sends the commit index to the followers, if that is due. Returns whether it has sent a message.
     fn send_commit_announcement(&mut self) -> bool {
-        let is_first_announcement = self.announcement.has_informed_no_follower();
+        let is_first_announcement = !self.announcement.has_informed_any_follower();
         let has_sent = self.announcement.send_if_due(&mut self.raw.raft);
         if has_sent && is_first_announcement {
             // The announcement consists of heartbeats, so it begins a new round of them.

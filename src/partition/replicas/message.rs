@@ -1,6 +1,6 @@
 //! The messages and outputs of the replicas, as they are used inside the crate.
 //!
-//! The public [`Message`] and [`Output`] cannot get new variants. The types here wrap them, and add probes and tombstones.
+//! New variants would break the public [`Message`] and [`Output`]. So the types here wrap them, and add probes and tombstones.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ use crate::partition::replica::io::{Answer, Fetch, Fetched};
 pub(crate) enum ReplicaMessage {
     /// Fetches, or their responses.
     Replication(Message),
-    /// Sent by a leader after records, on the same link, to find out whether they were [lost](super::window).
+    /// Sent by a leader after records, on the same link, to find out whether the records were [lost](super::window).
     Probe(WindowProbe),
     /// A follower's response to a probe.
     Echo(WindowProbe),
@@ -29,14 +29,14 @@ pub(crate) struct OutOfRangeResponse {
     pub(crate) partition: PartitionId,
     /// The fetch that this responds to.
     pub(crate) fetch: Fetch,
-    /// Start of the leader's log, at which the follower begins an empty log.
+    /// Start offset of the leader's log. A follower that is behind it discards its own log, and continues from here.
     pub(crate) start: Offset,
     /// The tombstones: producer IDs and sequence numbers of the deleted batches before `start`.
     pub(crate) deleted: DeletedBatches,
 }
 
 impl OutOfRangeResponse {
-    /// Returns the response without its tombstones.
+    /// Converts this into an ordinary fetch response, without the tombstones.
     pub(crate) fn to_delivery(&self) -> Delivery {
         let fetched = Fetched { fetch: self.fetch, answer: Answer::OutOfRange { start: self.start } };
         Delivery { partition: self.partition, fetched, records: Vec::new() }
@@ -46,9 +46,9 @@ impl OutOfRangeResponse {
 /// A probe that a leader sends after records. Its echo shows that those records have left the link.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct WindowProbe {
-    /// Epoch under which the leader's process is registered.
+    /// Identifies the leader's process: the node epoch under which it is registered.
     pub(crate) session: NodeEpoch,
-    /// Sequence number among all probes of that process, from 1.
+    /// Sequence number among all probes of the leader's process, starting at 1.
     pub(crate) number: u64,
 }
 
@@ -61,5 +61,5 @@ pub(crate) enum Action {
     Other(Output),
 }
 
-/// Fetch responses by follower. They are collected so that those for one follower can share a message.
+/// Fetch responses, collected so that the responses for one follower can share a message.
 pub(super) type DeliveriesByFollower = SortedMap<NodeId, Vec<Delivery>>;

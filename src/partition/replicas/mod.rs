@@ -39,9 +39,9 @@
 //!
 //! # Sessions
 //!
-//! A replica belongs to one session of its node. Until the process has registered, it has logs but no replicas. After
-//! the registration, each partition that the metadata assigns to this node starts from its stored log, or from an empty
-//! one. Logs of other partitions are deleted.
+//! A replica belongs to one *session* of its node: one registration of the process with the controller, identified by a
+//! [`NodeEpoch`]. Until the process has registered, it has logs but no replicas. After the registration, each partition that
+//! the metadata assigns to this node starts from its stored log, or from an empty one. Logs of other partitions are deleted.
 //!
 //! # Source files
 //!
@@ -108,7 +108,7 @@ use super::log::{Change, Read, Stored, What};
 use super::metadata::{Alteration, Metadata, Refusal};
 use super::replica::io::{Effect, Fetch};
 use super::replica::{Replica, View};
-use super::retention::{Keep, Retention};
+use super::retention::Keep;
 use crate::base::effort;
 use crate::base::id::{ClusterId, NodeEpoch, NodeId, Offset, PartitionId, ReadId, RequestId, TopicId};
 use crate::base::primitives::{saturating_u32, to_u64};
@@ -122,12 +122,16 @@ pub use self::settings::Settings;
 const BYTES_PER_WORK_UNIT: usize = 4096;
 /// Maximum number of consumers that one call of `handle_timeout` expires. If more are due, the next call is due at once.
 const EXPIRED_CONSUMERS_MAX: usize = 1000;
+/// Simulated [`effort`] of one operation on a replica.
+const REPLICA_EFFORT: u64 = 10;
+/// Number of bytes of sent records that count as one unit of simulated [`effort`].
+const BYTES_PER_EFFORT_UNIT: usize = 100;
 
 /// One phase of [`Replicas::settle_some`]. Each serves queued followers and consumers.
 struct SettlePhase {
     /// Total amount of work at which the phase ends.
     work_limit: usize,
-    /// Whether touched replicas are processed, too, and first.
+    /// Whether the phase also processes touched replicas, ahead of the queued followers and consumers.
     includes_touched: bool,
 }
 
@@ -139,7 +143,7 @@ pub struct Replicas {
     settings: Settings,
     /// The session of this process: the node epoch under which it is registered. `None` before the registration.
     session: Option<NodeEpoch>,
-    /// ID of the cluster. It has one from feature level 5 on.
+    /// ID of the cluster. `None` below feature level 5.
     cluster: Option<ClusterId>,
     /// Feature level of the cluster.
     feature_level: u16,
@@ -147,7 +151,7 @@ pub struct Replicas {
     stored: SortedMap<PartitionId, Stored>,
     /// The running replicas.
     hosted: SortedMap<PartitionId, Hosted>,
-    /// Number of replicas started so far. It tells a replica from a later one of the same partition.
+    /// Incarnation of the replica that was started last. Incarnations distinguish successive replicas of one partition.
     last_incarnation: u64,
     /// Partitions that have changed since they were last processed.
     touched: BTreeSet<PartitionId>,
@@ -167,19 +171,19 @@ pub struct Replicas {
     upstreams: Upstreams,
     /// Flow control for the followers of this node.
     windows: Windows,
-    /// The exchanges of clients, and the answers that wait for them.
+    /// The pending [exchanges](exchange) (multi-partition requests) of clients, and the answers that are ready for them.
     mailboxes: Mailboxes,
     /// Whether the disk has no room for records.
     is_disk_full: bool,
     /// Bytes of records deleted since the last call of `take_deleted`.
     deleted_bytes: u64,
-    /// Partitions that are not fetched, since the disk is full or does not keep up.
+    /// Partitions whose fetch is postponed, because the disk is full or does not keep up.
     postponed: BTreeSet<PartitionId>,
     /// Waiting consumers, by the time at which they get an empty answer.
     consumer_deadlines: BTreeSet<(Instant, (RequestId, PartitionId))>,
     /// Disk reads that are in progress or queued.
     reads: SortedMap<ReadId, PendingRead>,
-    /// Reads that wait until the disk has finished others.
+    /// Disk reads that have not started, because too many are in progress.
     queued_reads: VecDeque<(ReadId, Read)>,
     /// ID of the most recent disk read.
     last_read: ReadId,
@@ -204,9 +208,9 @@ impl Replicas {
     /// Creates the replicas of node `own` from the logs on its disk.
     #[must_use]
     pub fn start(own: NodeId, settings: Settings, stored: Vec<Stored>) -> Replicas {
-        // A follower that fetched less often would drop from the ISR although it has everything.
-        let wait_max = settings.wait_max.min(settings.replica.lag_max / 4);
-        let settings = Settings { wait_max, ..settings };
+        let settings =
+            Settings { wait_max: settings.wait_max.min(settings.fetch_interval_max()), ..settings };
+        let window_bytes_max = settings.message_bytes.saturating_mul(2);
         let newest_timestamp = stored.iter().map(|log| log.chunks.last_timestamp()).max().unwrap_or_default();
         Replicas {
             own,
@@ -225,7 +229,7 @@ impl Replicas {
             usage: Usage::default(),
             timers: BTreeSet::new(),
             upstreams: Upstreams::default(),
-            windows: Windows::new(settings.message_bytes.saturating_mul(2)),
+            windows: Windows::new(window_bytes_max),
             mailboxes: Mailboxes::default(),
             is_disk_full: false,
             deleted_bytes: 0,
@@ -302,6 +306,7 @@ impl Replicas {
     pub fn observe(&mut self, now: Instant, metadata: &Metadata, changed_partitions: &BTreeSet<PartitionId>) {
         let Some(session) = self.session else { return };
         for id in changed_partitions {
+            // A partition without a view has been deleted.
             match View::of(metadata, *id, &[self.own]) {
                 Some(view) => self.apply_view(now, session, *id, view),
                 None => self.remove(*id),
@@ -309,20 +314,29 @@ impl Replicas {
         }
     }
 
+    /// Updates, starts or removes the replica of a partition, according to the partition's metadata in `view`.
     fn apply_view(&mut self, now: Instant, session: NodeEpoch, id: PartitionId, view: View) {
         if let Some(hosted) = self.hosted.get_mut(&id) {
             hosted.replica.observe(now, view);
             let is_leader = hosted.replica.leads().is_some();
-            let followers = if is_leader { &hosted.replica.view().partition.replicas[..] } else { &[] };
+            // Only a leader has followers.
+            let followers = if is_leader { hosted.replica.view().partition.replicas.as_slice() } else { &[] };
             self.windows.abandon_for_former_followers(followers, id);
-            return self.apply_effects(id);
+            self.apply_effects(id);
+            return;
         }
         if !view.partition.replicas.contains(&self.own) {
-            return self.remove(id);
+            self.remove(id);
+            return;
         }
-        let empty_log = || Stored::new(id, Offset::default(), Offset::default());
+        let empty_log = || {
+            let start = Offset::new(0);
+            let high_watermark = start;
+            Stored::new(id, start, high_watermark)
+        };
         let mut stored = self.stored.remove(&id).unwrap_or_else(empty_log);
-        let tombstones = Tombstones::recover(&mut stored, self.stored.remove(&id.tombstones()));
+        let tombstone_log = self.stored.remove(&id.tombstones());
+        let tombstones = Tombstones::recover(&mut stored, tombstone_log);
         self.last_incarnation += 1;
         let replica =
             Replica::start((self.own, session), id, self.settings.replica, stored.replica(), view, now);
@@ -332,7 +346,7 @@ impl Replicas {
 
     /// Removes the replica and the log of a partition that this node no longer holds.
     fn remove(&mut self, id: PartitionId) {
-        effort::spend(10);
+        effort::spend(REPLICA_EFFORT);
         let stored = self.stored.remove(&id);
         let stored_tombstones = self.stored.remove(&id.tombstones());
         let has_tombstones = stored_tombstones.is_some()
@@ -359,7 +373,7 @@ impl Replicas {
         self.queue_change(id, What::Remove);
     }
 
-    /// Ends a replica. The producers and consumers that wait for it get an error.
+    /// Stops a replica. The producers and consumers that wait for it get an error.
     fn stop_replica(&mut self, id: PartitionId, hosted: &mut Hosted) {
         hosted.replica.step_down();
         while let Some(effect) = hosted.replica.poll() {
@@ -370,9 +384,9 @@ impl Replicas {
         self.fail_consumers(id, hosted);
     }
 
-    /// Carries out the effects of a replica.
+    /// Carries out the pending effects of a replica, and marks it as touched.
     fn apply_effects(&mut self, id: PartitionId) {
-        effort::spend(10);
+        effort::spend(REPLICA_EFFORT);
         let mut is_removed = false;
         let has_unwritten_changes = loop {
             let hosted = Hosted::of(&mut self.hosted, id);
@@ -401,6 +415,7 @@ impl Replicas {
                     self.queue_change(id, What::Truncate(end));
                 }
                 Effect::Trim(start) => self.trim_log(id, start),
+                // The log is discarded, and an empty one begins at `start`.
                 Effect::Restart(start) => {
                     self.deleted_bytes += hosted.chunks.bytes();
                     hosted.restart(&mut self.tails);
@@ -409,14 +424,15 @@ impl Replicas {
                     self.queue_tombstone_changes(id, removal);
                     self.queue_change(id, What::Restart(start));
                 }
-                Effect::Propose(alteration) => self.proposals.push(alteration),
+                Effect::Propose(isr_change) => self.proposals.push(isr_change),
                 Effect::Reply { request: request_id, result } => self.reply_to_producer(request_id, result),
                 Effect::Committed(_) => {}
                 Effect::Removed(_) => is_removed = true,
             }
         };
         if is_removed {
-            return self.remove(id);
+            self.remove(id);
+            return;
         }
         self.touched.insert(id);
         if has_unwritten_changes {
@@ -486,7 +502,8 @@ impl Replicas {
 
     /// Processes each touched replica, and queues the resulting outputs. Call it before [`poll`](Replicas::poll).
     pub fn settle(&mut self, now: Instant) {
-        self.settle_some(now, usize::MAX);
+        let unlimited_work = usize::MAX;
+        self.settle_some(now, unlimited_work);
     }
 
     /// Does the same as [`settle`](Replicas::settle), but at most `work_max` units of work. Returns the units that it used.
@@ -516,20 +533,21 @@ impl Replicas {
                 } else {
                     break;
                 };
-                effort::spend(10 + to_u64(sent_bytes / 100));
+                effort::spend(REPLICA_EFFORT + to_u64(sent_bytes / BYTES_PER_EFFORT_UNIT));
                 work_done += 1 + sent_bytes / BYTES_PER_WORK_UNIT;
             }
         }
-        for (to, fetches) in fetches {
-            self.send(to, ReplicaMessage::Replication(Message::Fetch(fetches)));
+        for (leader, leader_fetches) in fetches {
+            self.send(leader, ReplicaMessage::Replication(Message::Fetch(leader_fetches)));
         }
-        for (to, follower_deliveries) in deliveries {
-            self.send_deliveries(to, follower_deliveries);
+        for (follower, follower_deliveries) in deliveries {
+            self.send_deliveries(follower, follower_deliveries);
         }
         if !self.proposals.is_empty() {
             let proposals = core::mem::take(&mut self.proposals);
             self.outputs.push_back(Action::Other(Output::Propose(proposals)));
         }
+        // The last step may have exceeded the limit.
         work_done.min(work_max)
     }
 
@@ -552,13 +570,11 @@ impl Replicas {
         sent_bytes
     }
 
-    /// Takes the next touched replica, in the order of the ids. So each has its turn, however often others are touched
-    /// again.
+    /// Takes the next touched replica, round-robin by partition ID, so that frequently touched replicas cannot starve others.
     fn pop_touched(&mut self) -> Option<PartitionId> {
         let start_bound = self.last_settled.map_or(Bound::Unbounded, Bound::Excluded);
-        let next =
-            self.touched.range((start_bound, Bound::Unbounded)).next().or_else(|| self.touched.first());
-        self.last_settled = next.copied();
+        let next_higher_id = self.touched.range((start_bound, Bound::Unbounded)).next();
+        self.last_settled = next_higher_id.or_else(|| self.touched.first()).copied();
         let id = self.last_settled?;
         self.touched.remove(&id);
         Some(id)
@@ -576,14 +592,11 @@ impl Replicas {
     /// Records expire by their timestamps only after the clock has been steady for [`Settings::retries_within`].
     pub fn note_wall_clock(&mut self, now: Instant, wall_clock_time: WallSeconds) {
         let trust_delay = self.settings.retries_within;
-        self.wall_clock.get_or_insert_with(|| WallClock::start(now, wall_clock_time)).record_reading(
-            now,
-            wall_clock_time,
-            trust_delay,
-        );
+        let wall_clock = self.wall_clock.get_or_insert_with(|| WallClock::start(now, wall_clock_time));
+        wall_clock.record_reading(now, wall_clock_time, trust_delay);
         for (id, hosted) in &self.hosted {
-            // A log without new writes is not touched by anything else, and its records expire all the same.
-            if hosted.replica.view().retention != Retention::default()
+            // Nothing else touches an idle replica, but its records and tombstones must still expire.
+            if !hosted.replica.view().retention.keeps_everything()
                 || hosted.tombstones.has_unexpired_deletions()
             {
                 self.touched.insert(*id);
@@ -600,20 +613,25 @@ impl Replicas {
         if clock.may_be_behind(now, self.newest_timestamp) { None } else { Some(clock.time_at(now)) }
     }
 
-    /// Deletes the oldest records if this replica leads and the topic does not keep them. See
-    /// [`retention`](crate::partition::retention).
+    /// Deletes the records that have exceeded the topic's [retention](crate::partition::retention), if this replica is the leader.
     fn apply_retention(&mut self, now: Instant, id: PartitionId) {
-        let trusted_time = self.wall_clock.filter(WallClock::is_trusted).map(|clock| clock.time_at(now));
+        let trusted_time = self.wall_clock.and_then(|clock| clock.trusted_time_at(now));
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
         hosted.chunks.mark_received(now);
         let Hosted { replica, chunks, .. } = hosted;
         let retention = replica.view().retention;
-        if replica.leads().is_none() || retention == Retention::default() {
+        let is_leader = replica.leads().is_some();
+        if !is_leader || retention.keeps_everything() {
             return;
         }
-        let retries_within = self.settings.retries_within;
-        let committed = replica.high_watermark();
-        let retention_inputs = Keep { retention, wall: trusted_time, now, retries_within, committed };
+        let retention_inputs = Keep {
+            retention,
+            wall: trusted_time,
+            now,
+            retries_within: self.settings.retries_within,
+            committed: replica.high_watermark(),
+        };
+        // `begin` only computes where the log should begin. It changes nothing.
         let Some(first_retained) = chunks.begin(&retention_inputs) else { return };
         let old_log_start = replica.log().start;
         let new_log_start = replica.trim(first_retained);
@@ -626,9 +644,10 @@ impl Replicas {
     fn update_timer(&mut self, now: Instant, id: PartitionId) {
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
         if hosted.replica.deadline().is_some_and(|at| at <= now) {
-            // New records can put the deadline into the past: an ISR member that has not fetched for long lags at once.
+            // An append can move the deadline into the past, if an ISR member has not fetched for a long time.
             hosted.replica.handle_timeout(now);
-            return self.apply_effects(id);
+            self.apply_effects(id);
+            return;
         }
         let deadline = hosted.replica.deadline();
         if hosted.timer == deadline {
@@ -655,12 +674,13 @@ impl Replicas {
         may_read: impl Fn(RequestId, PartitionId) -> bool,
     ) -> Option<(RequestId, Exchanged)> {
         let ExchangeReply { request_id, mailbox, answers } = self.mailboxes.pop_reply()?;
-        let answers = Vec::from_iter(answers.into_iter().map(|TaggedAnswer { tag, partition, answer }| {
+        let withhold_if_denied = |TaggedAnswer { tag, partition, answer }| {
             let has_batches =
                 matches!(&answer, Ok(io::Answer::Consumed { batches, .. }) if !batches.is_empty());
             let is_withheld = has_batches && !may_read(request_id, partition);
             (tag, if is_withheld { Err(PartitionRequestError::Busy) } else { answer })
-        }));
+        };
+        let answers = answers.into_iter().map(withhold_if_denied).collect();
         // Exchanges are admitted only once the cluster has an ID.
         let cluster = self.cluster.unwrap_or_default();
         Some((request_id, Exchanged { cluster, mailbox, answers }))
@@ -726,19 +746,17 @@ impl Replicas {
         let mut batch_count = 0;
         let mut bytes = 0;
         for hosted in self.hosted.values() {
-            let (tail_batches, tail_bytes) = hosted.tail.size();
-            batch_count += tail_batches;
-            bytes += tail_bytes;
+            batch_count += hosted.tail.batch_count();
+            bytes += hosted.tail.record_bytes();
         }
         assert_eq!(
             (batch_count, bytes),
             (self.tails.batch_count(), self.tails.bytes()),
             "the tails are counted"
         );
-        let timers = self.hosted.iter().filter_map(|(id, hosted)| Some((hosted.timer?, *id)));
+        let timers = self.hosted.iter().filter_map(|(id, hosted)| hosted.timer.map(|at| (at, *id)));
         assert_eq!(timers.collect::<BTreeSet<_>>(), self.timers, "a timer for each deadline");
-        let consumer_count_of = |hosted: &Hosted| hosted.consumers.len();
-        let consumer_count: usize = self.hosted.values().map(consumer_count_of).sum();
+        let consumer_count: usize = self.hosted.values().map(|hosted| hosted.consumers.len()).sum();
         assert_eq!(consumer_count, self.consumer_deadlines.len(), "a consumer waits once");
     }
 }

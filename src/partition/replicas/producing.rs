@@ -1,4 +1,6 @@
-//! Requests of producers and consumers, and the deduplication of retried batches.
+//! Dispatches the requests of clients, and handles produce requests, including the deduplication of retried batches.
+//!
+//! A [`Question`] is a request for one partition. It arrives alone, or with others in an [exchange](super::exchange).
 
 use core::cmp::Ordering;
 use core::time::Duration;
@@ -19,6 +21,18 @@ use crate::partition::replica::producers::{Producers, Sequel};
 const PRODUCE_TIMEOUT_MIN: Duration = Duration::from_millis(1);
 const PRODUCE_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
+/// The response to a produce request whose base offset is not reported: a dry run, or one with [`Acks::None`].
+const PRODUCED_WITHOUT_OFFSET: Answer = Answer::Produced { first: None };
+
+/// The checks that a batch must pass before it is appended.
+struct AppendChecks {
+    /// A batch that the log must already contain.
+    preceding_batch: Option<Stamp>,
+    /// Classifies a batch as next in sequence, a duplicate or out of sequence, given its producer ID and sequence number, and
+    /// its record count. [`Producers::judge`] requires consecutive sequence numbers. [`Producers::check_with_fencing`] allows gaps.
+    check_sequence: fn(&Producers, Stamp, u32) -> Sequel,
+}
+
 impl Replicas {
     /// Handles a request of a producer or a consumer, which gets exactly one [`Output::Reply`].
     ///
@@ -35,8 +49,11 @@ impl Replicas {
         self.handle_question(now, request_id, partition_id, expected_epoch, Question::Plain(request));
     }
 
-    /// Handles an exchange, which gets one reply from [`poll_exchanged`](Self::poll_exchanged). Returns `false` if it is
-    /// rejected instead, because too many requests wait or the feature level is too low. `authorize` may reject each request in it.
+    /// Handles an exchange, and returns whether it was admitted. If so, it gets one reply from
+    /// [`poll_exchanged`](Self::poll_exchanged).
+    ///
+    /// An exchange is rejected if too many requests are pending or the feature level is too low. `authorize` may reject single
+    /// questions.
     pub(crate) fn handle_exchange(
         &mut self,
         now: Instant,
@@ -77,7 +94,7 @@ impl Replicas {
         }
     }
 
-    /// Responds to a request, or lets it wait at its partition. After an error, the caller must respond.
+    /// Responds to a request, or parks it at its partition. If this returns an error, the caller must send it as the response.
     fn dispatch(
         &mut self,
         now: Instant,
@@ -89,65 +106,38 @@ impl Replicas {
         self.check_leader_epoch(partition_id, expected_epoch)?;
         match question {
             Question::Plain(PartitionRequest::Produce(produce)) => {
-                let preceding_batch = None;
-                self.handle_produce(
-                    now,
-                    partition_id,
-                    request_id,
-                    preceding_batch,
-                    Producers::judge,
-                    produce,
-                )?;
+                let checks = AppendChecks { preceding_batch: None, check_sequence: Producers::judge };
+                self.handle_produce(now, partition_id, request_id, checks, produce)?;
             }
             Question::After(preceding_batch, produce) => {
-                self.handle_produce(
-                    now,
-                    partition_id,
-                    request_id,
-                    Some(preceding_batch),
-                    Producers::judge,
-                    produce,
-                )?;
+                let checks =
+                    AppendChecks { preceding_batch: Some(preceding_batch), check_sequence: Producers::judge };
+                self.handle_produce(now, partition_id, request_id, checks, produce)?;
             }
             Question::Fencing(preceding_batch, produce) => {
-                self.handle_produce(
-                    now,
-                    partition_id,
-                    request_id,
-                    preceding_batch,
-                    Producers::check_with_fencing,
-                    produce,
-                )?;
+                let checks = AppendChecks { preceding_batch, check_sequence: Producers::check_with_fencing };
+                self.handle_produce(now, partition_id, request_id, checks, produce)?;
             }
             // A dry run of a produce request.
             Question::Admits(acks, batch_bytes) => {
                 self.check_can_produce(partition_id, acks, to_usize(batch_bytes))?;
-                self.reply(request_id, Ok(Answer::Produced { first: None }));
+                self.reply(request_id, Ok(PRODUCED_WITHOUT_OFFSET));
             }
             Question::Search(timestamp) => {
                 let offsets = self.offsets_for_time(partition_id, timestamp)?;
                 self.reply(request_id, Ok(offsets));
             }
             Question::Plain(PartitionRequest::Consume(consume)) => {
-                self.consume(
-                    now,
-                    partition_id,
-                    request_id,
-                    consume,
-                    WaitCondition::Records { range_end: None },
-                )?;
+                let condition = WaitCondition::Records { range_end: None };
+                self.consume(now, partition_id, request_id, consume, condition)?;
             }
             Question::Range(consume, range_end) => {
-                self.consume(
-                    now,
-                    partition_id,
-                    request_id,
-                    consume,
-                    WaitCondition::Records { range_end: Some(range_end) },
-                )?;
+                let condition = WaitCondition::Records { range_end: Some(range_end) };
+                self.consume(now, partition_id, request_id, consume, condition)?;
             }
+            // A lookup of the leader epoch of a record.
             Question::Epoch(consume) => {
-                self.consume(now, partition_id, request_id, consume, WaitCondition::Epoch)?
+                self.consume(now, partition_id, request_id, consume, WaitCondition::Epoch)?;
             }
             Question::Plain(PartitionRequest::Offsets) => {
                 let offsets = self.offsets(partition_id)?;
@@ -158,13 +148,14 @@ impl Replicas {
         Ok(())
     }
 
-    /// Returns an error unless the caller knows the same leader epoch as this node.
+    /// Returns an error if the client expects a different leader epoch than the one that this node knows.
     fn check_leader_epoch(
         &self,
         partition_id: PartitionId,
         expected_epoch: Option<LeaderEpoch>,
     ) -> Result<(), PartitionRequestError> {
         let Some(expected_epoch) = expected_epoch else { return Ok(()) };
+        // The handler of the request reports an unknown partition.
         let Some(replica) = self.replica(partition_id) else { return Ok(()) };
         let current = replica.view().partition.leader_epoch;
         match expected_epoch.cmp(&current) {
@@ -174,19 +165,17 @@ impl Replicas {
         }
     }
 
-    /// Appends a batch, unless `check_sequence` finds that it is a duplicate or out of sequence.
-    ///
-    /// If a `preceding_batch` is given, the log must contain it.
+    /// Appends a batch if it passes `checks`. A duplicate is acknowledged without being appended again.
     fn handle_produce(
         &mut self,
         now: Instant,
         partition_id: PartitionId,
         request_id: RequestId,
-        preceding_batch: Option<Stamp>,
-        check_sequence: fn(&Producers, Stamp, u32) -> Sequel,
+        checks: AppendChecks,
         produce: Produce,
     ) -> Result<(), PartitionRequestError> {
         self.validate_produce(&produce)?;
+        let AppendChecks { preceding_batch, check_sequence } = checks;
         let Produce { acks, timeout, count: record_count, stamp: producer_sequence, records } = produce;
         let wall_clock_time = self.timestamp_for_append(now);
         let hosted = self
@@ -205,9 +194,11 @@ impl Replicas {
             Sequel::Gap { expected } if hosted.replica.leads().is_some() => {
                 return Err(PartitionRequestError::OutOfSequence { expected });
             }
+            // A duplicate is acknowledged once the original batch satisfies `acks`.
             Sequel::Repeats(original_batch) => {
-                hosted.replica.produced_before(request_id, acks, deadline, original_batch)
+                hosted.replica.produced_before(request_id, acks, deadline, original_batch);
             }
+            // The batch that must precede this one is not in the log.
             Sequel::Next if preceding_batch.is_some_and(|batch| !hosted.producers.contains(batch)) => {
                 return Err(PartitionRequestError::NotAvailable);
             }
@@ -233,7 +224,7 @@ impl Replicas {
             }
         }
         if acks == Acks::None {
-            self.reply(request_id, Ok(Answer::Produced { first: None }));
+            self.reply(request_id, Ok(PRODUCED_WITHOUT_OFFSET));
         } else {
             self.waiting_producer_count += 1;
             self.arrivals.begin(request_id, now);
@@ -255,18 +246,19 @@ impl Replicas {
         if request.count == 0 {
             return Err(PartitionRequestError::Malformed(records::RecordsError::Count));
         }
-        if request.stamp.is_some() && request.acks != Acks::All {
+        let is_idempotent = request.stamp.is_some();
+        if is_idempotent && request.acks != Acks::All {
             return Err(PartitionRequestError::StampWithoutAll);
         }
         records::check_count(&request.records, request.count)?;
         if !self.supports_opaque_batches() && records::opaque_header(&request.records).is_some() {
-            // Below that feature level, an opaque batch is reported as malformed records.
+            // Until the cluster supports opaque batches, they are reported as malformed records.
             return Err(records::RecordsError::Count.into());
         }
         self.check_capacity(batch_bytes)
     }
 
-    /// Returns whether a replica knows that it has written this batch, or a later one of its producer.
+    /// Returns whether the producer state of a replica contains this batch, or a later one of the same producer.
     #[doc(hidden)]
     #[must_use]
     pub fn remembers(&self, partition_id: PartitionId, producer_sequence: Stamp) -> bool {
@@ -292,7 +284,7 @@ impl Replicas {
         if is_busy { Err(PartitionRequestError::Busy) } else { Ok(()) }
     }
 
-    /// Returns the arrival times of the batches that were answered since the last call.
+    /// Returns the arrival times of the produce requests that were answered since the last call, for latency metrics.
     pub(crate) fn drain_arrivals(&mut self) -> impl Iterator<Item = Instant> {
         self.arrivals.drain()
     }

@@ -14,7 +14,7 @@ use crate::partition::replica::io::Batch;
 /// Maximum number of disk reads in progress. Their results stay in memory until they are sent.
 const CONCURRENT_READS_MAX: usize = 32;
 
-/// Source of records.
+/// Where requested records are: the batches themselves, or the disk read that would return them.
 pub(super) enum RecordSource {
     InMemory(Vec<Batch>),
     OnDisk(Read),
@@ -33,13 +33,16 @@ impl Hosted {
             Some(batches) => RecordSource::InMemory(batches),
             None => {
                 // Only the part that is not in memory is read.
-                let disk_until = self.tail.start_offset().map_or(until, |tail_start| until.min(tail_start));
+                let disk_until = match self.tail.start_offset() {
+                    Some(tail_start) => until.min(tail_start),
+                    None => until,
+                };
                 RecordSource::OnDisk(Read { partition, from, until: disk_until, bytes: bytes_max })
             }
         }
     }
 
-    /// Returns the disk read in progress for a reader.
+    /// Returns the field in which a reader keeps the ID of its pending disk read, or `None` if the reader no longer waits.
     fn read_slot_mut(&mut self, reader: Reader) -> Option<&mut Option<ReadId>> {
         match reader {
             Reader::Follower(follower) => {
@@ -53,12 +56,14 @@ impl Hosted {
 }
 
 impl Replicas {
+    /// Queues a disk read for a waiting reader, and reserves its bytes in the reader's flow control window or mailbox.
     pub(super) fn queue_read(&mut self, reader: Reader, read: Read) {
         let hosted = Hosted::of(&mut self.hosted, read.partition);
         self.last_read = self.last_read.next();
         let read_id = self.last_read;
         let reserved_bytes = read.bytes;
         *hosted.read_slot_mut(reader).expect("the reader waits") = Some(read_id);
+        // Only a consumer's request that came in an exchange has an origin, which identifies its mailbox.
         let origin = match reader {
             Reader::Follower(follower) => {
                 self.windows.reserve(follower, reserved_bytes);
@@ -69,38 +74,34 @@ impl Replicas {
         if let Some(origin) = origin {
             self.mailboxes.reserve(origin, reserved_bytes);
         }
-        let incarnation = hosted.incarnation;
-        let truncations = hosted.replica.truncations();
-        let Read { partition, from, .. } = read;
-        let disk_end = hosted.replica.log().durable;
-        self.reads.insert(
-            read_id,
-            PendingRead {
-                partition,
-                from,
-                disk_end,
-                incarnation,
-                truncations,
-                reader,
-                reserved_bytes,
-                origin,
-            },
-        );
+        let pending_read = PendingRead {
+            partition: read.partition,
+            from: read.from,
+            disk_end: hosted.replica.log().durable,
+            incarnation: hosted.incarnation,
+            truncations: hosted.replica.truncations(),
+            reader,
+            reserved_bytes,
+            origin,
+        };
+        self.reads.insert(read_id, pending_read);
         self.queued_reads.push_back((read_id, read));
         self.start_queued_read();
     }
 
-    /// Starts the next waiting read, unless the maximum is in progress.
+    /// Starts the next queued read, unless too many are in progress.
     fn start_queued_read(&mut self) {
         let in_progress_count = self.reads.len() - self.queued_reads.len();
-        if in_progress_count < Knob::DiskReads.or(CONCURRENT_READS_MAX)
+        // The simulator may lower the limit.
+        let in_progress_max = Knob::DiskReads.or(CONCURRENT_READS_MAX);
+        if in_progress_count < in_progress_max
             && let Some((read_id, read)) = self.queued_reads.pop_front()
         {
             self.outputs.push_back(Action::Other(Output::Read { id: read_id, read }));
         }
     }
 
-    /// Ends a disk read, and returns it if its reader still waits for it.
+    /// Removes a disk read and releases its reserved bytes. Returns the read if its reader still waits for the result.
     fn finish_read(&mut self, read_id: ReadId) -> Option<PendingRead> {
         let pending_read = self.reads.remove(&read_id)?;
         self.start_queued_read();
@@ -134,13 +135,14 @@ impl Replicas {
         if is_stale || batches.is_empty() {
             return;
         }
-        // A truncation within the last batch may not have reached the disk before the read. Cut the batch at that offset.
+        // If the log was truncated in the middle of the last batch, the disk may still have had the whole batch. Only its records
+        // before `disk_end` are valid.
         if let Some(last_batch) = batches.last_mut()
             && last_batch.first < disk_end
             && disk_end < last_batch.end()
         {
-            last_batch.count =
-                u32::try_from(disk_end.value() - last_batch.first.value()).unwrap_or(last_batch.count);
+            let valid_count = disk_end.value() - last_batch.first.value();
+            last_batch.count = u32::try_from(valid_count).unwrap_or(last_batch.count);
         }
         match reader {
             Reader::Follower(follower) => self.on_follower_read(follower, partition, batches),
@@ -150,7 +152,7 @@ impl Replicas {
 
     /// Handles a failed disk read. A consumer gets an error, and a follower repeats its fetch.
     ///
-    /// Returns the position at which the read began.
+    /// Returns the partition and the first offset of the read, or `None` if the read is unknown.
     pub(crate) fn handle_unreadable(&mut self, read_id: ReadId) -> Option<(PartitionId, Offset)> {
         let PendingRead { partition, from, .. } = *self.reads.get(&read_id)?;
         match self.finish_read(read_id).map(|pending_read| pending_read.reader) {

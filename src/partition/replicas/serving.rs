@@ -1,9 +1,14 @@
 //! Responses to followers.
 //!
-//! A follower that is far behind gets further chunks without waiting for its next fetch. The leader predicts that fetch from the
-//! end of the previous chunk. A follower that is caught up gets one response per fetch, so that it syncs and acknowledges each.
-//! So does a follower of a release before feature level 5, which lacks pipelining. If a disk read for such a follower returns few
-//! records, the leader gathers several reads into one response, because a sync for each short read would keep it from catching up.
+//! A *chunk* is one response with records. A [`Delivery`] is the response for one partition, with or without records.
+//!
+//! A follower that is far behind gets further chunks without waiting for its next fetch (*pipelining*). The leader predicts that
+//! fetch from the end of the previous chunk. A follower that is caught up gets one response per fetch, so that it syncs and
+//! acknowledges each.
+//!
+//! A follower whose release is below feature level 5 lacks pipelining, and always gets one response per fetch. If a disk read for
+//! it returns few records, the leader *gathers* several reads into one chunk, because a sync for each short read would keep the
+//! follower from catching up.
 
 use super::Replicas;
 use super::hosted::{Hosted, Parked, Reader, Turn};
@@ -31,8 +36,8 @@ fn empty_delivery(partition: PartitionId, response: Fetched) -> Delivery {
 }
 
 impl Replicas {
-    /// Handles a follower's fetches. A fetch whose records may still arrive gets no second response. If any of those has made
-    /// no progress, the follower gets one [probe](super::window).
+    /// Handles a follower's fetches. A fetch whose records may still arrive gets no second response. If any such transfer has
+    /// stalled, the follower gets one [probe](super::window).
     pub(super) fn handle_fetches(
         &mut self,
         now: Instant,
@@ -53,8 +58,10 @@ impl Replicas {
         }
     }
 
-    /// Handles the echo of a probe. A follower that still lacks records from before the probe is made to fetch them at
-    /// once, by an answer that only repeats what it knows.
+    /// Handles the echo of a probe.
+    ///
+    /// Each fetch whose records may be lost gets an empty response with the high watermark and log start that the follower
+    /// already knows. That makes the follower repeat the fetch at once.
     pub(super) fn handle_echo(&mut self, follower: NodeId, probe: WindowProbe) {
         // Ignore echoes for an earlier process of this node, which has used the same probe numbers.
         if self.session != Some(probe.session) {
@@ -93,19 +100,20 @@ impl Replicas {
             Answer::OutOfRange { start } => fetch.at < start,
             Answer::Diverges { .. } | Answer::Refused(_) => false,
         };
-        let mut progress = TransferProgress::NothingInFlight;
         if can_use_records_in_flight {
             let lacks_pipelining = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
-            progress = self.windows.on_fetch(now, follower, partition, fetch, lacks_pipelining);
+            let progress = self.windows.on_fetch(now, follower, partition, fetch, lacks_pipelining);
+            if progress != TransferProgress::NothingInFlight {
+                // Records for this fetch are still in flight, so it gets no second response.
+                self.apply_effects(partition);
+                return progress;
+            }
         }
+        let mut is_deferred = false;
         match response.answer {
-            // Records for this fetch are still in flight.
-            _ if progress != TransferProgress::NothingInFlight => {}
             Answer::Matches { .. } => {
-                let is_deferred = self.windows.defer_if_too_many_copies(follower, partition, fetch);
-                if is_deferred {
-                    progress = TransferProgress::Stalled;
-                } else {
+                is_deferred = self.windows.defer_if_too_many_copies(follower, partition, fetch);
+                if !is_deferred {
                     hosted.park(follower, fetch);
                 }
             }
@@ -117,8 +125,11 @@ impl Replicas {
                 // Deletions may move the start of the log again within each round trip. So the leader predicts the fetch
                 // that the follower sends after it has restarted its log, and serves that fetch at once.
                 let fetch_after_restart = Fetch { at: hosted.replica.log().start, ..fetch };
-                let is_empty_and_behind = can_use_records_in_flight && fetch.last_epoch.is_none();
-                if is_empty_and_behind
+                let is_behind_log_start =
+                    matches!(response.answer, Answer::OutOfRange { start } if fetch.at < start);
+                let has_empty_log = fetch.last_epoch.is_none();
+                if is_behind_log_start
+                    && has_empty_log
                     && accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch)
                     && !self.windows.has_too_many_copies(follower, partition, &fetch_after_restart)
                 {
@@ -133,7 +144,8 @@ impl Replicas {
             }
         }
         self.apply_effects(partition);
-        progress
+        // A deferred fetch waits for an echo, so it needs a probe just like a stalled transfer.
+        if is_deferred { TransferProgress::Stalled } else { TransferProgress::NothingInFlight }
     }
 
     /// Adds this log's tombstones to an `OutOfRange` response. Returns `None` for other responses, and if the follower needs
@@ -144,18 +156,19 @@ impl Replicas {
         response: &Fetched,
     ) -> Option<OutOfRangeResponse> {
         let Answer::OutOfRange { start } = response.answer else { return None };
-        // A follower that only asks for the start keeps its own tombstones if that has not changed.
-        let keeps_own_tombstones =
-            response.fetch.at == Fetch::LOG_START_QUERY_OFFSET && response.fetch.log_start() == start;
+        // A follower that only queries the log start keeps its own tombstones if its log already starts there.
+        let is_log_start_query = response.fetch.at == Fetch::LOG_START_QUERY_OFFSET;
+        let keeps_own_tombstones = is_log_start_query && response.fetch.log_start() == start;
         if self.feature_level < TOMBSTONES || keeps_own_tombstones {
             return None;
         }
-        let deleted = self.hosted.get(&partition)?.producers.batches_within(Offset::default()..start);
+        let hosted = self.hosted.get(&partition)?;
+        let deleted = hosted.producers.batches_within(Offset::new(0)..start);
         effort::spend(to_u64(deleted.len()));
         Some(OutOfRangeResponse { partition, fetch: response.fetch, start, deleted })
     }
 
-    /// Sends the available records to waiting followers. Returns the number of bytes of records.
+    /// Sends the available records to the followers with a parked fetch. Returns the bytes of records sent.
     pub(super) fn answer_followers(
         &mut self,
         partition: PartitionId,
@@ -163,8 +176,8 @@ impl Replicas {
     ) -> usize {
         let mut sent_bytes = 0;
         let mut previous_follower = None;
-        while let Some(follower) =
-            self.hosted.get(&partition).and_then(|hosted| hosted.next_parked_follower(previous_follower))
+        while let Some(hosted) = self.hosted.get(&partition)
+            && let Some(follower) = hosted.next_parked_follower(previous_follower)
         {
             sent_bytes += self.answer_follower(follower, partition, Turn::NotGranted, deliveries);
             previous_follower = Some(follower);
@@ -172,7 +185,10 @@ impl Replicas {
         sent_bytes
     }
 
-    /// Sends a follower the next chunk, if there is one and the follower's window has room. Returns its bytes.
+    /// Sends a follower the next chunk, or queues a disk read for it, if there are new records and the follower's window has room.
+    ///
+    /// Returns the bytes of records sent, which is 0 in all other cases. `turn` is `Granted` if the partition was just taken from
+    /// the window's queue.
     pub(super) fn answer_follower(
         &mut self,
         follower: NodeId,
@@ -199,8 +215,8 @@ impl Replicas {
             return 0;
         };
         if fetch.at == log_end {
-            // There are no new records. The follower learns of a higher high watermark when it repeats its fetch, or
-            // with the next records. It is not sent lower values than it knows: they would only make it fetch again.
+            // There are no new records. An empty response is sent only if it is due and has a higher high watermark or log
+            // start than the follower knows. Any other would only make the follower fetch again.
             let (known_high_watermark, known_start) = fetch.knows;
             let needs_update = core::mem::take(&mut parked.needs_update);
             if needs_update && (high_watermark > known_high_watermark || start > known_start) {
@@ -212,16 +228,14 @@ impl Replicas {
             return 0;
         }
         let chunk_bytes_max = self.settings.answer_bytes.min(self.windows.chunk_bytes(follower));
+        // The read continues after the batches that were gathered so far.
         let read_offset = parked.gathered_batches.last().map_or(fetch.at, Batch::end);
         let remaining_bytes = chunk_bytes_max.saturating_sub(charged_bytes(&parked.gathered_batches));
         let is_first_read = read_offset == fetch.at;
         if turn == Turn::NotGranted && is_first_read {
-            let must_wait = self.windows.queue_if_blocked(
-                follower,
-                partition,
-                hosted.estimate_bytes(read_offset..log_end, chunk_bytes_max),
-            );
-            if must_wait {
+            let estimated_bytes = hosted.estimate_bytes(read_offset..log_end, chunk_bytes_max);
+            let is_queued = self.windows.queue_if_blocked(follower, partition, estimated_bytes);
+            if is_queued {
                 hosted.parked.entry(follower).and_modify(|parked| parked.is_queued = true);
                 return 0;
             }
@@ -229,9 +243,8 @@ impl Replicas {
         match hosted.locate_records(partition, read_offset..log_end, remaining_bytes) {
             RecordSource::InMemory(batches) => {
                 let sent_bytes = charged_bytes(&batches);
-                let follower_deliveries = deliveries.entry(follower).or_default();
                 if let Some(delivery) = self.build_delivery(follower, partition, response, batches) {
-                    follower_deliveries.push(delivery);
+                    deliveries.entry(follower).or_default().push(delivery);
                 }
                 sent_bytes
             }
@@ -247,14 +260,15 @@ impl Replicas {
         let hosted = Hosted::of(&mut self.hosted, partition);
         let parked = hosted.parked.get(&follower).expect("the follower waits");
         let response = hosted.replica.serve_again(follower, parked.fetch);
-        if matches!(response.answer, Answer::Matches { .. }) {
-            let delivery = self.build_delivery(follower, partition, response, batches);
-            self.send_deliveries(follower, Vec::from_iter(delivery));
+        if matches!(response.answer, Answer::Matches { .. })
+            && let Some(delivery) = self.build_delivery(follower, partition, response, batches)
+        {
+            self.send_deliveries(follower, vec![delivery]);
         }
     }
 
-    /// Builds the response to a parked fetch, and counts it as sent. If it does not reach the end of the log, a follower with
-    /// pipelining gets its predicted next fetch parked.
+    /// Unparks a fetch, builds its chunk, and counts the chunk as sent. If more records follow and the follower accepts
+    /// pipelining, parks the predicted next fetch.
     ///
     /// Returns `None` if more reads are gathered first, or if the fetch offset is inside a batch. In the second case, the
     /// follower gets no further read until it repeats its fetch.
@@ -274,8 +288,8 @@ impl Replicas {
         if fits_in_chunk {
             batches.extend(new_batches);
         }
-        let first_batch = batches.first()?;
-        if first_batch.first != fetch.at {
+        let base_offset = batches.first()?.first;
+        if base_offset != fetch.at {
             return None;
         }
         let last_batch = batches.last()?;
@@ -298,14 +312,11 @@ impl Replicas {
         Some(Delivery { partition, fetched: response, records: batches })
     }
 
-    /// Sends answers to a node. Short ones share a message.
+    /// Sends fetch responses to a follower. Small ones share a message.
     pub(super) fn send_deliveries(&mut self, follower: NodeId, deliveries: Vec<Delivery>) {
-        // The follower can acknowledge nothing of a message before all of it has arrived.
-        let message_bytes_max = self
-            .settings
-            .message_bytes
-            .min(self.settings.answer_bytes)
-            .min(self.windows.chunk_bytes(follower));
+        // A message is no larger than a chunk, because the follower acknowledges nothing until the whole message has arrived.
+        let chunk_bytes_max = self.settings.answer_bytes.min(self.windows.chunk_bytes(follower));
+        let message_bytes_max = self.settings.message_bytes.min(chunk_bytes_max);
         let mut message_deliveries = Vec::new();
         let mut message_bytes = 0;
         for delivery in deliveries {

@@ -1,8 +1,8 @@
 //! The in-memory cache of the most recent batches, which serves followers and consumers that are caught up.
 //!
 //! ```text
-//!   Tail of a log    batch 4 ─ batch 7 ─ batch 8      each batch has a number in the order of all logs,
-//!   Tails            … 4 ─ 5 ─ 6 ─ 7 ─ 8 ─ 9          and the oldest batch of all is removed first
+//!   Tail of a log    batch 4 ─ batch 7 ─ batch 8      the batches of all logs get sequence numbers,
+//!   Tails            … 4 ─ 5 ─ 6 ─ 7 ─ 8 ─ 9          and the batch with the lowest is evicted first
 //! ```
 
 use std::collections::VecDeque;
@@ -18,33 +18,35 @@ use crate::partition::replica::io::Batch;
 
 /// Approximate memory for a batch without its records, in bytes.
 pub(super) const BATCH_OVERHEAD_BYTES: usize = 256;
-/// Number of batches in an answer that are not charged [`BATCH_OVERHEAD_BYTES`] each.
+/// Number of batches in a response that are not charged [`BATCH_OVERHEAD_BYTES`] each.
 const UNCHARGED_BATCHES: usize = 16;
 
-/// Returns the size with which an answer counts against the limits of messages, windows and work.
+/// Returns the size with which a response counts against the limits of messages, windows and work.
 ///
 /// This is the size of its records, or the overhead of its batches if that is larger.
 pub(super) fn charged_bytes(batches: &[Batch]) -> usize {
     let record_bytes: usize = batches.iter().map(|batch| batch.records.len()).sum();
-    record_bytes.max(batches.len().saturating_sub(UNCHARGED_BATCHES) * BATCH_OVERHEAD_BYTES)
+    let overhead_bytes = batches.len().saturating_sub(UNCHARGED_BATCHES) * BATCH_OVERHEAD_BYTES;
+    record_bytes.max(overhead_bytes)
 }
 
-/// The batches in memory of all logs.
+/// The total size and the eviction order of the cached batches of all logs. The batches themselves are in each log's [`Tail`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Tails {
-    /// The log of each batch, in the order in which the batches were added.
+    /// The partition of each batch, by the batch's sequence number.
     partition_by_sequence: SortedMap<u64, PartitionId>,
-    /// Number of the next batch.
+    /// Sequence number of the next batch.
     next_sequence: u64,
     /// Bytes of records in all batches.
     bytes: usize,
-    /// Number of removed batches, for tests.
+    /// Number of removal steps, one for each batch. Tests check that no batch is visited twice.
     #[cfg(test)]
     #[serde(skip)]
     pub(super) steps: usize,
 }
 
 impl Tails {
+    /// Counts a new batch, and returns its sequence number.
     fn add(&mut self, partition: PartitionId, record_bytes: usize) -> u64 {
         effort::spend(1);
         let sequence = self.next_sequence;
@@ -64,11 +66,12 @@ impl Tails {
         }
     }
 
-    /// Returns the partition whose batch is the oldest.
+    /// Returns the partition of the oldest cached batch.
     pub(super) fn oldest_partition(&self) -> Option<PartitionId> {
         self.partition_by_sequence.first_key_value().map(|(_, partition)| *partition)
     }
 
+    /// Returns the bytes of records in all batches, without overhead.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -83,9 +86,10 @@ impl Tails {
     }
 }
 
-/// The last batches of a log, each with its number in the order of all logs.
+/// The cached last batches of one log.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Tail {
+    /// Each batch as `(sequence, batch)` with its sequence number in [`Tails`], in the order of the log.
     batches: VecDeque<(u64, Batch)>,
 }
 
@@ -100,7 +104,8 @@ impl Tail {
         while let Some((sequence, mut batch)) = self.batches.pop_back_if(|(_, batch)| batch.end() > log_end) {
             // A batch that spans the new end stays, with fewer records.
             if batch.first < log_end {
-                batch.count = u32::try_from(log_end.value() - batch.first.value()).unwrap_or(batch.count);
+                let kept_count = log_end.value() - batch.first.value();
+                batch.count = u32::try_from(kept_count).unwrap_or(batch.count);
                 self.batches.push_back((sequence, batch));
                 return;
             }
@@ -114,17 +119,20 @@ impl Tail {
         }
     }
 
-    /// Removes the first batch if it ends at or before `durable_end`, so that the disk has it. Returns whether it did.
+    /// Evicts the first batch if it is on the disk, which means that it ends at or before `durable_end`. Returns whether it did.
     pub(super) fn try_evict_first(&mut self, tails: &mut Tails, durable_end: Offset) -> bool {
-        let first = self.batches.pop_front_if(|(_, batch)| batch.end() <= durable_end);
-        let Some((sequence, batch)) = first else { return false };
+        let evicted = self.batches.pop_front_if(|(_, batch)| batch.end() <= durable_end);
+        let Some((sequence, batch)) = evicted else { return false };
         tails.remove(sequence, batch.records.len());
         true
     }
 
-    /// Returns the number of batches, and of their bytes of records.
-    pub(super) fn size(&self) -> (usize, usize) {
-        (self.batches.len(), self.batches.iter().map(|(_, batch)| batch.records.len()).sum())
+    pub(super) fn batch_count(&self) -> usize {
+        self.batches.len()
+    }
+
+    pub(super) fn record_bytes(&self) -> usize {
+        self.batches.iter().map(|(_, batch)| batch.records.len()).sum()
     }
 
     /// Returns the offset of the first record in memory.
@@ -137,8 +145,9 @@ impl Tail {
         self.batches.back().map(|(_, batch)| batch.end())
     }
 
-    /// Returns the batches from the one that contains `from` up to `until`: at least one, and others as long as all fit
-    /// into `bytes_max`. Returns `None` if the record at `from` is not in memory.
+    /// Returns the batch that contains `from`, and the following batches that end at or before `until` and fit into `bytes_max`.
+    ///
+    /// The first batch is returned even if it exceeds these limits. Returns `None` if the record at `from` is not in memory.
     pub(super) fn read(&self, from: Offset, until: Offset, bytes_max: usize) -> Option<Vec<Batch>> {
         let first_index = self.batches.partition_point(|(_, batch)| batch.end() <= from);
         let (_, first_batch) = self.batches.get(first_index)?;
@@ -147,7 +156,9 @@ impl Tail {
         }
         let mut remaining_bytes = bytes_max.saturating_sub(first_batch.records.len());
         let mut batches = Vec::new();
-        for (_, batch) in self.batches.range(first_index..).take(Knob::BatchesPerRead.or(BATCHES_PER_READ)) {
+        // The simulator may lower the limit.
+        let batches_max = Knob::BatchesPerRead.or(BATCHES_PER_READ);
+        for (_, batch) in self.batches.range(first_index..).take(batches_max) {
             let is_first = batch.first == first_batch.first;
             if !is_first {
                 if batch.records.len() > remaining_bytes || batch.end() > until {

@@ -10,7 +10,12 @@
 //!   tombstone log                │ 8: 0..2 │ ─ │ 7: 3..5 │          `─` fills the offsets of batches that need no tombstone
 //! ```
 //!
-//! A follower that begins at the leader's start never had the deleted batches. It gets their tombstones with that start.
+//! Each batch is shown as `producer ID: sequence numbers`.
+//!
+//! A follower that restarts its log at the leader's start offset never had the deleted batches. The leader sends it their
+//! tombstones together with that offset.
+//!
+//! The methods here write nothing themselves. They return operations on the tombstone log ([`What`]) for the caller to write.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -24,10 +29,10 @@ use crate::partition::records;
 use crate::partition::replica::io::{Batch, Stamp};
 use crate::partition::replica::producers::{Producers, Written};
 
-/// Number of steps in which the tombstones of one retry window expire.
+/// Granularity of expiry: deletions within 1/`EXPIRY_STEPS` of the producers' retry window expire together.
 const EXPIRY_STEPS: u32 = 16;
 
-/// Deleted batches with their producers, in the order of the log.
+/// The producer ID, sequence number and offsets of deleted batches, in the order of the log.
 pub(crate) type DeletedBatches = Vec<(ProducerId, Written)>;
 
 /// The tombstones of one replica.
@@ -46,9 +51,10 @@ pub(super) struct Tombstones {
 /// A deletion of records from the partition's log.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Deletion {
-    /// Start of the log after it.
+    /// Start of the partition's log after this deletion.
     start: Offset,
-    /// Time from which its retry window counts: the time of the deletion, plus 1/[`EXPIRY_STEPS`] of the window.
+    /// Time at which its retry window starts: the time of the deletion, plus 1/[`EXPIRY_STEPS`] of the window. Later deletions
+    /// before this time are merged into this one.
     window_start: Instant,
 }
 
@@ -58,7 +64,7 @@ impl Tombstones {
         let Some(Stored { end, mut producers, .. }) = tombstone_log else {
             return Tombstones { start: log.start, ..Tombstones::default() };
         };
-        // The partition's log may have lost its last changes to damage.
+        // A damaged log may have lost its last trim, and so still hold batches that have tombstones. Those tombstones are ignored.
         producers.truncate(log.start);
         producers.extend(&log.producers, log.high_watermark);
         log.producers = producers;
@@ -80,7 +86,9 @@ impl Tombstones {
         self.has_untimed_deletion || !self.deletions.is_empty()
     }
 
-    /// Handles a new start of the partition's log. Returns the changes of the tombstone log, or none unless `writes_tombstones`.
+    /// Handles a trim of the partition's log to `log_start`. Returns the changes of the tombstone log.
+    ///
+    /// `writes_tombstones` is false below feature level 6, and then there are no changes.
     pub(super) fn trim(
         &mut self,
         log_start: Offset,
@@ -97,7 +105,7 @@ impl Tombstones {
         }
     }
 
-    /// Replaces all tombstones, when the partition's log restarts. Returns the changes of the tombstone log.
+    /// Replaces all tombstones after the partition's log has restarted at `log_start`. Returns the changes of the tombstone log.
     pub(super) fn replace(
         &mut self,
         log_start: Offset,
@@ -112,6 +120,7 @@ impl Tombstones {
         removal.into_iter().chain(self.append(deleted_batches)).collect()
     }
 
+    /// Returns the changes that append a tombstone for each batch, with fillers between them.
     fn append(&mut self, deleted_batches: &[(ProducerId, Written)]) -> Vec<What> {
         let mut changes = Vec::new();
         for (producer, batch) in deleted_batches {
@@ -131,14 +140,18 @@ impl Tombstones {
         changes
     }
 
-    /// Returns the offsets from the end of the tombstone log to `offset`, or `None` if no batch can fill them.
+    /// Returns the gap between the end of the tombstone log and `offset`, if there is a log and a single batch can fill the gap.
     fn gap_before(&self, offset: Offset) -> Option<Gap> {
         let end = self.end?;
-        let count = offset.value().checked_sub(end.value())?;
-        Some(Gap { first: end, count: u32::try_from(count).ok()? })
+        if offset < end {
+            return None;
+        }
+        let offset_count = offset.value().saturating_sub(end.value());
+        let Ok(count) = u32::try_from(offset_count) else { return None };
+        Some(Gap { first: end, count })
     }
 
-    /// Forgets the producers whose last batches were deleted `retry_window` ago. Returns the change of the tombstone log.
+    /// Forgets the producers whose last batches were deleted at least `retry_window` ago. Returns the change of the tombstone log.
     pub(super) fn expire(
         &mut self,
         now: Instant,
@@ -160,11 +173,12 @@ impl Tombstones {
         }
         let expired_count =
             self.deletions.partition_point(|deletion| deletion.window_start + retry_window <= now);
-        let Deletion { start, .. } = self.deletions.drain(..expired_count).next_back()?;
-        producers.trim(start);
+        let last_expired_deletion = self.deletions.drain(..expired_count).next_back()?;
+        let expired_until = last_expired_deletion.start;
+        producers.trim(expired_until);
         let tombstone_log_end = self.end?;
-        if start < tombstone_log_end {
-            return Some(What::Trim(start));
+        if expired_until < tombstone_log_end {
+            return Some(What::Trim(expired_until));
         }
         self.end = None;
         Some(What::Remove)
@@ -179,6 +193,7 @@ struct Gap {
 
 /// Returns the change that appends a tombstone, or a filler for a [`Gap`] if there is no producer.
 fn tombstone(first: Offset, count: u32, producer_sequence: Option<Stamp>) -> What {
+    // A tombstone needs no leader epoch, timestamp or records.
     let epoch = LeaderEpoch::default();
     let time = WallSeconds::UNKNOWN;
     let records = records::encode(&[]);

@@ -1,4 +1,6 @@
-//! Retry timers for the leaders from which this node fetches.
+//! Retry timers for the *upstreams* of this node: the leaders from which it fetches.
+//!
+//! Each leader has one timer. When it fires, the node *checks* its fetches to that leader, and retries the unanswered ones.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -10,18 +12,20 @@ use crate::base::id::NodeId;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
-/// The leaders from which this node fetches, and when it next checks for missing answers.
+/// The retry timer of each leader.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Upstreams(SortedMap<NodeId, Upstream>);
 
+/// The retry timer of one leader.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Upstream {
-    /// Time of the last check.
+    /// Time at which the timer was started, by the previous check or by the first fetch.
     pub(super) checked_at: Instant,
     pub(super) next_check_at: Instant,
 }
 
 impl Upstreams {
+    /// Returns the time of the earliest check.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.0.values().map(|upstream| upstream.next_check_at).min()
     }
@@ -41,13 +45,15 @@ impl Upstreams {
         self.0.entry(leader).or_insert(Upstream { checked_at: now, next_check_at: now + delay });
     }
 
-    /// Postpones the check when records arrive from this leader. The answers that are still missing are queued behind
-    /// them, so the fetches need not be repeated. But not for long: a follower that sends nothing for more than a
-    /// quarter of the tolerated lag could drop from the ISR.
+    /// Postpones the check of a leader from which records have arrived.
+    ///
+    /// The missing responses are probably queued behind those records, so a retry is not needed yet. The time between two
+    /// checks is still limited to [`Settings::fetch_interval_max`].
     pub(super) fn postpone_check(&mut self, now: Instant, leader: NodeId, settings: &Settings) {
         if let Some(upstream) = self.0.get_mut(&leader) {
-            let latest_check_at = upstream.checked_at + settings.replica.lag_max / 4;
-            upstream.next_check_at = (now + settings.wait_max).min(latest_check_at);
+            let fetch_timeout = settings.wait_max;
+            let next_check_at_max = upstream.checked_at + settings.fetch_interval_max();
+            upstream.next_check_at = (now + fetch_timeout).min(next_check_at_max);
         }
     }
 }

@@ -1,29 +1,33 @@
 //! A wall clock that ignores brief jumps of the system clock.
 //!
 //! Leaders use it to timestamp records and to expire them. The system clock may jump, permanently or briefly, so this
-//! clock is trusted only once the system clock has been steady for a while. After a jump it follows the monotonic clock
-//! until the new time has been steady for as long.
+//! clock is trusted only once the system clock has been steady for a while. After a jump, it extrapolates the old time
+//! with the monotonic clock until the new time has been steady for the same period.
 
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::time::{Instant, WallSeconds};
-use crate::partition::retention::CLOCK_SKEW_SECONDS_MAX;
+use crate::partition::retention::is_far_ahead;
 
-/// Wall-clock time, extended by the monotonic clock.
+/// The time that a system clock shows if it was never set, because earlier times are clamped to this value.
+const NEVER_SET: WallSeconds = WallSeconds(0);
+
+/// Wall-clock time, extrapolated from the last accepted reading with the monotonic clock.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct WallClock {
     /// Last accepted reading.
     last_reading: Reading,
-    /// Start of the steady period.
+    /// Time since which the readings have agreed with each other.
     steady_since: Instant,
+    /// Whether the clock has been steady for long enough to expire records by it.
     is_trusted: bool,
-    /// First reading after a jump that is not accepted yet.
+    /// First reading after a jump of the system clock, while the new time is not accepted yet.
     jump: Option<Reading>,
 }
 
-/// A time of the system's clock, and when it was read.
+/// A reading of the system clock: its `time`, and the monotonic time `at` which it was read.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Reading {
     time: WallSeconds,
@@ -46,10 +50,12 @@ impl WallClock {
         }
     }
 
-    /// Takes a reading of the system's clock. A clock is trusted after it has been steady for `trust_delay`.
+    /// Records a reading of the system clock. The clock is trusted after it has been steady for `trust_delay`.
     pub(super) fn record_reading(&mut self, now: Instant, time: WallSeconds, trust_delay: Duration) {
-        let agrees_with =
-            |reading: Reading| reading.extrapolate_to(now).0.abs_diff(time.0) <= CLOCK_SKEW_SECONDS_MAX;
+        let agrees_with = |reading: Reading| {
+            let expected_time = reading.extrapolate_to(now);
+            !is_far_ahead(time, expected_time) && !is_far_ahead(expected_time, time)
+        };
         if agrees_with(self.last_reading) {
             self.last_reading = Reading { time, at: now };
             self.jump = None;
@@ -61,7 +67,7 @@ impl WallClock {
         } else if let Some(jump) = self.jump
             && agrees_with(jump)
         {
-            // The new time is accepted once it has been steady for as long as the old one.
+            // The system clock has been steady since the jump. Its new time is accepted after `trust_delay`.
             if jump.at + trust_delay <= now {
                 self.last_reading = Reading { time, at: now };
                 self.steady_since = jump.at;
@@ -77,17 +83,15 @@ impl WallClock {
         self.last_reading.extrapolate_to(now)
     }
 
-    /// Returns whether the clock has been steady for long enough to expire records by it.
-    pub(super) fn is_trusted(&self) -> bool {
-        self.is_trusted
+    /// Returns the wall-clock time at `now`, if the clock is trusted.
+    pub(super) fn trusted_time_at(&self, now: Instant) -> Option<WallSeconds> {
+        if self.is_trusted { Some(self.time_at(now)) } else { None }
     }
 
-    /// Returns whether the clock may be wrong: never set, or not trusted yet and far behind a written record.
+    /// Returns whether the clock was never set, or is not trusted yet and far behind the newest timestamp in the logs.
     pub(super) fn may_be_behind(&self, now: Instant, newest_log_timestamp: WallSeconds) -> bool {
-        let seconds = self.time_at(now).0;
-        let was_never_set = seconds == 0;
-        let is_far_behind = seconds.saturating_add(CLOCK_SKEW_SECONDS_MAX) < newest_log_timestamp.0;
-        was_never_set || (!self.is_trusted && is_far_behind)
+        let time = self.time_at(now);
+        time == NEVER_SET || (!self.is_trusted && is_far_ahead(newest_log_timestamp, time))
     }
 }
 
@@ -105,9 +109,9 @@ mod tests {
     fn trusted_clock() -> WallClock {
         let mut clock = WallClock::start(at(0), WallSeconds(1000));
         clock.record_reading(at(60), WallSeconds(1060), TRUST_DELAY);
-        assert!(!clock.is_trusted());
+        assert!(!clock.is_trusted);
         clock.record_reading(at(120), WallSeconds(1121), TRUST_DELAY);
-        assert!(clock.is_trusted());
+        assert!(clock.is_trusted);
         clock
     }
 
@@ -123,7 +127,7 @@ mod tests {
             assert_eq!(clock.time_at(at(second)).0, 1001 + u32::try_from(second).unwrap());
         }
         clock.record_reading(at(220), WallSeconds(900_220), TRUST_DELAY);
-        assert_eq!((clock.time_at(at(230)), clock.is_trusted()), (WallSeconds(900_230), true));
+        assert_eq!((clock.time_at(at(230)), clock.is_trusted), (WallSeconds(900_230), true));
     }
 
     #[test]

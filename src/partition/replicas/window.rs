@@ -16,12 +16,12 @@
 //!     │◄─────────────────────── the same fetch ────┤
 //!     ├─ probe ───────────────────────────────────►│
 //!     │◄───────────────────────────────── echo ────┤   the records have arrived by now, or never will
-//!     ├─ an answer without records ───────────────►│   ignored if they have arrived
+//!     ├─ a response without records ──────────────►│   ignored if they have arrived
 //!     │◄─────────────────────── the same fetch ────┤
 //!     ├─ records ─────────────────────────────────►│
 //! ```
 //!
-//! A lost probe or echo is replaced at the next repeated fetch. Reordered messages cost a duplicate at most.
+//! If the probe or its echo is lost, the next retry of the fetch causes a new probe. Reordered messages cost a duplicate at most.
 //!
 //! # New leader epochs
 //!
@@ -41,21 +41,24 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::partition::replica::io::Fetch;
 
-/// Maximum number of leader epochs whose copies of a record share a link. With two, a single new epoch costs no round trip.
+/// Maximum number of copies of a record on a link, each from another leader epoch. With two, a single epoch change needs no probe.
 const COPIES_MAX: usize = 2;
 
-/// Bytes in flight to each follower.
+/// The flow control windows of all followers of this node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Windows {
     followers: SortedMap<NodeId, FollowerWindow>,
     /// Upper bound of every window, from the settings.
     bytes_max: usize,
-    /// Followers that may have room for a partition that waits.
+    /// Followers with waiting partitions whose windows may have room again.
     unblocked_followers: BTreeSet<NodeId>,
-    /// Number of the last probe to any follower.
+    /// Sequence number of the last probe to any follower, or 0 before the first.
     last_probe_number: u64,
 }
 
+/// The flow control state of one follower.
+///
+/// Probes and [chunks](Chunk) have sequence numbers that start at 1, so 0 in a `last_*` field means that there was none yet.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct FollowerWindow {
     /// The adaptive limit on `bytes`.
@@ -64,15 +67,15 @@ struct FollowerWindow {
     in_flight: SortedMap<PartitionId, InFlight>,
     /// Bytes that count against the window: those in flight, and those of the disk reads in progress.
     bytes: usize,
-    /// Partitions whose records wait for room.
+    /// Partitions whose records wait for room in the window. Each partition is both a flow of the fair queue and its item.
     waiting_partitions: FairQueue<PartitionId, PartitionId>,
-    /// Number of the last probe that the follower has echoed.
+    /// Sequence number of the last probe that the follower has echoed.
     last_echoed_probe: u64,
-    /// Number of the last chunk that was sent.
+    /// Sequence number of the last chunk that was sent.
     last_sent_chunk: u64,
-    /// Highest number of a chunk that was acknowledged.
+    /// Highest sequence number of an acknowledged chunk.
     last_acknowledged_chunk: u64,
-    /// Highest number of a chunk that was abandoned. The acknowledgment of a later one clears `abandoned`.
+    /// Highest sequence number of an abandoned chunk. The acknowledgment of a later chunk clears `abandoned`.
     last_abandoned_chunk: u64,
     /// The last [`COPIES_MAX`] abandoned transfers of each partition, the oldest first.
     abandoned: SortedMap<PartitionId, VecDeque<AbandonedTransfer>>,
@@ -100,12 +103,13 @@ struct InFlight {
 /// One response with records.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Chunk {
-    /// Position among the chunks of all partitions for this follower.
+    /// Sequence number among the chunks of all partitions for this follower.
     number: u64,
     /// Offset after its last record.
     end: Offset,
     bytes: usize,
-    /// Number of the first probe that is sent after it. The echo of that or a later probe shows that it has left the link.
+    /// Sequence number of the first probe that is sent after this chunk. An echo with at least this number shows that the chunk
+    /// has left the link.
     next_probe_number: u64,
 }
 
@@ -114,7 +118,7 @@ struct Chunk {
 pub(super) enum TransferProgress {
     /// No records are in flight any longer, so the fetch needs a response.
     NothingInFlight,
-    /// Some have arrived, and others follow.
+    /// Some records have arrived, and others are still in flight.
     Advanced,
     /// No records have arrived since the last fetch. They may be slow or lost.
     Stalled,
@@ -131,16 +135,17 @@ impl Windows {
     }
 
     fn free_bytes(&self, state: &FollowerWindow) -> usize {
-        state.window.limit().min(self.bytes_max).saturating_sub(state.bytes)
+        let limit_bytes = state.window.limit().min(self.bytes_max);
+        limit_bytes.saturating_sub(state.bytes)
     }
 
     /// Returns the number of bytes that one message to a follower should carry.
     pub(super) fn chunk_bytes(&self, follower: NodeId) -> usize {
-        let window = self.followers.get(&follower).map(|follower| follower.window).unwrap_or_default();
+        let window = self.followers.get(&follower).map(|state| state.window).unwrap_or_default();
         window.chunk_bytes().min(self.bytes_max)
     }
 
-    /// Queues a partition with about `bytes` to send if the window is full, or others wait. Returns whether it was queued.
+    /// Queues a partition that has about `bytes` to send, if the window is full or other partitions wait. Returns whether it did.
     pub(super) fn queue_if_blocked(
         &mut self,
         follower: NodeId,
@@ -152,12 +157,13 @@ impl Windows {
         let must_wait = self.followers.get(&follower).is_some_and(is_blocked);
         let state = self.followers.entry(follower).or_default();
         if must_wait {
-            state.waiting_partitions.push(partition, bytes, partition);
+            let flow = partition;
+            state.waiting_partitions.push(flow, bytes, partition);
         }
         must_wait
     }
 
-    /// Returns the next queued partition for which there is room.
+    /// Takes the next queued partition whose follower has room in its window. Returns the follower and the partition.
     pub(super) fn pop_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
         while let Some(follower) = self.unblocked_followers.first().copied() {
             let has_capacity = self.followers.get(&follower).is_some_and(|state| self.free_bytes(state) > 0);
@@ -191,7 +197,7 @@ impl Windows {
         }
     }
 
-    /// Counts a response to `fetch` with the records up to `end_offset`.
+    /// Counts a response to `fetch` against the window. Its records end before `end_offset`.
     pub(super) fn on_chunk_sent(
         &mut self,
         follower: NodeId,
@@ -212,7 +218,8 @@ impl Windows {
         });
         state.bytes += bytes;
         // A single batch can exceed the chunk size. The excess counts against the partition's share of the fair queue.
-        state.waiting_partitions.charge(partition, bytes.saturating_sub(state.window.chunk_bytes()));
+        let excess_bytes = bytes.saturating_sub(state.window.chunk_bytes());
+        state.waiting_partitions.charge(partition, excess_bytes);
     }
 
     /// Acknowledges the records before the offset of a fetch, and abandons the others if they cannot arrive or be used.
@@ -241,8 +248,8 @@ impl Windows {
         }
         let is_same_session_and_epoch =
             previous_fetch.session == fetch.session && previous_fetch.leader_epoch == fetch.leader_epoch;
-        let is_usable_by_follower =
-            is_same_session_and_epoch && (previous_fetch == fetch || !lacks_pipelining);
+        let is_retry = previous_fetch == fetch;
+        let is_usable_by_follower = is_same_session_and_epoch && (is_retry || !lacks_pipelining);
         // An unacknowledged chunk is lost if the follower has echoed a probe that was sent after it.
         let may_be_on_link =
             in_flight.chunks.front().is_some_and(|chunk| state.last_echoed_probe < chunk.next_probe_number);
@@ -279,7 +286,7 @@ impl Windows {
         abandoned.iter().filter(is_copy_on_link).count() >= COPIES_MAX
     }
 
-    /// Defers a fetch that [has queued copies](Self::has_too_many_copies). Returns whether it was deferred.
+    /// Defers a fetch until the next echo if the link [has too many copies](Self::has_too_many_copies). Returns whether it did.
     pub(super) fn defer_if_too_many_copies(
         &mut self,
         follower: NodeId,
@@ -296,14 +303,14 @@ impl Windows {
         must_wait
     }
 
-    /// Returns the next probe of the leader with this session.
+    /// Creates a probe with the next sequence number. `session` is the node epoch of this process.
     pub(super) fn new_probe(&mut self, session: NodeEpoch) -> WindowProbe {
         self.last_probe_number += 1;
         WindowProbe { session, number: self.last_probe_number }
     }
 
-    /// Handles the echo of a probe. Returns the fetches whose records were sent before the probe and are not
-    /// acknowledged, and the deferred fetches, each of them once.
+    /// Handles the echo of a probe. Returns the fetches that the follower should repeat: those whose unacknowledged records
+    /// were overtaken by this probe but by no earlier one, and those that were deferred.
     pub(super) fn on_echo(&mut self, follower: NodeId, probe: WindowProbe) -> Vec<(PartitionId, Fetch)> {
         let Some(state) = self.followers.get_mut(&follower) else { return Vec::new() };
         let deferred_fetches = core::mem::take(&mut state.deferred_fetches);
@@ -344,12 +351,13 @@ impl Windows {
         current_followers: &[NodeId],
         partition: PartitionId,
     ) {
-        let is_removed = |(follower, state): &(&NodeId, &FollowerWindow)| {
-            !current_followers.contains(follower) && state.in_flight.contains_key(&partition)
-        };
-        let removed: Vec<NodeId> =
-            self.followers.iter().filter(is_removed).map(|(follower, _)| *follower).collect();
-        for follower in removed {
+        let mut former_followers = Vec::new();
+        for (follower, state) in &self.followers {
+            if !current_followers.contains(follower) && state.in_flight.contains_key(&partition) {
+                former_followers.push(*follower);
+            }
+        }
+        for follower in former_followers {
             self.abandon_in_flight(follower, partition);
         }
     }

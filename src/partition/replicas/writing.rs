@@ -1,4 +1,7 @@
-//! Write batches: one at a time, for all replicas of the node, and within the space of its disk.
+//! Group commit and disk space accounting for all replicas of the node.
+//!
+//! The changes of all logs are collected in one *write batch*. It is *open* until the node *closes* it to submit it to the disk,
+//! and only one closed batch is in flight at a time. Its [`Marks`] record how far it makes each log durable.
 
 use super::Replicas;
 use super::hosted::{ClosedWrite, Hosted};
@@ -8,38 +11,50 @@ use crate::base::effort;
 use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Change, What};
 
+/// Simulated [`effort`] of adding one replica to the marks of a write batch.
+const MARK_EFFORT: u64 = 2;
+
 impl Replicas {
     /// Sets whether the disk is full. A full disk takes no records.
     pub(crate) fn set_disk_full(&mut self, is_full: bool) {
         self.is_disk_full = is_full;
         if !is_full {
-            self.touched.append(&mut self.postponed);
+            self.resume_postponed_fetches();
         }
     }
 
-    /// Returns the space that the durable records of this process have taken, in bytes.
+    /// Marks the partitions whose fetches wait for the disk as touched, so that they try again.
+    fn resume_postponed_fetches(&mut self) {
+        self.touched.append(&mut self.postponed);
+    }
+
+    /// Returns the total bytes that this process has durably written for records, including their overhead.
     pub(crate) fn written_total(&self) -> u64 {
         self.usage.written_bytes
     }
 
-    /// Returns the space of the records that replicas outside of the ISR have copied in this process, in bytes.
+    /// Returns the total bytes that replicas have fetched to catch up with their ISRs, since this process started.
     pub(crate) fn copied_total(&self) -> u64 {
         self.usage.copied_bytes
     }
 
-    /// Accepts records only until [`written_total`](Replicas::written_total) will reach `written_bytes_max`.
+    /// Limits [`written_total`](Replicas::written_total): records are rejected once those already accepted reach the limit.
+    /// `None` removes the limit.
     pub(crate) fn limit_written_total(&mut self, written_bytes_max: Option<u64>) {
         self.usage.limit = written_bytes_max;
-        self.touched.append(&mut self.postponed);
+        self.resume_postponed_fetches();
     }
 
-    /// Returns a high estimate of the bytes that a replica takes on disk, and the end of its log.
+    /// Returns `(disk_bytes, log_end)`: a high estimate of the disk space of a replica, and the end offset of its log.
     pub(crate) fn footprint(&self, id: PartitionId) -> Option<(u64, Offset)> {
         let Hosted { replica, chunks, .. } = self.hosted.get(&id)?;
-        // The number of batches is unknown. Each has a record, and most have more bytes than their overhead.
+        // The number of batches is unknown, so their overhead is estimated for each record. It is capped at the size of the
+        // records, because most batches are larger than their overhead.
+        let overhead_bytes_per_record = BATCH_DISK_OVERHEAD_BYTES / 2;
         let record_count = replica.log().end.value() - replica.log().start.value();
-        let overhead = record_count.saturating_mul(BATCH_DISK_OVERHEAD_BYTES / 2).min(chunks.bytes());
-        Some((chunks.bytes() + overhead, replica.log().end))
+        let record_bytes = chunks.bytes();
+        let overhead_bytes = record_count.saturating_mul(overhead_bytes_per_record).min(record_bytes);
+        Some((record_bytes + overhead_bytes, replica.log().end))
     }
 
     /// Returns the number of bytes of records deleted since the last call.
@@ -61,26 +76,28 @@ impl Replicas {
     pub fn close_batch(&mut self) -> (Vec<Change>, Marks) {
         let mut commit_changes = Vec::new();
         let bytes = core::mem::take(&mut self.open_bytes);
-        let mut marks = Marks { marks: Vec::new(), bytes, accepted_bytes: self.usage.accepted_bytes };
+        let mut replica_marks = Vec::new();
         for id in core::mem::take(&mut self.unwritten) {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
-            effort::spend(2);
+            effort::spend(MARK_EFFORT);
             let ClosedWrite { mark, new_high_watermark } = hosted.close_batch();
-            marks.marks.push(ReplicaMark { partition: id, incarnation: hosted.incarnation, mark });
+            replica_marks.push(ReplicaMark { partition: id, incarnation: hosted.incarnation, mark });
             if let Some(high_watermark) = new_high_watermark {
                 commit_changes.push(Change { partition: id, what: What::Committed(high_watermark) });
             }
         }
-        self.in_flight_bytes = marks.bytes;
-        (commit_changes, marks)
+        self.in_flight_bytes = bytes;
+        (commit_changes, Marks { marks: replica_marks, bytes, accepted_bytes: self.usage.accepted_bytes })
     }
 
     /// Reports that a closed write batch is durable.
     pub fn written(&mut self, marks: Marks) {
-        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(marks.bytes);
-        self.usage.written_bytes = self.usage.written_bytes.max(marks.accepted_bytes);
-        self.touched.append(&mut self.postponed);
-        for ReplicaMark { partition, incarnation, mark } in marks.marks {
+        let Marks { marks: replica_marks, bytes, accepted_bytes } = marks;
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
+        // All records that had been accepted when the batch was closed are durable now.
+        self.usage.written_bytes = self.usage.written_bytes.max(accepted_bytes);
+        self.resume_postponed_fetches();
+        for ReplicaMark { partition, incarnation, mark } in replica_marks {
             if let Some(hosted) = self.hosted.get_mut(&partition)
                 && hosted.incarnation == incarnation
             {
@@ -91,11 +108,11 @@ impl Replicas {
         self.evict_tails();
     }
 
-    /// Removes the oldest batches from memory while there are too many bytes, as far as they are on the disk.
+    /// Evicts the oldest record batches until the cache is within its limit, or the oldest batch is not durable yet.
     fn evict_tails(&mut self) {
         while self.tails.memory_bytes() > self.settings.tail_bytes {
-            let oldest_hosted = self.tails.oldest_partition().and_then(|id| self.hosted.get_mut(&id));
-            let Hosted { tail, replica, .. } = oldest_hosted.expect("a tail is cleared with its replica");
+            let hosted = self.tails.oldest_partition().and_then(|id| self.hosted.get_mut(&id));
+            let Hosted { tail, replica, .. } = hosted.expect("a tail is cleared with its replica");
             let is_evicted = tail.try_evict_first(&mut self.tails, replica.log().durable);
             if !is_evicted {
                 return;

@@ -6,7 +6,7 @@
 //! # Fast lookups
 //!
 //! The points are stored in one sorted list. They are uniformly distributed, so the leading bits of a key's position
-//! predict where its owner is in the list. An index with at most a quarter as many cells as there are points maps these
+//! predict where its owner is in the list. A table with at most a quarter as many cells as there are points maps these
 //! bits into the list, and a short linear scan finds the owner. The scan reads a second list that holds only the upper
 //! halves of the positions, and so fits into the CPU cache for larger rings. The expected cost of a lookup does not
 //! depend on the number of nodes.
@@ -22,6 +22,9 @@ pub(crate) const VIRTUAL_NODES: u32 = 128;
 
 /// Maximum number of points of one node.
 const POINTS_MAX: u64 = 1 << 20;
+
+/// The value 1 in permille.
+const PERMILLE_ONE: u128 = 1000;
 
 /// A consistent hash ring that maps keys and partitions to nodes.
 ///
@@ -65,25 +68,38 @@ const POINTS_MAX: u64 = 1 << 20;
 pub struct HashRing {
     /// Number of points of a node of weight 1.
     points_per_weight: u32,
-    /// Position of each node in `nodes`, by its ID.
+    /// Index of each node in `nodes`, by its ID.
     index_by_id: SortedMap<String, u32>,
-    /// Nodes by index. `None` is the index of a removed node, which is used again.
+    /// Nodes by index. A removed node leaves `None`, and the next new node reuses its index.
     nodes: Vec<Option<RingNode>>,
     /// The IDs of `nodes`, with an empty string for an unused index.
     id_by_index: Vec<Box<str>>,
     /// The rack of each node, identified by the index of the rack's first node. A node without a rack is a rack of its own.
     rack_by_index: Vec<usize>,
-    /// Number of distinct racks, counted in the same way.
+    /// Number of distinct racks, including one for each node without a rack.
     rack_count: usize,
-    /// Position of each point and the index of its node, in ascending order. Of two points at one position, that of
-    /// the smaller ID is first.
-    points: Vec<(u64, u32)>,
-    /// The same list with only the upper halves of the positions: less memory to read in a lookup.
-    compact_points: Vec<(u32, u32)>,
+    /// All points, sorted by position and then by the ID of their node.
+    points: Vec<Point>,
+    /// The same list in half the memory, for faster lookups.
+    compact_points: Vec<CompactPoint>,
     /// For each *cell*, one of 2^`cell_bits` equal parts of the ring, the index of the first point at or after its start.
     cell_starts: Vec<u32>,
     /// Number of leading bits of a position that select its cell.
     cell_bits: u32,
+}
+
+/// A virtual node: one position of a node on the ring.
+#[derive(Clone, Copy, Debug)]
+struct Point {
+    position: u64,
+    node_index: u32,
+}
+
+/// A [`Point`] with only the upper 32 bits of its position.
+#[derive(Clone, Copy, Debug)]
+struct CompactPoint {
+    upper_half: u32,
+    node_index: u32,
 }
 
 // The other fields follow from these, except for the indexes of the nodes, which depend on the order of insertion.
@@ -168,7 +184,7 @@ pub enum RingError {
 }
 
 impl HashRing {
-    /// Creates an empty ring on which a node gets `points_per_weight` points (virtual nodes) per unit of weight.
+    /// Creates an empty ring on which a node of weight 1 gets `points_per_weight` points (virtual nodes).
     ///
     /// A value of 0 is treated as 1. More points spread the keys more evenly: the relative standard deviation of a
     /// node's share is about one over the square root of its number of points.
@@ -219,12 +235,13 @@ impl HashRing {
         if to_u64(self.points.len()) + added_point_count > u64::from(u32::MAX) {
             return Err(RingError::Full);
         }
-        let mut new_points: Vec<(u64, u32)> = Vec::new();
+        let mut new_points = Vec::new();
         for node in nodes {
             let node_index = self.allocate_index(node.id.clone());
             let id_hash = hash::node(&node.id);
             let point_count = u32::try_from(self.point_count_of(&node)?).expect("it is within the bound");
-            new_points.extend((0..point_count).map(|point| (hash::point(id_hash, point), node_index)));
+            let positions = (0..point_count).map(|point_number| hash::point(id_hash, point_number));
+            new_points.extend(positions.map(|position| Point { position, node_index }));
             self.nodes[to_usize(node_index)] = Some(node);
         }
         self.insert_points(new_points);
@@ -239,7 +256,7 @@ impl HashRing {
     pub fn remove_node(&mut self, id: &str) -> Result<(), RingError> {
         let node_index = self.index_by_id.remove(id).ok_or_else(|| RingError::Unknown(id.to_owned()))?;
         self.nodes[to_usize(node_index)] = None;
-        self.points.retain(|(_, owner)| *owner != node_index);
+        self.points.retain(|point| point.node_index != node_index);
         self.rebuild_lookup_tables();
         Ok(())
     }
@@ -273,8 +290,9 @@ impl HashRing {
     /// Returns the owner of a [key](hash::key), or `None` if there are no nodes.
     #[must_use]
     pub fn owner(&self, key: u64) -> Option<&str> {
-        let (_, node_index) = self.compact_points.get(self.next_point_index(hash::place(key)))?;
-        self.id_of(*node_index)
+        let position = hash::place(key);
+        let point = self.compact_points.get(self.next_point_index(position))?;
+        self.id_of(point.node_index)
     }
 
     /// Returns `replica_count` distinct nodes for the replicas of a [key](hash::key).
@@ -285,15 +303,15 @@ impl HashRing {
     pub fn replicas(&self, key: u64, replica_count: usize, policy: RackPolicy) -> Vec<&str> {
         let replica_count = replica_count.min(self.len());
         let spreads_over_racks = policy == RackPolicy::Spread;
-        // The walk ends when each rack has a replica, and enough other nodes were passed for the remaining ones.
+        // If the replicas are spread, `chosen` gets at most one node of each rack.
         let chosen_max = if spreads_over_racks { replica_count.min(self.rack_count) } else { replica_count };
         let mut chosen: Vec<u32> = Vec::with_capacity(replica_count);
-        let skipped_max = replica_count - chosen_max;
-        // Nodes whose rack has a replica already. They get the replicas that are left when every rack has one.
-        let mut skipped: Vec<u32> = Vec::with_capacity(skipped_max);
+        // Nodes whose rack already has a replica. They get the replicas that are left when every rack has one.
+        let fallbacks_max = replica_count - chosen_max;
+        let mut fallbacks: Vec<u32> = Vec::with_capacity(fallbacks_max);
         let (before, after) = self.compact_points.split_at(self.next_point_index(hash::place(key)));
-        for (_, node_index) in after.iter().chain(before) {
-            if chosen.len() + skipped.len() == replica_count {
+        for CompactPoint { node_index, .. } in after.iter().chain(before) {
+            if chosen.len() + fallbacks.len() == replica_count {
                 break;
             }
             let conflicts_with_chosen = if spreads_over_racks {
@@ -303,25 +321,27 @@ impl HashRing {
             };
             if !conflicts_with_chosen {
                 chosen.push(*node_index);
-            } else if skipped.len() < skipped_max
+            } else if fallbacks.len() < fallbacks_max
                 && !chosen.contains(node_index)
-                && !skipped.contains(node_index)
+                && !fallbacks.contains(node_index)
             {
-                skipped.push(*node_index);
+                fallbacks.push(*node_index);
             }
         }
-        chosen.extend(skipped);
+        chosen.extend(fallbacks);
         chosen.into_iter().filter_map(|node_index| self.id_of(node_index)).collect()
     }
 
     /// Returns the ranges of the ring whose owner differs from their owner on `old`.
     #[must_use]
     pub fn diff(&self, old: &HashRing) -> Vec<Moved> {
-        // Between two neighboring points of both rings together, all keys have the same owner.
-        let positions = self.points.iter().chain(&old.points).map(|(position, _)| *position);
+        // The points of both rings divide the positions into ranges. Each range ends at a point, inclusive, and has one owner on
+        // each ring.
+        let positions = self.points.iter().chain(&old.points).map(|point| point.position);
         let range_ends: BTreeSet<u64> = positions.collect();
         let Some(last_end) = range_ends.last() else { return Vec::new() };
         let mut moved_ranges: Vec<Moved> = Vec::new();
+        // The first range wraps around: it begins after the last point.
         let mut previous_end = *last_end;
         for end in &range_ends {
             let old_owner = old.owner_at(*end);
@@ -351,7 +371,7 @@ impl HashRing {
 
     /// Assigns `keys` to nodes by consistent hashing with bounded loads, and returns the owner of each key.
     ///
-    /// No node gets more than `1 + permille / 1000` times its weighted share, rounded up. Each key goes to the first
+    /// No node gets more than `1 + slack_permille / 1000` times its weighted share, rounded up. Each key goes to the first
     /// node after it on the ring that is below this bound (Mirrokni, Thorup, Zadimoghaddam 2018). Keys are assigned in
     /// the order of their hashes, so a key's owner depends neither on the order of `keys` nor on earlier calls.
     ///
@@ -368,11 +388,12 @@ impl HashRing {
         let mut capacities = self.capacities(to_u64(keys.len()), slack_permille);
         let mut key_order: Vec<usize> = (0..keys.len()).collect();
         key_order.sort_by_key(|key_index| (hash::place(keys[*key_index]), keys[*key_index], *key_index));
+        // The node index for each key. The loop overwrites every element.
         let mut owners: Vec<u32> = vec![0; keys.len()];
         for key_index in key_order {
             let start = self.next_point_index(hash::place(keys[key_index]));
             let (before, after) = self.points.split_at(start);
-            let mut clockwise = after.iter().chain(before).map(|(_, owner)| *owner);
+            let mut clockwise = after.iter().chain(before).map(|point| point.node_index);
             let owner =
                 clockwise.find(|owner| capacities[to_usize(*owner)] > 0).expect("there is room for all");
             capacities[to_usize(owner)] -= 1;
@@ -385,16 +406,18 @@ impl HashRing {
     fn capacities(&self, key_count: u64, slack_permille: u64) -> Vec<u64> {
         let total_weight: u128 = self.nodes().map(|node| u128::from(node.weight)).sum();
         let capacity_for = |weight: u32| {
-            let scaled_share =
-                u128::from(key_count) * u128::from(weight) * (1000 + u128::from(slack_permille));
-            saturating_u64(scaled_share.div_ceil(total_weight.max(1) * 1000))
+            let load_factor_permille = PERMILLE_ONE + u128::from(slack_permille);
+            let numerator = u128::from(key_count) * u128::from(weight) * load_factor_permille;
+            let denominator = total_weight.max(1) * PERMILLE_ONE;
+            saturating_u64(numerator.div_ceil(denominator))
         };
+        // An unused index gets no keys.
         self.nodes.iter().map(|node| node.as_ref().map_or(0, |node| capacity_for(node.weight))).collect()
     }
 
     fn owner_at(&self, position: u64) -> Option<&str> {
-        let (_, node_index) = self.points.get(self.next_point_index(position))?;
-        self.id_of(*node_index)
+        let point = self.points.get(self.next_point_index(position))?;
+        self.id_of(point.node_index)
     }
 
     fn id_of(&self, node_index: u32) -> Option<&str> {
@@ -407,24 +430,29 @@ impl HashRing {
             .any(|other| self.rack_by_index[to_usize(*other)] == self.rack_by_index[to_usize(node_index)])
     }
 
-    /// Returns the index of the first point at or after a position, around the ring.
+    /// Returns the index of the first point at or after a position. After the last point, it wraps around to index 0.
     fn next_point_index(&self, position: u64) -> usize {
+        // With a single cell, the shift would overflow.
         let cell = if self.cell_bits == 0 { 0 } else { to_usize(position >> (u64::BITS - self.cell_bits)) };
         let mut point_index = to_usize(self.cell_starts[cell]);
         let position_upper_half = upper_half(position);
-        while self.compact_points.get(point_index).is_some_and(|(point, _)| *point < position_upper_half) {
+        while self.compact_points.get(point_index).is_some_and(|point| point.upper_half < position_upper_half)
+        {
             point_index += 1;
         }
         // Points with the same upper half are rare; compare their full positions.
-        let is_before = |(point, _): (u64, u32)| point < position;
-        while self.compact_points.get(point_index).is_some_and(|(point, _)| *point == position_upper_half)
-            && is_before(self.points[point_index])
+        while self
+            .compact_points
+            .get(point_index)
+            .is_some_and(|point| point.upper_half == position_upper_half)
+            && self.points[point_index].position < position
         {
             point_index += 1;
         }
         if point_index == self.points.len() { 0 } else { point_index }
     }
 
+    /// Returns the number of points of a node, or an error if it would have none or too many.
     fn point_count_of(&self, node: &RingNode) -> Result<u64, RingError> {
         let points = u64::from(self.points_per_weight) * u64::from(node.weight);
         match points {
@@ -437,31 +465,35 @@ impl HashRing {
     /// Reserves an index in `nodes` for a new node.
     fn allocate_index(&mut self, id: String) -> u32 {
         let free_index = self.nodes.iter().position(Option::is_none);
-        let node_index = free_index.unwrap_or_else(|| {
-            self.nodes.push(None);
-            self.nodes.len() - 1
-        });
-        // The placeholder keeps other nodes from taking the index meanwhile.
+        let node_index = match free_index {
+            Some(free_index) => free_index,
+            None => {
+                self.nodes.push(None);
+                self.nodes.len() - 1
+            }
+        };
+        // A placeholder marks the index as used. The caller replaces it with the real node.
         self.nodes[node_index] = Some(RingNode::new(&id));
         let node_index = u32::try_from(node_index).expect("there are fewer nodes than points");
         self.index_by_id.insert(id, node_index);
         node_index
     }
 
-    /// Inserts new points in their order. A single new node has few points, so the points between them are copied in
-    /// blocks.
-    fn insert_points(&mut self, mut new_points: Vec<(u64, u32)>) {
+    /// Merges new points into the sorted list. There are usually few of them, so the old points in between are copied in blocks.
+    fn insert_points(&mut self, mut new_points: Vec<Point>) {
         let nodes = &self.nodes;
         let id_of = |node_index: u32| nodes[to_usize(node_index)].as_ref().map(|node| node.id.as_str());
-        let compare_points = |(position, node): &(u64, u32), (other_position, other_node): &(u64, u32)| {
-            position.cmp(other_position).then_with(|| id_of(*node).cmp(&id_of(*other_node)))
+        let compare_points = |left: &Point, right: &Point| {
+            left.position
+                .cmp(&right.position)
+                .then_with(|| id_of(left.node_index).cmp(&id_of(right.node_index)))
         };
         new_points.sort_unstable_by(compare_points);
         let mut merged = Vec::with_capacity(self.points.len() + new_points.len());
         let mut old_points = &self.points[..];
         for point in new_points {
-            let (before, after) =
-                old_points.split_at(old_points.partition_point(|old| compare_points(old, &point).is_lt()));
+            let insertion_index = old_points.partition_point(|old| compare_points(old, &point).is_lt());
+            let (before, after) = old_points.split_at(insertion_index);
             merged.extend_from_slice(before);
             merged.push(point);
             old_points = after;
@@ -477,9 +509,13 @@ impl HashRing {
         self.rack_by_index.clear();
         self.rack_count = 0;
         for (node_index, node) in self.nodes.iter().enumerate() {
-            let name = node.as_ref().and_then(|node| node.rack.as_deref());
-            let rack = name.map_or(node_index, |name| *rack_by_name.entry(name).or_insert(node_index));
-            if node.is_some() && rack == node_index {
+            let rack_name = node.as_ref().and_then(|node| node.rack.as_deref());
+            let rack = match rack_name {
+                Some(rack_name) => *rack_by_name.entry(rack_name).or_insert(node_index),
+                None => node_index,
+            };
+            let is_first_in_rack = rack == node_index;
+            if node.is_some() && is_first_in_rack {
                 self.rack_count += 1;
             }
             self.rack_by_index.push(rack);
@@ -489,18 +525,21 @@ impl HashRing {
     /// Rebuilds all lookup tables from `nodes` and `points`.
     fn rebuild_lookup_tables(&mut self) {
         self.rebuild_racks();
-        let id = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
-        self.id_by_index = self.nodes.iter().map(id).collect();
-        // At most a quarter as many cells as points: `floor(log2(points)) - 2` bits.
-        self.cell_bits = self.points.len().checked_ilog2().unwrap_or(0).saturating_sub(2);
+        let id_or_empty = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
+        self.id_by_index = self.nodes.iter().map(id_or_empty).collect();
+        // The number of cells is a power of two: at most a quarter of the number of points, but at least 1.
+        let cell_count_max = (self.points.len() / 4).max(1);
+        self.cell_bits = cell_count_max.ilog2();
         self.compact_points.clear();
-        self.compact_points
-            .extend(self.points.iter().map(|(position, node_index)| (upper_half(*position), *node_index)));
+        self.compact_points.extend(self.points.iter().map(|point| CompactPoint {
+            upper_half: upper_half(point.position),
+            node_index: point.node_index,
+        }));
         self.cell_starts.clear();
         let mut point_index = 0;
         for cell in 0..1_u64 << self.cell_bits {
             let cell_start = if self.cell_bits == 0 { 0 } else { cell << (u64::BITS - self.cell_bits) };
-            while self.points.get(point_index).is_some_and(|(point, _)| *point < cell_start) {
+            while self.points.get(point_index).is_some_and(|point| point.position < cell_start) {
                 point_index += 1;
             }
             self.cell_starts.push(u32::try_from(point_index).expect("the ring is bounded"));

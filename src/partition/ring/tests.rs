@@ -165,8 +165,11 @@ fn replicas_match_a_walk_around_the_whole_ring() {
         for key in keys(50) {
             let (before, after) = ring.points.split_at(ring.next_point_index(hash::place(key)));
             let mut seen = BTreeSet::new();
-            let numbers =
-                after.iter().chain(before).map(|(_, number)| *number).filter(|number| seen.insert(*number));
+            let numbers = after
+                .iter()
+                .chain(before)
+                .map(|point| point.node_index)
+                .filter(|number| seen.insert(*number));
             let nodes = numbers.map(|number| ring.nodes[to_usize(number)].as_ref().unwrap());
             let mut taken = BTreeSet::new();
             let (first, rest): (Vec<&RingNode>, Vec<&RingNode>) =
@@ -218,12 +221,12 @@ fn every_position_has_an_owner() {
     let mut ring = HashRing::new(1);
     ring.add_nodes(["a", "b", "c"].map(RingNode::new)).unwrap();
     let mut points = ring.points.clone();
-    points.sort_unstable();
-    for (at, owner) in &points {
-        assert_eq!(ring.owner_at(*at), ring.id_of(*owner), "a point owns its own place");
+    points.sort_unstable_by_key(|point| point.position);
+    for point in &points {
+        assert_eq!(ring.owner_at(point.position), ring.id_of(point.node_index), "a point owns its own place");
     }
-    let first = ring.id_of(points[0].1);
-    assert_eq!(ring.owner_at(points[2].0.wrapping_add(1)), first, "round the top");
+    let first = ring.id_of(points[0].node_index);
+    assert_eq!(ring.owner_at(points[2].position.wrapping_add(1)), first, "round the top");
     assert_eq!(ring.owner_at(0), first);
     assert_eq!(ring.owner_at(u64::MAX), first);
 }
@@ -231,10 +234,10 @@ fn every_position_has_an_owner() {
 #[test]
 fn position_belongs_to_first_point_at_or_after_it() {
     let ring = ring(&["a", "b", "c", "d"]);
-    for (at, (point, _)) in ring.points.iter().enumerate() {
-        let after = if at + 1 == ring.points.len() { 0 } else { at + 1 };
-        assert_eq!(ring.next_point_index(*point), at);
-        assert_eq!(ring.next_point_index(point.wrapping_sub(1)), at);
-        assert_eq!(ring.next_point_index(point.wrapping_add(1)), after);
+    for (index, point) in ring.points.iter().enumerate() {
+        let next_index = if index + 1 == ring.points.len() { 0 } else { index + 1 };
+        assert_eq!(ring.next_point_index(point.position), index);
+        assert_eq!(ring.next_point_index(point.position.wrapping_sub(1)), index);
+        assert_eq!(ring.next_point_index(point.position.wrapping_add(1)), next_index);
     }
 }
