@@ -195,9 +195,7 @@ impl NetworkFaults {
                     extra_delay_micros += rng.below(delay_max_ms * MICROS_PER_MILLI + 1);
                     true
                 }
-                Fault::Clog { from: sender, to: receiver }
-                    if from == Host(*sender) && to == Host(*receiver) =>
-                {
+                Fault::Clog { from: sender, to: receiver } if from.0 == *sender && to.0 == *receiver => {
                     let fault_ends_micros = window.ends * MICROS_PER_MILLI;
                     extra_delay_micros += fault_ends_micros.saturating_sub(now_ns / MICROSECOND);
                     true
@@ -216,7 +214,7 @@ impl NetworkFaults {
                     misdelivered_to = can_misdeliver.then_some(third_host);
                     can_misdeliver
                 }
-                _ if self.blocks(window, from, to, message_length, now_ns) => {
+                _ if self.is_blocked(window, from, to, message_length, now_ns) => {
                     record_drop(&mut dropped_by, kind)
                 }
                 _ => false,
@@ -252,7 +250,7 @@ impl NetworkFaults {
 
     /// Returns whether the fault of `window` drops all messages of this length on this path at this time.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other faults cut nothing")]
-    fn blocks(&self, window: &Window, from: Host, to: Host, message_length: usize, now_ns: u64) -> bool {
+    fn is_blocked(&self, window: &Window, from: Host, to: Host, message_length: usize, now_ns: u64) -> bool {
         let fault = &window.fault;
         if let Fault::Isolation { node } = fault {
             return from == Host(*node) || to == Host(*node);
