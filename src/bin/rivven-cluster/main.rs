@@ -6,7 +6,7 @@
     reason = "the command line reads files, binds ports and starts processes"
 )]
 
-/// Replaces the macro of the standard library, which panics when the pipe is closed.
+// These three macros replace those of the standard library in all modules, because those panic if the pipe is closed.
 macro_rules! print {
     ($($text:tt)*) => { $crate::output::print(format_args!($($text)*)) };
 }
@@ -72,7 +72,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use rivven_cluster::driver::{AUDIT_TARGET, run_dedicated};
 use rivven_cluster::primitives::redact;
 
-use self::lines::{EVENTS, LOG, Writer};
+use crate::lines::{EVENTS, LOG};
 use crate::output::Failure;
 
 #[global_allocator]
@@ -88,7 +88,7 @@ struct Arguments {
     command: Command,
 }
 
-/// Exit code for an invalid command line, as clap has it.
+/// Exit code for an invalid command line. Clap uses the same one.
 const EXIT_INVALID_USAGE: u8 = 2;
 const EXIT_CODES_HELP: &str = "\
 Exit codes: 0 success, 1 failure, 2 invalid usage.
@@ -144,37 +144,39 @@ enum Command {
     },
 }
 
-/// The `tracing` target of a node's events.
-const EVENTS_TARGET: &str = "rivven_cluster::driver::log";
+/// The `tracing` target under which a node logs its events, such as a change of the leader.
+const NODE_LOG_TARGET: &str = "rivven_cluster::driver::log";
 
 /// Returns the log filter from `RUST_LOG`.
 ///
-/// `run` logs its whole audit log, unless the variable mentions the audit target or is `off`. Without the variable, `run`
-/// also logs the changes of the leader and the members, unless a terminal shows them already.
+/// The `run` command adds two defaults. It enables the audit log, unless `RUST_LOG` mentions the audit target or is `off`.
+/// And without `RUST_LOG`, it logs the changes of the leader and the members, unless it prints them to a terminal already.
 fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
+    let runs_node = matches!(command, Command::Run(_));
     // The parser prints each directive that it does not understand, so secrets are redacted first.
     let mut directives = redact(&std::env::var("RUST_LOG").unwrap_or_default());
-    if matches!(command, Command::Run(_)) && directives.is_empty() && !io::stdout().is_terminal() {
-        directives = format!("warn,{EVENTS_TARGET}=info");
+    if runs_node && directives.is_empty() && !io::stdout().is_terminal() {
+        directives = format!("warn,{NODE_LOG_TARGET}=info");
     }
     let filter = tracing_subscriber::EnvFilter::builder()
         .with_default_directive(tracing::level_filters::LevelFilter::WARN.into())
         .parse_lossy(&directives);
     let is_audit_log_configured = directives == "off" || directives.contains(AUDIT_TARGET);
-    match format!("{AUDIT_TARGET}=info").parse() {
-        Ok(audit_directive) if matches!(command, Command::Run(_)) && !is_audit_log_configured => {
-            filter.add_directive(audit_directive)
-        }
-        Ok(_) | Err(_) => filter,
+    if runs_node
+        && !is_audit_log_configured
+        && let Ok(audit_directive) = format!("{AUDIT_TARGET}=info").parse()
+    {
+        return filter.add_directive(audit_directive);
     }
+    filter
 }
 
 fn main() -> ExitCode {
     let mut root_command = help::grouped(Arguments::command());
     let matches = match root_command.try_get_matches_from_mut(std::env::args_os()) {
         Ok(matches) => matches,
-        // Clap's message would repeat a secret from the command line.
-        Err(error) if error.use_stderr() && redact(&error.to_string()) != error.to_string() => {
+        // Clap would print a secret from the command line. This crate's `eprintln!` redacts it.
+        Err(error) if error.use_stderr() && contains_secret(&error.to_string()) => {
             eprintln!(
                 "{error}\nPass a join token with --token, and a key or a certificate as the path of its file."
             );
@@ -184,70 +186,100 @@ fn main() -> ExitCode {
     };
     global::check_conflicts(&mut root_command, &matches).unwrap_or_else(|error| error.exit());
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    // https://no-color.org
-    let has_no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    let uses_color = io::stderr().is_terminal() && !has_no_color;
-    // If the thread cannot be started, log lines are written synchronously.
-    let _ = LOG.start(&io::stderr());
-    tracing_subscriber::fmt()
-        .with_writer(|| Writer(&LOG))
-        .with_ansi(uses_color)
-        .with_env_filter(log_filter(&arguments.command))
-        .log_internal_errors(false)
-        .init();
-    let handles_signals = matches!(
-        arguments.command,
-        Command::Run(_) | Command::Lock(_) | Command::Elect(_) | Command::Guard(_)
-    ) || matches!(&arguments.command, Command::Consume(options) if options.handles_signals());
+    init_logging(&arguments.command);
     if let Command::Run(options) = &arguments.command {
         memory::tune_for_node(&options.config);
     } else if matches!(arguments.command, Command::Backup(_) | Command::Restore(_)) {
         memory::tune_for_small_budget();
     }
-    if !handles_signals {
+    if !has_own_signal_handlers(&arguments.command) {
         signals::handle_signals_as_pid_1();
     }
-    let is_health = matches!(arguments.command, Command::Health(_));
-    let result = run_on_runtime(arguments.command);
-    let result = if is_health { result } else { result.map_err(waiting::with_advice) };
-    // A command that has succeeded still fails if its output could not be written.
-    let result = result.and_then(|exit_code| output::flush_and_check().map(|()| exit_code));
-    let exit_code = result.unwrap_or_else(|failure| {
-        // The exit code reports the failure even if nothing reads standard error.
+    let exit_code = run_to_completion(arguments.command).unwrap_or_else(|failure| {
+        // Unlike `eprintln!`, the queue of the log does not block if nothing reads standard error.
         LOG.send(format!("error: {failure}\n").into_bytes());
         ExitCode::FAILURE
     });
+    // Background threads write these two queues to standard output and standard error.
     EVENTS.flush();
     LOG.flush();
     exit_code
 }
 
-/// Maximum number of files that a command has open at its start. A node needs more, for its log and its peers.
+fn contains_secret(text: &str) -> bool {
+    redact(text) != text
+}
+
+fn init_logging(command: &Command) {
+    // https://no-color.org
+    let is_color_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    let uses_color = io::stderr().is_terminal() && !is_color_disabled;
+    // If the thread that writes the log cannot be started, log lines are written synchronously.
+    let _ = LOG.start(&io::stderr());
+    tracing_subscriber::fmt()
+        .with_writer(|| lines::Writer(&LOG))
+        .with_ansi(uses_color)
+        .with_env_filter(log_filter(command))
+        .log_internal_errors(false)
+        .init();
+}
+
+fn has_own_signal_handlers(command: &Command) -> bool {
+    if let Command::Consume(options) = command {
+        return options.handles_signals();
+    }
+    matches!(command, Command::Run(_) | Command::Lock(_) | Command::Elect(_) | Command::Guard(_))
+}
+
+/// Runs a command, and flushes its output. A command that has succeeded still fails if its output could not be written.
+fn run_to_completion(command: Command) -> Result<ExitCode, Failure> {
+    let is_health_command = matches!(command, Command::Health(_));
+    let exit_code = match run_on_runtime(command) {
+        Ok(exit_code) => exit_code,
+        // `with_advice` tells the user to run `health`, which would not help here.
+        Err(failure) if is_health_command => return Err(failure),
+        Err(failure) => return Err(waiting::with_advice(failure)),
+    };
+    output::flush_and_check()?;
+    Ok(exit_code)
+}
+
+/// Number of file descriptors that any command needs in order to start. A node needs more, for its log and its peers.
 const FREE_DESCRIPTORS_MIN: usize = 16;
 
-/// Runs a command. Tokio panics if it runs out of file descriptors, so this first checks that enough are free.
-fn run_on_runtime(command: Command) -> Result<ExitCode, Failure> {
-    let spare_files: Result<Vec<File>, io::Error> =
+/// Checks that enough file descriptors are free, because Tokio panics if it runs out of them.
+fn check_free_descriptors() -> Result<(), Failure> {
+    let probe_files: io::Result<Vec<File>> =
         (0..FREE_DESCRIPTORS_MIN).map(|_| File::open("/dev/null")).collect();
-    drop(spare_files.map_err(|error| {
-        Failure(format!("cannot open {FREE_DESCRIPTORS_MIN} files: {error}; raise the limit (`ulimit -n`)"))
-    })?);
+    if let Err(error) = probe_files {
+        return Err(Failure(format!(
+            "cannot open {FREE_DESCRIPTORS_MIN} files: {error}; raise the limit (`ulimit -n`)"
+        )));
+    }
+    Ok(())
+}
+
+/// Starts a Tokio runtime, and runs a command on it.
+fn run_on_runtime(command: Command) -> Result<ExitCode, Failure> {
+    check_free_descriptors()?;
     if let Command::Run(options) = command {
+        // The outer error is that of starting the node's own runtime.
         return run_dedicated(async move { run::run(&options).await })?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // `block_on` would compile a future of a concrete type three times.
+    // The future is boxed to save build time: `block_on` would instantiate the code of a concrete type three times.
     let execution: Pin<Box<dyn Future<Output = _>>> = Box::pin(execute(command));
     let result = runtime.block_on(execution);
-    // The remaining tasks may be blocked in a DNS lookup.
+    // Dropping the runtime would wait for the remaining tasks, which may be blocked in a DNS lookup.
     runtime.shutdown_background();
     result
 }
 
 async fn execute(command: Command) -> Result<ExitCode, Failure> {
     let result = match command {
-        Command::Kv(options) => return kv::kv(&options).await,
         Command::Run(_) => unreachable!("a node has its own runtime"),
+        // These four commands choose their own exit codes.
+        Command::Kv(options) => return kv::kv(&options).await,
         Command::Lock(options) => return lock::lock(&options).await,
         Command::Elect(options) => return lock::elect(&options).await,
         Command::Guard(options) => return lock::guard(&options).await,

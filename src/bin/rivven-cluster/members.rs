@@ -11,7 +11,6 @@ use serde::Serialize;
 
 use crate::confirm::Confirmation;
 use crate::connection::{ConnectionOptions, to_node_id};
-
 use crate::output::{Failure, print_json};
 use crate::removal::Consequences;
 use crate::waiting::with_wait_notice;
@@ -124,22 +123,33 @@ pub struct LeaveOptions {
 }
 
 pub async fn members(options: &Options) -> Result<(), Failure> {
-    let (connection, steps, confirmation) = match &options.action {
-        Action::List { connection, json } => return list(connection, *json).await,
-        Action::Cancel { connection, node } => return cancel(connection, to_node_id(*node)?).await,
+    match &options.action {
+        Action::List { connection, json } => list(connection, *json).await,
+        Action::Cancel { connection, node } => cancel(connection, to_node_id(*node)?).await,
         Action::Add { connection, node, address, learner } => {
             let is_voter = !learner;
-            return add(connection, to_node_id(*node)?, address.parse()?, is_voter).await;
+            add(connection, to_node_id(*node)?, address.parse()?, is_voter).await
         }
         Action::Promote { connection, nodes, remove, confirmation } => {
-            let promotions = to_steps(nodes, Step::Promote)?;
-            (connection, [promotions, to_steps(remove, Step::Remove)?].concat(), Some(confirmation))
+            let mut steps = to_steps(nodes, Step::Promote)?;
+            steps.extend(to_steps(remove, Step::Remove)?);
+            change_members(connection, steps, Some(confirmation)).await
         }
-        Action::Demote { connection, nodes } => (connection, to_steps(nodes, Step::Demote)?, None),
+        Action::Demote { connection, nodes } => {
+            change_members(connection, to_steps(nodes, Step::Demote)?, None).await
+        }
         Action::Remove { connection, nodes, confirmation } => {
-            (connection, to_steps(nodes, Step::Remove)?, Some(confirmation))
+            change_members(connection, to_steps(nodes, Step::Remove)?, Some(confirmation)).await
         }
-    };
+    }
+}
+
+/// Applies `steps` as one membership change. `confirmation` is `None` for steps that remove no member.
+async fn change_members(
+    connection: &ConnectionOptions,
+    steps: Vec<Step>,
+    confirmation: Option<&Confirmation>,
+) -> Result<(), Failure> {
     let (client, members) = connect_to_leader(&connection.for_administration()).await?;
     let consequences = warn_of_removals(&client, &members, &steps).await?;
     if !consequences.losses.is_empty()
@@ -164,10 +174,15 @@ async fn connect_to_leader(connection: &ConnectionOptions) -> Result<(Client, Me
     Ok((client, members))
 }
 
-/// Returns whether the leader itself has answered. `members.leader` does not tell, because a follower may name a dead leader.
+/// Returns whether the leader itself has answered. `members.leader` is no proof, because a follower may name a dead leader.
 fn is_from_leader(members: &Members) -> bool {
     // Only a leader knows the match indexes.
     members.members.iter().any(|member| member.matched.is_some())
+}
+
+/// Returns whether a member has yet to answer the leader. Its match index is 0 until then.
+fn has_never_answered(member: &MemberStatus) -> bool {
+    member.matched.is_some_and(|match_index| match_index.value() == 0)
 }
 
 /// Prints and returns the data losses and outages that the removals among `steps` would cause.
@@ -177,13 +192,14 @@ async fn warn_of_removals(
     steps: &[Step],
 ) -> Result<Consequences, Failure> {
     let leaving_nodes: Vec<NodeId> = Change::Steps(steps.to_vec()).leavers().collect();
-    if leaving_nodes.iter().all(|node| members.removed.contains(node)) {
+    let removes_any_node = leaving_nodes.iter().any(|node| !members.removed.contains(node));
+    if !removes_any_node {
         return Ok(Consequences::default());
     }
     let consequences = match client.metadata().await {
-        Ok((_, metadata)) => Consequences::of(&leaving_nodes, members, &metadata),
+        Ok((_log_index, metadata)) => Consequences::of(&leaving_nodes, members, &metadata),
         Err(error @ ClientError::Unavailable(_)) => return Err(error.into()),
-        // If this certificate is refused, the membership change itself fails and reports why.
+        // If the cluster refuses this client's certificate, the membership change itself fails and reports why.
         Err(_) => Consequences::default(),
     };
     for warning in consequences.losses.iter().chain(&consequences.outages) {
@@ -192,14 +208,14 @@ async fn warn_of_removals(
     Ok(consequences)
 }
 
-/// Changes the members, and closes the client.
+/// Commits a membership change, and closes the client. Returns the new members.
 async fn apply_steps(client: &Client, steps: Vec<Step>) -> Result<Members, Failure> {
-    let awaited = if steps.iter().any(|step| matches!(step, Step::Promote(_))) {
+    let wait_reason = if steps.iter().any(|step| matches!(step, Step::Promote(_))) {
         "the learners to catch up, and for the change to be committed"
     } else {
         "the leader to accept and commit the change"
     };
-    let members = with_wait_notice(awaited, client.change_members(steps)).await?;
+    let members = with_wait_notice(wait_reason, client.change_members(steps)).await?;
     client.close();
     Ok(members)
 }
@@ -241,7 +257,7 @@ async fn list(connection: &ConnectionOptions, json: bool) -> Result<(), Failure>
         return print_json(&MemberList { members, pending_joins });
     }
     print_members(&members);
-    for pending_join in pending_joins.iter() {
+    for pending_join in &pending_joins {
         println!("pending: {pending_join}");
     }
     Ok(())
@@ -250,16 +266,16 @@ async fn list(connection: &ConnectionOptions, json: bool) -> Result<(), Failure>
 async fn cancel(connection: &ConnectionOptions, node: NodeId) -> Result<(), Failure> {
     let (client, members) = connect_to_leader(&connection.for_administration()).await?;
     let pending_joins = client.pending_joins().await?;
-    let raft_role = members.members.iter().find(|member| member.node == node).map(|member| member.part);
+    let member = members.members.iter().find(|member| member.node == node);
+    let is_joining = pending_joins.iter().any(|pending_join| pending_join.node == node);
     // An interrupted cancellation leaves a learner that has never answered.
-    let has_never_answered =
-        |member: &MemberStatus| member.node == node && member.matched.is_some_and(|index| index.value() == 0);
-    let is_pending = pending_joins.iter().any(|pending_join| pending_join.node == node)
-        || members.members.iter().any(has_never_answered);
-    let is_voter = raft_role.is_some_and(|raft_role| raft_role != Part::Learner);
+    let is_pending = is_joining || member.is_some_and(has_never_answered);
+    let is_voter = member.is_some_and(|member| member.part != Part::Learner);
     let can_cancel = is_pending && !is_voter;
-    if !can_cancel && !members.removed.contains(&node) {
-        let advice = if raft_role.is_some() {
+    // Repeating a completed cancellation succeeds.
+    let is_removed = members.removed.contains(&node);
+    if !can_cancel && !is_removed {
+        let advice = if member.is_some() {
             "has joined already: use `member remove`"
         } else {
             "is no pending join: see `member list`"
@@ -274,13 +290,13 @@ async fn cancel(connection: &ConnectionOptions, node: NodeId) -> Result<(), Fail
 }
 
 pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
-    let new_leader = options.to.map(to_node_id).transpose()?;
+    let target = options.to.map(to_node_id).transpose()?;
     let (client, _) = connect_to_leader(&options.connection.for_administration()).await?;
-    let leader =
-        with_wait_notice("the new leader to take over", client.transfer_leadership(new_leader)).await?;
+    let new_leader =
+        with_wait_notice("the new leader to take over", client.transfer_leadership(target)).await?;
     client.close();
-    if let Some(leader) = &leader {
-        println!("node {leader} leads");
+    if let Some(new_leader) = new_leader {
+        println!("node {new_leader} leads");
     }
     Ok(())
 }
@@ -306,9 +322,9 @@ fn to_steps(nodes: &[u64], make_step: impl Fn(NodeId) -> Step) -> Result<Vec<Ste
     nodes.iter().map(|node| Ok(make_step(to_node_id(*node)?))).collect()
 }
 
-/// Returns the name of a member's role.
-pub fn describe_role(part: Part, is_leader: bool) -> &'static str {
-    match part {
+/// Returns the name of a member's Raft role. An outgoing voter belongs only to the old configuration of a joint consensus.
+pub fn describe_role(role: Part, is_leader: bool) -> &'static str {
+    match role {
         Part::Voter if is_leader => "leader",
         Part::Voter => "voter",
         Part::Learner => "learner",
@@ -318,27 +334,30 @@ pub fn describe_role(part: Part, is_leader: bool) -> &'static str {
 
 fn print_members(members: &Members) {
     println!("{:>6}  {:<9} {:<24} {:>12} {:>14}", "node", "role", "address", "log index", "last heard");
-    for MemberStatus { node, part, address, matched, silent: last_heard } in &members.members {
-        let role_name = describe_role(*part, members.leader == Some(*node));
+    for member in &members.members {
+        let MemberStatus { node, part: role, address, matched: match_index, silent: silent_for } = member;
+        let role_name = describe_role(*role, members.leader == Some(*node));
         let address = address.as_ref().map_or("unknown".to_owned(), ToString::to_string);
-        // The match index of a member is 0 until it has answered this leader.
-        let matched = match matched {
-            Some(index) if index.value() > 0 => index.to_string(),
+        let log_index = match match_index {
+            Some(match_index) if !has_never_answered(member) => match_index.to_string(),
             Some(_) | None => "-".to_owned(),
         };
-        let last_heard =
-            last_heard.map_or("-".to_owned(), |last_heard| format!("{} ms ago", last_heard.as_millis()));
-        println!("{node:>6}  {role_name:<9} {address:<24} {matched:>12} {last_heard:>14}");
+        let last_heard = match silent_for {
+            Some(silent_for) => format!("{} ms ago", silent_for.as_millis()),
+            None => "-".to_owned(),
+        };
+        println!("{node:>6}  {role_name:<9} {address:<24} {log_index:>12} {last_heard:>14}");
     }
     if members.is_joint {
         println!("a joint membership change is in progress");
     }
-    for (label, nodes) in
-        [("suspended, recovering from a damaged disk", &members.suspended), ("removed", &members.removed)]
-    {
-        if !nodes.is_empty() {
-            let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-            println!("{label}: {}", nodes.join(", "));
-        }
+    print_nodes_if_any("suspended, recovering from a damaged disk", &members.suspended);
+    print_nodes_if_any("removed", &members.removed);
+}
+
+fn print_nodes_if_any(label: &str, nodes: &[NodeId]) {
+    if !nodes.is_empty() {
+        let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        println!("{label}: {}", ids.join(", "));
     }
 }

@@ -78,6 +78,7 @@ enum ExplainTarget {
 #[derive(Serialize)]
 struct NodeRow<'a> {
     node: NodeId,
+    /// Number of partition replicas on the node.
     replicas: usize,
     /// Number of partitions that the node leads.
     leads: usize,
@@ -94,16 +95,14 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
         }
         Action::Drain { connection, node } => {
             let (client, manager) = connection.for_administration().open_partition_manager().await?;
-            let is_draining = true;
-            manager.set_draining(to_node_id(*node)?, is_draining).await?;
+            manager.set_draining(to_node_id(*node)?, true).await?;
             println!("node {node} is draining; `rivven-cluster plan show` shows the progress");
             client.close();
         }
         Action::Features { connection, raise } => features(&connection.for_administration(), *raise).await?,
         Action::Undrain { connection, node } => {
             let (client, manager) = connection.for_administration().open_partition_manager().await?;
-            let is_draining = false;
-            manager.set_draining(to_node_id(*node)?, is_draining).await?;
+            manager.set_draining(to_node_id(*node)?, false).await?;
             println!("node {node} accepts replicas again");
             client.close();
         }
@@ -111,21 +110,22 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Prints the feature level of the cluster, and the highest level that each node supports. Raises the former on request.
 async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<(), Failure> {
     let client = connection.client()?;
-    let (_, metadata) = client.metadata().await?;
+    let (_log_index, metadata) = client.metadata().await?;
     let current_level = metadata.feature_level();
     println!("the cluster is at feature level {current_level}");
     for (node, record) in metadata.nodes() {
         println!("node {node} supports level {}", record.features);
     }
-    // Without partitions, the metadata need not list the levels of the nodes, so the target is the level of this binary.
-    let has_partitions =
-        connection.read_cluster_config()?.node_file.is_some_and(|file| file.settings.partitioning.is_some());
-    let common_level = metadata.nodes().map(|(_, record)| record.features).min();
-    let target_level = match common_level {
-        Some(level) if has_partitions => level,
-        _ => FEATURE_LEVEL,
+    let node_file = connection.read_cluster_config()?.node_file;
+    let is_partitioning_configured = node_file.is_some_and(|file| file.settings.partitioning.is_some());
+    let level_supported_by_all = metadata.nodes().map(|(_, record)| record.features).min();
+    let target_level = match level_supported_by_all {
+        Some(level) if is_partitioning_configured => level,
+        // Without partitioning, the metadata may not list the nodes' levels, so the target is the highest of this binary.
+        Some(_) | None => FEATURE_LEVEL,
     };
     if should_raise && target_level > current_level {
         with_wait_notice(
@@ -146,24 +146,24 @@ async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<
 }
 
 fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
-    let partitions =
-        |node| metadata.partitions_of(node).filter_map(|partition| metadata.partition(partition));
-    let to_row = |(node, record)| NodeRow {
-        node,
-        replicas: partitions(node).count(),
-        leads: partitions(node).filter(|partition| partition.leader == Some(node)).count(),
-        record,
-    };
-    let nodes: Vec<NodeRow> = metadata.nodes().map(to_row).collect();
+    let mut rows = Vec::new();
+    for (node, record) in metadata.nodes() {
+        let hosted_partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
+        rows.push(NodeRow {
+            node,
+            replicas: hosted_partitions().count(),
+            leads: hosted_partitions().filter(|partition| partition.leader == Some(node)).count(),
+            record,
+        });
+    }
     if json {
-        print_json(&nodes)?;
-        return Ok(());
+        return print_json(&rows);
     }
     println!(
         "{:>6}  {:<24} {:<12} {:>6} {:>8} {:>6}  state",
         "node", "address", "rack", "weight", "replicas", "leads"
     );
-    for NodeRow { node, replicas, leads, record } in nodes {
+    for NodeRow { node, replicas, leads, record } in rows {
         let rack = record.rack.as_deref().unwrap_or("-");
         let address = record.address.as_str();
         let state = describe_state(record);
@@ -179,6 +179,7 @@ fn describe_state(record: &NodeRecord) -> String {
     let state = match record.state {
         NodeState::Active => "active".to_owned(),
         NodeState::ShuttingDown => "shutting down".to_owned(),
+        // As with a fenced Kafka broker, the controller does not let the node lead partitions.
         NodeState::Fenced => format!("fenced: {}", record.reason),
     };
     if record.is_draining { format!("{state}, draining") } else { state }
@@ -198,17 +199,32 @@ pub async fn explain(options: &ExplainOptions) -> Result<(), Failure> {
 }
 
 fn print_explanation(explanation: &Explanation) {
-    let Explanation { node, verdict, .. } = explanation;
+    let Explanation {
+        node,
+        verdict,
+        replicas: replica_count,
+        in_sync: in_sync_count,
+        leads: leadership_count,
+        heard: heartbeat_age,
+        hint: gossip_view,
+        fenced_for,
+        hold: unfence_delay,
+        flaps: recent_fencing_count,
+        replace_after: evacuation_delay,
+        is_given_up: is_being_evacuated,
+        is_braking: is_circuit_breaker_open,
+        ..
+    } = explanation;
     println!("node {node}   {verdict}");
     match &explanation.record {
         Some(record) => {
             println!("state      {}", describe_state(record));
+            // The epoch identifies the node's registration, and the boot number its process.
             println!("session    {}, process {}, at {}", record.epoch, record.boot, record.address);
-            let Explanation { replicas, in_sync, leads, .. } = explanation;
             println!(
-                "holds      {}, {in_sync} in sync, and leads {}",
-                counted(replicas, "replica"),
-                counted(leads, "partition")
+                "holds      {}, {in_sync_count} in sync, and leads {}",
+                counted(replica_count, "replica"),
+                counted(leadership_count, "partition")
             );
         }
         None => println!("state      unknown: it has never registered, or its record was removed"),
@@ -216,11 +232,11 @@ fn print_explanation(explanation: &Explanation) {
     if !explanation.is_member {
         println!("member     no: it is not a member of the cluster");
     }
-    match explanation.heard {
+    match heartbeat_age {
         Some(heartbeat_age) => println!("heartbeat  {} ms ago", heartbeat_age.as_millis()),
         None => println!("heartbeat  none since this leader was elected"),
     }
-    match explanation.hint {
+    match gossip_view {
         Some(gossip_view) => {
             let liveness = match gossip_view.life {
                 Life::Alive => "alive",
@@ -232,25 +248,23 @@ fn print_explanation(explanation: &Explanation) {
         }
         None => println!("gossip     no information"),
     }
-    if let Some(duration) = explanation.fenced_for {
-        println!("fenced     for at least {} s, as seen by this leader", duration.as_secs());
+    if let Some(fenced_for) = fenced_for {
+        println!("fenced     for at least {} s, as seen by this leader", fenced_for.as_secs());
         println!(
             "hold       it must send heartbeats for {} ms before it is unfenced",
-            explanation.hold.as_millis()
+            unfence_delay.as_millis()
         );
     }
-    if explanation.flaps > 0 {
-        println!("flaps      it was fenced {} recently", counted(explanation.flaps, "time"));
+    if *recent_fencing_count > 0 {
+        println!("flaps      it was fenced {} recently", counted(*recent_fencing_count, "time"));
     }
-    if explanation.is_given_up {
+    let is_evacuation_enabled = !evacuation_delay.is_zero();
+    if *is_being_evacuated {
         println!("replicas   move to other nodes, if any can host them");
-    } else if explanation.fenced_for.is_some() && !explanation.replace_after.is_zero() {
-        println!(
-            "replicas   stay until the node has been fenced for {} s",
-            explanation.replace_after.as_secs()
-        );
+    } else if fenced_for.is_some() && is_evacuation_enabled {
+        println!("replicas   stay until the node has been fenced for {} s", evacuation_delay.as_secs());
     }
-    if explanation.is_braking {
+    if *is_circuit_breaker_open {
         println!("brake      many nodes seem to have failed at once: they are fenced one at a time");
     }
 }

@@ -12,7 +12,8 @@ use rivven_cluster::driver::{
 use rivven_cluster::id::{ClusterName, NodeId};
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Durable, Holdings};
-use serde_json::json;
+use rivven_cluster::raft::{Entry, Snapshot};
+use serde_json::{Value, json};
 
 use crate::file::read_with_credentials;
 use crate::output::{Failure, print_json};
@@ -44,7 +45,7 @@ fn parse_node_id(text: &str) -> Result<NodeId, String> {
 impl DataDirOptions {
     /// Returns the configuration file, unless the data directory is given instead.
     pub fn config_path(&self) -> Option<&Path> {
-        self.data_dir.is_none().then_some(&self.config)
+        if self.data_dir.is_some() { None } else { Some(&self.config) }
     }
 
     /// Returns the data directory, and the cluster and node that own it, from the options or else from the configuration file.
@@ -62,9 +63,10 @@ impl DataDirOptions {
     }
 }
 
-/// A store that is opened read-only. The node must be stopped.
+/// The store of a node: its Raft log, its snapshot and its partition logs.
 type ReadOnlyStore = SegmentStorage<ReadOnly<SystemFolder>>;
 
+/// Opens the store in the data directory `path` without changing it. Fails while the node is running.
 pub fn open_store(path: &Path, owner: &Owner) -> Result<ReadOnlyStore, Failure> {
     let folder = SystemFolder::look(path)?;
     check_no_unfinished_recovery(&folder)?;
@@ -74,9 +76,13 @@ pub fn open_store(path: &Path, owner: &Owner) -> Result<ReadOnlyStore, Failure> 
 }
 
 /// Reads the whole store. Any damage is an error.
+///
+/// Returns the state from which the node would start, and the survey: the result of a scan of all partition records.
 fn read_store(path: &Path, owner: &Owner) -> Result<(Durable, Survey), Failure> {
     let mut store = open_store(path, owner)?;
-    Ok((store.recover()?, store.survey().map_err(with_salvage_advice)?))
+    let durable_state = store.recover()?;
+    let survey = store.survey().map_err(with_salvage_advice)?;
+    Ok((durable_state, survey))
 }
 
 /// Converts an error, and points to `salvage` if the store is damaged.
@@ -85,7 +91,7 @@ fn with_salvage_advice(error: StorageError) -> Failure {
     if is_damaged { Failure(format!("{error}; `salvage` reads what is left")) } else { error.into() }
 }
 
-/// Rejects a data directory with an unfinished quarantine or restore.
+/// Rejects a data directory in which the quarantine of a damaged store, or a restore from a backup, is unfinished.
 pub fn check_no_unfinished_recovery(folder: &impl Folder) -> Result<(), Failure> {
     if is_being_quarantined(folder)? {
         let location = folder.place();
@@ -110,35 +116,75 @@ pub struct InspectOptions {
 
 pub fn inspect(options: &InspectOptions) -> Result<(), Failure> {
     let (path, owner) = options.data_dir.path_and_owner()?;
-    let (durable, survey) = read_store(&path, &owner)?;
-    let mut summary = summarize(&owner, &durable, &survey);
+    let (durable_state, survey) = read_store(&path, &owner)?;
+    let mut summary = summarize(&owner, &durable_state, &survey);
     if options.json {
         print_json(&summary)?;
     } else {
-        // `standing` is the formation state. The text output has a sentence in place of its debug form.
-        summary["standing"] = describe_formation(&durable.standing).into();
-        print_fields(&summary, "");
+        // `standing` is the node's progress in bootstrapping or joining its cluster. JSON has its debug form, text a sentence.
+        summary["standing"] = describe_formation(&durable_state.standing).into();
+        let indent = "";
+        print_fields(&summary, indent);
     }
     Ok(())
 }
 
-fn summarize(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Value {
-    let Durable { boot: start_count, standing: formation_state, snapshot, entries, hard_state, logs } =
-        durable;
-    let cluster_state = snapshot.as_ref().map(|snapshot| ClusterState::restore(&snapshot.state));
-    let snapshot = snapshot.as_ref().map(|snapshot| {
-        json!({
-            "index": snapshot.at.index,
-            "term": snapshot.at.term,
-            "bytes": snapshot.state.len(),
-            "voters": snapshot.membership.voters(),
-            "learners": snapshot.membership.learners(),
-            "removed": snapshot.membership.removed(),
-        })
-    });
-    let state = cluster_state.map(|cluster_state| match cluster_state {
-        Ok((cluster_state, machine_state)) => json!({
-            "state_machine_bytes": machine_state.len(),
+fn summarize(owner: &Owner, durable_state: &Durable, survey: &Survey) -> Value {
+    let Durable {
+        boot: start_count,
+        standing: formation_state,
+        snapshot,
+        entries,
+        hard_state,
+        logs: partition_logs,
+    } = durable_state;
+    let mut replicas = Vec::new();
+    for (partition, log) in partition_logs.iter() {
+        let (batch_count, record_bytes) = survey.sizes.get(&partition).copied().unwrap_or_default();
+        replicas.push(json!({
+            "partition": partition.to_string(),
+            "start": log.start(),
+            "end": log.end(),
+            "high_watermark": log.high_watermark(),
+            "batches": batch_count,
+            "bytes": record_bytes,
+        }));
+    }
+    json!({
+        "cluster": owner.cluster,
+        "node": owner.node,
+        "starts": start_count,
+        "standing": format!("{formation_state:?}"),
+        "hard_state": { "term": hard_state.term, "vote": hard_state.vote, "commit": hard_state.commit },
+        "snapshot": snapshot.as_ref().map(summarize_snapshot),
+        "state_as_of_the_snapshot": snapshot.as_ref().map(summarize_cluster_state),
+        "log": {
+            "entries": entries.len(),
+            "first": entries.first().map(|entry| entry.at.index),
+            "last": entries.last().map(|entry| entry.at.index),
+            "bytes": entries.iter().map(Entry::length).sum::<usize>(),
+        },
+        "replicas": replicas,
+    })
+}
+
+fn summarize_snapshot(snapshot: &Snapshot) -> Value {
+    let Snapshot { at: last_included, membership, state, .. } = snapshot;
+    json!({
+        "index": last_included.index,
+        "term": last_included.term,
+        "bytes": state.len(),
+        "voters": membership.voters(),
+        "learners": membership.learners(),
+        "removed": membership.removed(),
+    })
+}
+
+/// Decodes the state in a snapshot, and summarizes it.
+fn summarize_cluster_state(snapshot: &Snapshot) -> Value {
+    match ClusterState::restore(&snapshot.state) {
+        Ok((cluster_state, state_machine_bytes)) => json!({
+            "state_machine_bytes": state_machine_bytes.len(),
             "sessions": cluster_state.sessions(),
             "feature_level": cluster_state.metadata().feature_level(),
             "nodes": cluster_state.metadata().nodes().count(),
@@ -146,44 +192,14 @@ fn summarize(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::V
             "partitions": cluster_state.metadata().partitions(),
         }),
         Err(error) => json!({ "unreadable": error.to_string() }),
-    });
-    let logs: Vec<_> = logs
-        .iter()
-        .map(|(partition, log)| {
-            let (batch_count, bytes) = survey.sizes.get(&partition).copied().unwrap_or_default();
-            json!({
-                "partition": partition.to_string(),
-                "start": log.start(),
-                "end": log.end(),
-                "high_watermark": log.high_watermark(),
-                "batches": batch_count,
-                "bytes": bytes,
-            })
-        })
-        .collect();
-    json!({
-        "cluster": owner.cluster,
-        "node": owner.node,
-        "starts": start_count,
-        "standing": format!("{formation_state:?}"),
-        "hard_state": { "term": hard_state.term, "vote": hard_state.vote, "commit": hard_state.commit },
-        "snapshot": snapshot,
-        "state_as_of_the_snapshot": state,
-        "log": {
-            "entries": entries.len(),
-            "first": entries.first().map(|entry| entry.at.index),
-            "last": entries.last().map(|entry| entry.at.index),
-            "bytes": entries.iter().map(rivven_cluster::raft::Entry::length).sum::<usize>(),
-        },
-        "replicas": logs,
-    })
+    }
 }
 
-/// Prints JSON as lines of names and values.
-fn print_fields(value: &serde_json::Value, indent: &str) {
-    let Some(fields) = value.as_object() else { return };
-    for (name, value) in fields {
-        let name = name.replace('_', " ");
+/// Prints the fields of a JSON object as lines of names and values. Nested objects are indented further.
+fn print_fields(object: &Value, indent: &str) {
+    let Some(fields) = object.as_object() else { return };
+    for (key, value) in fields {
+        let name = key.replace('_', " ");
         if value.is_object() {
             println!("{indent}{name}");
             print_fields(value, &format!("{indent}  "));
@@ -220,13 +236,14 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
             .map_err(|Failure(problem)| Failure(format!("{}: {problem}", backup_path.display())));
     }
     let (path, owner) = options.data_dir.path_and_owner()?;
-    let (durable, survey) = read_store(&path, &owner)?;
-    durable.check(owner.node)?;
-    if let Some(snapshot) = &durable.snapshot {
+    let (durable_state, survey) = read_store(&path, &owner)?;
+    durable_state.check(owner.node)?;
+    if let Some(snapshot) = &durable_state.snapshot {
+        // This only checks that the state can be decoded.
         ClusterState::restore(&snapshot.state)?;
     }
     let batch_count: u64 = survey.sizes.values().map(|(batch_count, _)| batch_count).sum();
-    let bytes: u64 = survey.sizes.values().map(|(_, bytes)| bytes).sum();
+    let record_bytes: u64 = survey.sizes.values().map(|(_, record_bytes)| record_bytes).sum();
     if survey.corrected_bits > 0 {
         let corrected_bits = survey.corrected_bits;
         let path = path.display();
@@ -234,24 +251,26 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
             "{path} is damaged: flipped bits in records: {corrected_bits}; they are corrected when they are read, but check the disk"
         )));
     }
+    // Dead damage is in bytes that no log refers to any more.
     if survey.has_dead_damage {
         println!(
             "a repair has left damaged bytes behind, so a rollback to a release before 0.1.3 would quarantine this store"
         );
     }
-    if durable.refers_to_database() {
+    if durable_state.refers_to_database() {
         println!("the state is in a database, which only the node's own binary can verify");
     }
+    let snapshot_bytes = durable_state.snapshot.as_ref().map_or(0, |snapshot| snapshot.state.len());
     println!(
-        "no damage found: {} after a snapshot of {} bytes; {} of records, {bytes} bytes",
-        counted(durable.entries.len(), "entry"),
-        durable.snapshot.map_or(0, |snapshot| snapshot.state.len()),
+        "no damage found: {} after a snapshot of {} bytes; {} of records, {record_bytes} bytes",
+        counted(durable_state.entries.len(), "entry"),
+        snapshot_bytes,
         counted(batch_count, "batch")
     );
     Ok(())
 }
 
-/// Opens the file of `--from`.
+/// Opens the backup that `--from` names. `-` is standard input.
 pub fn open_backup_input(backup_path: &Path) -> io::Result<Box<dyn Read>> {
     Ok(if backup_path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(backup_path)?) })
 }
@@ -260,16 +279,19 @@ pub fn open_backup_input(backup_path: &Path) -> io::Result<Box<dyn Read>> {
 fn verify_backup(backup_path: &Path) -> Result<(), Failure> {
     let backup = Backup::read(BufReader::new(open_backup_input(backup_path)?))?;
     let Owner { cluster, node } = backup.owner().clone();
+    // A restore is a forced recovery from the data in the backup. A gap is a range of records that the backup lacks.
     let (recovery, gaps) = backup.preview()?;
     for gap in &gaps {
         println!("MISSING: {gap}");
     }
-    let Holdings { complete, partial, missing } = recovery.holdings(node)?;
+    let last_log_index = recovery.last;
+    let Holdings { complete: complete_count, partial: incomplete_partitions, missing: missing_partitions } =
+        recovery.holdings(node)?;
     println!(
-        "no damage found: cluster {cluster} from node {node}, up to index {}; partitions: {complete} complete, {} incomplete, {} missing",
-        recovery.last,
-        partial.len(),
-        missing.len()
+        "no damage found: cluster {cluster} from node {node}, up to index {}; partitions: {complete_count} complete, {} incomplete, {} missing",
+        last_log_index,
+        incomplete_partitions.len(),
+        missing_partitions.len()
     );
     Ok(())
 }

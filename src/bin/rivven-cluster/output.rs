@@ -5,13 +5,13 @@ use std::fmt::{self, Arguments};
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::Mutex;
 
-use rivven_cluster::primitives::{lock, redact};
+use rivven_cluster::primitives::{self, redact};
 
-/// Precedes the measurements of a binary that was built without `--release`.
+/// The note that a command prints before its measurements if the binary was built without `--release`.
 pub const DEBUG_BUILD_NOTE: &str =
     "note: this is a debug build, so its times are not those of the product; measure with a release build";
 
-/// The first write error, except that of a closed pipe.
+/// The message of the first failed write to the standard output, for [`flush_and_check`]. A closed pipe does not count.
 static WRITE_ERROR: Mutex<Option<String>> = Mutex::new(None);
 
 /// Writes to the standard output.
@@ -30,24 +30,30 @@ pub fn print_error(text: Arguments<'_>) {
     let _ = io::stderr().lock().write_all(redact(&text.to_string()).as_bytes());
 }
 
-/// Remembers a write error. Returns false if there was one.
+/// Keeps the error of a write to the standard output for [`flush_and_check`]. Returns whether the write has succeeded.
 pub fn record_write_result(result: io::Result<()>) -> bool {
     let Err(error) = result else { return true };
     if error.kind() != ErrorKind::BrokenPipe {
-        let mut write_error = lock(&WRITE_ERROR);
-        write_error.get_or_insert_with(|| error.to_string());
+        let mut first_error = primitives::lock(&WRITE_ERROR);
+        if first_error.is_none() {
+            *first_error = Some(error.to_string());
+        }
     }
     false
 }
 
-/// Checks that all output was written.
+/// Flushes the standard output. Fails if any write to it has failed, unless the reader has closed the pipe.
 pub fn flush_and_check() -> Result<(), Failure> {
     record_write_result(io::stdout().lock().flush());
-    let write_error = lock(&WRITE_ERROR).take();
-    write_error.map_or(Ok(()), |write_error| Err(Failure(format!("cannot write the output: {write_error}"))))
+    match primitives::lock(&WRITE_ERROR).take() {
+        Some(write_error) => Err(Failure(format!("cannot write the output: {write_error}"))),
+        None => Ok(()),
+    }
 }
 
-/// An error message for the terminal. It is displayed without private keys and join tokens.
+/// The error of a command: a message for the user. It is displayed without private keys and join tokens.
+///
+/// It does not implement [`std::error::Error`], so that `?` can convert any error into it.
 #[derive(Debug)]
 pub struct Failure(pub String);
 
@@ -59,6 +65,7 @@ impl<E: std::error::Error> From<E> for Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&redact(&self.0))
+        let Failure(message) = self;
+        f.write_str(&redact(message))
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::json::Encoding;
 use crate::output;
 
-/// Exit code if a key or leader does not exist, or if the condition of a transaction does not hold.
+/// Exit code if a key, leader or lock holder does not exist, or if the condition of a transaction does not hold.
 pub const EXIT_ABSENT: u8 = 3;
 
 /// Format of keys and values in the output.

@@ -23,37 +23,46 @@ use crate::output::{Failure, print_json};
 struct QueueEntry {
     /// Whether it holds the lock. Otherwise it waits for it.
     holds: bool,
+    /// Whether it has requested the lock in shared mode.
     shared: bool,
+    /// Its fencing token.
     token: u64,
-    /// Time since which it has the lock or waits for it, by its own clock.
+    /// Time since which it has held or awaited the lock, by its own clock. `None` if its description has no time.
     since: Option<String>,
+    /// The rest of its description: its host, process ID and command.
     program: Option<String>,
 }
 
 impl From<LockPlace> for QueueEntry {
-    fn from(place: LockPlace) -> QueueEntry {
-        let description = place.description.as_deref().map(String::from_utf8_lossy);
-        let (since, program) = if let Some(description) = &description
+    fn from(entry: LockPlace) -> QueueEntry {
+        let LockPlace { holds, is_shared, token, description, .. } = entry;
+        let description = description.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        if let Some(description) = &description
             && let Some((since, program)) = description.split_once(' ')
             && OffsetDateTime::parse(since, &Rfc3339).is_ok()
         {
-            (Some(since.to_owned()), Some(program.to_owned()))
-        } else {
-            (None, description.as_deref().map(ToOwned::to_owned))
-        };
-        QueueEntry { holds: place.holds, shared: place.is_shared, token: place.token, since, program }
+            let since = Some(since.to_owned());
+            return QueueEntry { holds, shared: is_shared, token, since, program: Some(program.to_owned()) };
+        }
+        // An application that uses the library can set any description, or none.
+        QueueEntry { holds, shared: is_shared, token, since: None, program: description }
     }
 }
 
-/// Publishes this process as a holder or waiter, with the current time. Ignores a failure.
+/// Publishes the description of this process, with the current time. Ignores a failure, since only `--show` needs it.
 pub async fn publish_description(lease: &Lease, command: &[OsString]) {
-    let now = OffsetDateTime::from(SystemTime::now()).replace_nanosecond(0);
-    let since = now.ok().and_then(|now| now.format(&Rfc3339).ok()).unwrap_or_default();
+    let since = format_current_time().unwrap_or_default();
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    // Arguments can be secret.
+    // The arguments are left out, because they can be secret. Only `elect` runs without a command.
     let program = command.first().map(OsString::as_os_str).unwrap_or(OsStr::new("elect")).to_string_lossy();
     let description = format!("{since} {host}, process {}: {program}", std::process::id());
-    drop(lease.set_description(description).await);
+    let _ = lease.set_description(description).await;
+}
+
+/// Returns the current time in whole seconds, in the format of RFC 3339.
+fn format_current_time() -> Option<String> {
+    let now = OffsetDateTime::from(SystemTime::now()).replace_nanosecond(0).ok()?;
+    now.format(&Rfc3339).ok()
 }
 
 /// Prints the holders and waiters of a lock.

@@ -32,7 +32,6 @@ use self::command::{FORWARDED_SIGNALS, RunningCommand, exit_code_of_signal};
 pub use self::guard::{GuardOptions, guard};
 use self::holders::publish_description;
 use crate::connection::ConnectionOptions;
-
 use crate::kv::{EXIT_ABSENT, print_bytes, to_bytes};
 use crate::output::{Failure, print_json};
 use crate::signals::Signals;
@@ -43,11 +42,11 @@ use crate::waiting::{with_advice, with_wait_notice};
 const EXIT_NOT_FREE: u8 = 123;
 /// Exit code if the lease was lost.
 const EXIT_LEASE_LOST: u8 = 124;
-/// Exit code if the command was not started, because this process did not get the lock.
+/// Exit code if this process fails, usually before it starts the command. Unlike 1, commands rarely use it themselves.
 const EXIT_NOT_STARTED: u8 = 125;
 /// Maximum time between SIGTERM and SIGKILL.
 const GRACE_PERIOD_MAX: Duration = Duration::from_secs(10);
-/// Maximum time that this process spends on the release at its end. After that, the lock ends with its lease.
+/// Maximum wait for a release of the lock or the lease. Without an answer, the lock is freed when the lease expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Part of the help that `lock` and `elect` have in common.
@@ -128,7 +127,7 @@ struct LeaseOptions {
     json: bool,
 }
 
-/// Parses the lifetime of a lease.
+/// Parses the TTL of a lease, which must be a valid lifetime of a session.
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let (ttl_min, ttl_max) = LIFETIMES;
     match duration(text) {
@@ -138,28 +137,32 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
 }
 
 impl LeaseOptions {
-    /// Prints an event as JSON, if that is wanted. The standard output belongs to the command, if there is one.
+    /// Prints an event if `--json` is set. The standard output belongs to the command, if there is one.
     fn print_json_event(&self, command: &[OsString], event: &Value) {
-        match (self.json, command) {
-            (false, _) => {}
-            (true, []) => println!("{event}"),
-            (true, _) => eprintln!("{event}"),
+        if !self.json {
+            return;
+        }
+        if command.is_empty() {
+            println!("{event}");
+        } else {
+            eprintln!("{event}");
         }
     }
 }
 
-/// What this process waits for.
+/// The kind of lock that this process acquires.
 enum LockKind {
-    Lock,
-    SharedLock,
-    /// To be the leader, with a value for others.
+    Exclusive,
+    Shared,
+    /// The leadership of an election, with the value that the leader publishes.
     Leadership(Bytes),
 }
 
 impl LockKind {
+    /// Returns the kind of queue in which the holders and waiters have their keys.
     fn queue(&self) -> Queue {
         match self {
-            LockKind::Lock | LockKind::SharedLock => Queue::Lock,
+            LockKind::Exclusive | LockKind::Shared => Queue::Lock,
             LockKind::Leadership(_) => Queue::Election,
         }
     }
@@ -167,15 +170,15 @@ impl LockKind {
     /// Returns the name of the subcommand.
     fn subcommand(&self) -> &'static str {
         match self {
-            LockKind::Lock | LockKind::SharedLock => "lock",
+            LockKind::Exclusive | LockKind::Shared => "lock",
             LockKind::Leadership(_) => "elect",
         }
     }
 
     async fn acquire(&self, lease: &Lease, name: &str) -> Result<LockGuard, ClientError> {
         match self {
-            LockKind::Lock => lease.lock(name).await,
-            LockKind::SharedLock => lease.lock_shared(name).await,
+            LockKind::Exclusive => lease.lock(name).await,
+            LockKind::Shared => lease.lock_shared(name).await,
             LockKind::Leadership(value) => lease.elect(name, value.clone()).await,
         }
     }
@@ -186,13 +189,13 @@ pub async fn lock(options: &LockOptions) -> Result<ExitCode, Failure> {
     if *show {
         return holders::show(connection, name, lease_options.json).await;
     }
-    let kind = if *shared { LockKind::SharedLock } else { LockKind::Lock };
+    let kind = if *shared { LockKind::Shared } else { LockKind::Exclusive };
     Ok(to_exit_code(run_under_lock(connection, name, &kind, lease_options, command).await))
 }
 
 pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
-    let ElectOptions { connection, name, value, show: only_shows_leader, lease_options, command } = options;
-    if *only_shows_leader {
+    let ElectOptions { connection, name, value, show, lease_options, command } = options;
+    if *show {
         return show_leader(connection, name, lease_options.json).await;
     }
     let result = match leader_value(connection, value.as_ref()) {
@@ -206,16 +209,19 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
 
 /// Returns the value that the leader publishes: `--value`, or else the name of the client or the address of the node.
 fn leader_value(connection: &ConnectionOptions, value: Option<&OsString>) -> Result<Bytes, Failure> {
-    Ok(match value {
-        Some(value) => to_bytes(value),
-        None if ClientFile::is_at(&connection.config) => {
-            connection.read_cluster_config()?.credentials.sender().principal.to_string().into()
-        }
-        None => crate::file::read(&connection.config)?.runnable.advertise_address.to_string().into(),
-    })
+    if let Some(value) = value {
+        return Ok(to_bytes(value));
+    }
+    let has_client_file = ClientFile::is_at(&connection.config);
+    if has_client_file {
+        let client_name = connection.read_cluster_config()?.credentials.sender().principal;
+        return Ok(client_name.to_string().into());
+    }
+    let node_file = crate::file::read(&connection.config)?;
+    Ok(node_file.runnable.advertise_address.to_string().into())
 }
 
-/// Converts an exit code, or prints the failure and returns [`EXIT_NOT_STARTED`], which few commands use themselves.
+/// Converts an exit code, or prints the failure and returns [`EXIT_NOT_STARTED`].
 fn to_exit_code(result: Result<u8, Failure>) -> ExitCode {
     let code = result.unwrap_or_else(|failure| {
         eprintln!("error: {}", with_advice(failure));
@@ -253,11 +259,10 @@ async fn run_under_lock(
     // As for flock(1), a timeout of 0 means not to wait for other holders.
     let request_timeout = if connection.timeout == Some(Duration::ZERO) { None } else { connection.timeout };
     let client = ConnectionOptions { timeout: request_timeout, ..connection.clone() }.client()?;
-    let deadline = lease_options.wait.or(connection.timeout).map(|wait| Instant::now() + wait);
-    let wait_outcome = LockWaiter { client: &client, name, kind, lease_options, command }
-        .wait(deadline, &mut signals)
-        .await?;
-    let held_lock = match wait_outcome {
+    let wait_limit = lease_options.wait.or(connection.timeout);
+    let deadline = wait_limit.map(|wait_limit| Instant::now() + wait_limit);
+    let waiter = LockWaiter { client: &client, name, kind, lease_options, command };
+    let held_lock = match waiter.wait(deadline, &mut signals).await? {
         WaitOutcome::Held(held_lock) => held_lock,
         WaitOutcome::Signalled(signal) => {
             client.close();
@@ -280,6 +285,7 @@ async fn run_under_lock(
     }
     // The exit code is `None` if the lease is lost first.
     let command_exit_code = if command.is_empty() {
+        // Without a command, a signal is the regular way to end the leadership.
         tokio::select! {
             _ = signals.next() => Some(0),
             () = held_lock.lost() => None,
@@ -287,50 +293,51 @@ async fn run_under_lock(
     } else {
         run_command(command, &held_lock, lease_options.ttl, &mut signals).await
     };
-    let release_outcome = match command_exit_code {
-        Some(_) => ReleaseOutcome::of(timeout(RELEASE_TIMEOUT, held_lock.release()).await.ok()),
-        None => ReleaseOutcome::LeaseLost,
+    let hold_outcome = match command_exit_code {
+        Some(exit_code) => release(*held_lock, exit_code).await,
+        None => HoldOutcome::LeaseLost,
     };
-    let code = match (release_outcome, command_exit_code) {
-        (ReleaseOutcome::LeaseLost, _) | (_, None) => {
+    let exit_code = match hold_outcome {
+        HoldOutcome::LeaseLost => {
             lease_options.print_json_event(command, &json!({ "event": "lost" }));
             eprintln!(
                 "error: {name:?} is lost: its lease expired or was ended, its key was deleted, or this client has lost its access"
             );
             EXIT_LEASE_LOST
         }
-        (ReleaseOutcome::Released, Some(code)) => {
+        HoldOutcome::Released { exit_code } => {
             lease_options.print_json_event(command, &json!({ "event": "released" }));
-            code
+            exit_code
         }
-        (ReleaseOutcome::Unconfirmed, Some(code)) => {
+        HoldOutcome::ReleaseUnconfirmed { exit_code } => {
             eprintln!(
                 "the cluster did not confirm the release of {name:?}: it is free once the lease expires"
             );
-            code
+            exit_code
         }
     };
     // If the cluster does not answer, the lease expires after its TTL.
     let _ = timeout(RELEASE_TIMEOUT, lease.end()).await;
     client.close();
-    Ok(code)
+    Ok(exit_code)
 }
 
-/// How the release of a lock has ended.
-enum ReleaseOutcome {
-    Released,
+/// How this process has stopped holding a lock. `exit_code` is that of the command.
+enum HoldOutcome {
+    Released { exit_code: u8 },
+    ReleaseUnconfirmed { exit_code: u8 },
     LeaseLost,
-    Unconfirmed,
 }
 
-impl ReleaseOutcome {
-    /// Interprets the response to a release, which is `None` after a timeout.
-    fn of(response: Option<Result<(), ClientError>>) -> ReleaseOutcome {
-        match response {
-            Some(Ok(())) => ReleaseOutcome::Released,
-            Some(Err(ClientError::LeaseLost)) => ReleaseOutcome::LeaseLost,
-            Some(Err(_)) | None => ReleaseOutcome::Unconfirmed,
-        }
+/// Releases the lock after the command has exited with `exit_code`.
+async fn release(held_lock: LockGuard, exit_code: u8) -> HoldOutcome {
+    let Ok(response) = timeout(RELEASE_TIMEOUT, held_lock.release()).await else {
+        return HoldOutcome::ReleaseUnconfirmed { exit_code };
+    };
+    match response {
+        Ok(()) => HoldOutcome::Released { exit_code },
+        Err(ClientError::LeaseLost) => HoldOutcome::LeaseLost,
+        Err(_) => HoldOutcome::ReleaseUnconfirmed { exit_code },
     }
 }
 
@@ -338,10 +345,11 @@ impl ReleaseOutcome {
 enum WaitOutcome {
     Held(Box<LockGuard>),
     Signalled(SignalKind),
+    /// The deadline has passed.
     NotFree,
 }
 
-/// A wait for a lock.
+/// Waits for a lock, with a new lease for each attempt.
 struct LockWaiter<'a> {
     client: &'a Client,
     name: &'a str,
@@ -360,7 +368,7 @@ impl LockWaiter<'_> {
                 lease_result = self.client.lease(self.lease_options.ttl) => lease_result,
                 signal = signals.next() => return Ok(WaitOutcome::Signalled(signal)),
             };
-            let failure = match lease_result {
+            let error = match lease_result {
                 Ok(lease) => {
                     has_connected = true;
                     is_outage_reported = false;
@@ -371,17 +379,17 @@ impl LockWaiter<'_> {
                 }
                 Err(error) => error,
             };
-            if matches!(failure, ClientError::LeaseLost | ClientError::SessionExpired) {
+            if matches!(error, ClientError::LeaseLost | ClientError::SessionExpired) {
                 eprintln!("the lease was lost before {:?} was free: waiting again", self.name);
             } else if has_connected
-                && let ClientError::Unavailable(reason) | ClientError::Unknown(reason) = &failure
+                && let ClientError::Unavailable(reason) | ClientError::Unknown(reason) = &error
             {
                 if !is_outage_reported {
                     is_outage_reported = true;
                     eprintln!("the cluster is unavailable, still waiting for {:?}: {reason}", self.name);
                 }
             } else {
-                return Err(failure.into());
+                return Err(error.into());
             }
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 return Ok(WaitOutcome::NotFree);
@@ -396,10 +404,11 @@ impl LockWaiter<'_> {
         deadline: Option<Instant>,
         signals: &mut Signals,
     ) -> Result<WaitOutcome, ClientError> {
-        let time_left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let lease_with_timeout =
-            time_left.map_or_else(|| lease.clone(), |time_left| lease.with_timeout(time_left));
-        let acquisition = async {
+        let lease_with_timeout = match deadline {
+            Some(deadline) => lease.with_timeout(deadline.saturating_duration_since(Instant::now())),
+            None => lease.clone(),
+        };
+        let attempt = async {
             publish_description(&lease, self.command).await;
             let acquisition = self.kind.acquire(&lease_with_timeout, self.name);
             // With a command, the JSON lines go to standard error, where a notice would confuse the script that reads them.
@@ -415,8 +424,9 @@ impl LockWaiter<'_> {
             .await
         };
         let wait_outcome = tokio::select! {
-            held_lock = acquisition => match held_lock {
+            result = attempt => match result {
                 Ok(held_lock) => {
+                    // The time in the description changes from "waiting since" to "held since".
                     publish_description(&lease, self.command).await;
                     return Ok(WaitOutcome::Held(Box::new(held_lock)));
                 }
@@ -425,15 +435,14 @@ impl LockWaiter<'_> {
             },
             signal = signals.next() => WaitOutcome::Signalled(signal),
         };
-        // Without an answer in time, the place in the queue ends with the lease.
-        let _ =
-            timeout(RELEASE_TIMEOUT, leave_queue_and_end_lease(&lease, self.kind.queue().prefix(self.name)))
-                .await;
+        let queue_prefix = self.kind.queue().prefix(self.name);
+        // Without an answer in time, the queue entry is deleted when the lease expires.
+        let _ = timeout(RELEASE_TIMEOUT, leave_queue_and_end_lease(&lease, queue_prefix)).await;
         Ok(wait_outcome)
     }
 }
 
-/// Deletes the queue entry of a canceled wait.
+/// Deletes the queue entry of a canceled wait, which is a key under `queue_prefix`, and ends the lease.
 ///
 /// The library does this in the background, but this process is about to exit. If the request that adds the entry is
 /// still in flight, nothing else would delete it before the lease expires.
@@ -442,10 +451,11 @@ async fn leave_queue_and_end_lease(lease: &Lease, queue_prefix: String) -> Resul
     // The empty transaction is a barrier: once it is answered, all earlier requests of the session have been executed.
     session.transact(&Transaction::new()).await?;
     let entries = session.client().range(Range::prefix(queue_prefix)).await?;
-    let own_queue_entries = entries.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
     let mut removal = Transaction::new();
-    for (key, _) in own_queue_entries {
-        removal = removal.then(Operation::delete(key));
+    for (key, entry) in entries {
+        if entry.session == Some(session.id()) {
+            removal = removal.then(Operation::delete(key));
+        }
     }
     session.transact(&removal).await?;
     lease.clone().end().await
@@ -469,10 +479,13 @@ async fn run_command(
     loop {
         tokio::select! {
             biased;
-            code = running_command.wait_for_exit() => return Some(code.unwrap_or_else(|error| {
-                eprintln!("error: cannot wait for the command: {error}");
-                EXIT_NOT_STARTED
-            })),
+            exit_result = running_command.wait_for_exit() => match exit_result {
+                Ok(exit_code) => return Some(exit_code),
+                Err(error) => {
+                    eprintln!("error: cannot wait for the command: {error}");
+                    return Some(EXIT_NOT_STARTED);
+                }
+            },
             kill_at = &mut lease_loss => {
                 running_command.kill(kill_at).await;
                 return None;
@@ -484,23 +497,27 @@ async fn run_command(
 
 /// Waits until the lease is lost. Returns the time until which the command may still run.
 async fn wait_for_lease_loss(lease: &Lease, ttl: Duration) -> Instant {
+    // The lease is renewed less often than this, so `valid_until` is up to date when the lease is lost.
+    let poll_interval = ttl / 10;
     let mut valid_until = Instant::now();
     loop {
         let now = Instant::now();
         if let Some(remaining) = lease.remaining() {
             valid_until = now + remaining;
         }
-        // This loop runs more often than the lease is renewed, so `valid_until` is up to date when it is lost.
         tokio::select! {
             () = lease.lost() => break,
-            () = sleep(ttl / 10) => {}
+            () = sleep(poll_interval) => {}
         }
     }
-    // If the lease is lost before its time, the cluster has ended it, and another process may already hold the lock.
-    let now = Instant::now();
-    // Half of the tenth of the TTL that remains before the cluster can expire the lease.
+    let lost_at = Instant::now();
+    if lost_at < valid_until {
+        // The cluster has ended the lease early, so another process may already hold the lock.
+        return lost_at;
+    }
+    // The cluster can expire the lease `ttl / 10` after `valid_until`. The command gets half of that time.
     let grace_period = (ttl / 20).min(GRACE_PERIOD_MAX);
-    if now < valid_until { now } else { valid_until + grace_period }
+    valid_until + grace_period
 }
 
 #[cfg(test)]

@@ -6,26 +6,26 @@ use std::{fs, io};
 
 use rivven_cluster::sorted_map::SortedMap;
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, getpid, kill_process};
+use rustix::process::{Pid, RawPid, Signal, getpid, kill_process};
 
-/// Process IDs, by the process that has started them.
-type ChildrenByParent = SortedMap<i32, Vec<i32>>;
+/// The PIDs of the children of each process, by the PID of that process.
+type ChildrenByParent = SortedMap<RawPid, Vec<RawPid>>;
 
-/// Sends a signal to all processes below `root_pid`. Returns those to which this user may not send it.
-pub fn signal_descendants(root_pid: i32, signal: Signal) -> Vec<i32> {
+/// Sends a signal to all descendants of a process. Returns the descendants that this user may not signal.
+pub fn signal_descendants(root_pid: RawPid, signal: Signal) -> Vec<RawPid> {
     let mut denied_pids = Vec::new();
-    for process in descendants(root_pid) {
-        if let Some(pid) = Pid::from_raw(process)
-            && kill_process(pid, signal) == Err(Errno::PERM)
-        {
-            denied_pids.push(process);
+    for raw_pid in descendants(root_pid) {
+        let Some(pid) = Pid::from_raw(raw_pid) else { continue };
+        let kill_result = kill_process(pid, signal);
+        if kill_result == Err(Errno::PERM) {
+            denied_pids.push(raw_pid);
         }
     }
     denied_pids
 }
 
-/// Returns the running processes that `root_pid` has started, and those that these have started.
-pub fn descendants(root_pid: i32) -> Vec<i32> {
+/// Returns the running descendants of a process, without that process itself.
+pub fn descendants(root_pid: RawPid) -> Vec<RawPid> {
     let children_by_parent = if cfg!(target_os = "linux") { read_from_procfs() } else { read_from_ps() };
     let mut found = BTreeSet::from([root_pid]);
     let mut to_visit = vec![root_pid];
@@ -42,47 +42,52 @@ pub fn descendants(root_pid: i32) -> Vec<i32> {
     found.into_iter().collect()
 }
 
-/// Reads the running processes of Linux.
+/// Reads the process tree from `/proc`, on Linux. It is empty if that fails.
 fn read_from_procfs() -> ChildrenByParent {
     let mut children_by_parent = ChildrenByParent::new();
     let Ok(entries) = fs::read_dir("/proc") else { return children_by_parent };
-    for process in entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
-        // A process may end meanwhile.
-        let Ok(status) = fs::read_to_string(format!("/proc/{process}/stat")) else { continue };
-        // The name of the program is in parentheses, and can contain any character.
-        let after_name = status.rsplit_once(") ").map_or("", |(_, fields)| fields);
-        insert_process(&mut children_by_parent, process, after_name);
-    }
-    children_by_parent
-}
-
-/// Reads the running processes of any Unix.
-fn read_from_ps() -> ChildrenByParent {
-    let mut children_by_parent = ChildrenByParent::new();
-    let ps_output = Command::new("ps").args(["-A", "-o", "pid=", "-o", "state=", "-o", "ppid="]).output();
-    let Ok(ps_output) = ps_output else { return children_by_parent };
-    for line in String::from_utf8_lossy(&ps_output.stdout).lines() {
-        if let Some((process, status)) = line.trim_start().split_once(' ')
-            && let Ok(process) = process.parse()
-        {
-            insert_process(&mut children_by_parent, process, status);
+    for entry in entries.flatten() {
+        // Only the directory of a process has a number as its name.
+        let Ok(pid) = entry.file_name().to_string_lossy().parse::<RawPid>() else { continue };
+        // The process may have exited meanwhile.
+        let Ok(stat_line) = fs::read_to_string(format!("/proc/{pid}/stat")) else { continue };
+        // The line is `PID (NAME) STATE PARENT_PID ...`, and the name can contain any character.
+        if let Some((_pid_and_name, state_and_parent)) = stat_line.rsplit_once(") ") {
+            insert_process(&mut children_by_parent, pid, state_and_parent);
         }
     }
     children_by_parent
 }
 
-/// Adds a process whose status begins with its state and its parent, unless it is a zombie (state `Z`).
-fn insert_process(children_by_parent: &mut ChildrenByParent, process: i32, status: &str) {
-    let mut fields = status.split_whitespace();
-    if let Some(state) = fields.next()
-        && let Some(Ok(parent)) = fields.next().map(str::parse)
-        && !state.starts_with('Z')
-    {
-        children_by_parent.entry(parent).or_default().push(process);
+/// Reads the process tree from the output of `ps`, on any Unix. It is empty if that fails.
+fn read_from_ps() -> ChildrenByParent {
+    let mut children_by_parent = ChildrenByParent::new();
+    // Prints `PID STATE PARENT_PID` for each process. `=` omits the header.
+    let ps_result = Command::new("ps").args(["-A", "-o", "pid=", "-o", "state=", "-o", "ppid="]).output();
+    let Ok(ps_output) = ps_result else { return children_by_parent };
+    for line in String::from_utf8_lossy(&ps_output.stdout).lines() {
+        if let Some((pid_text, state_and_parent)) = line.trim_start().split_once(' ')
+            && let Ok(pid) = pid_text.parse()
+        {
+            insert_process(&mut children_by_parent, pid, state_and_parent);
+        }
+    }
+    children_by_parent
+}
+
+/// Adds a process to the children of its parent, unless it is a zombie. `state_and_parent` begins with `STATE PARENT_PID`.
+fn insert_process(children_by_parent: &mut ChildrenByParent, pid: RawPid, state_and_parent: &str) {
+    let mut fields = state_and_parent.split_whitespace();
+    let Some(state) = fields.next() else { return };
+    let Some(parent_text) = fields.next() else { return };
+    let Ok(parent_pid) = parent_text.parse() else { return };
+    let is_zombie = state.starts_with('Z');
+    if !is_zombie {
+        children_by_parent.entry(parent_pid).or_default().push(pid);
     }
 }
 
-/// Makes this process the parent of all orphans below it.
+/// Makes this process a subreaper, which becomes the parent of its orphaned descendants. Does nothing except on Linux.
 pub fn adopt_orphans() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(getpid()))?;
@@ -98,19 +103,19 @@ mod tests {
 
     #[test]
     fn descendants_of_a_command_are_found() {
-        let mut shell = Command::new("sh");
-        let shell = shell.args(["-c", "sleep 60 > /dev/null & echo $!; wait"]).stdout(Stdio::piped());
-        let mut shell = shell.spawn().unwrap();
+        // The shell starts `sleep`, and prints its PID.
+        let script = "sleep 60 > /dev/null & echo $!; wait";
+        let mut shell = Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(shell.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let command = i32::try_from(shell.id()).unwrap();
-        let program = line.trim().parse().unwrap();
-        assert_eq!(descendants(command), [program]);
-        assert!(descendants(i32::try_from(std::process::id()).unwrap()).contains(&program));
+        let shell_pid = RawPid::try_from(shell.id()).unwrap();
+        let sleep_pid: RawPid = line.trim().parse().unwrap();
+        assert_eq!(descendants(shell_pid), [sleep_pid]);
+        assert!(descendants(getpid().as_raw_pid()).contains(&sleep_pid));
         for children_by_parent in [read_from_procfs(), read_from_ps()] {
-            assert_eq!(children_by_parent[&command], [program]);
+            assert_eq!(children_by_parent[&shell_pid], [sleep_pid]);
         }
-        assert!(signal_descendants(command, Signal::KILL).is_empty());
+        assert!(signal_descendants(shell_pid, Signal::KILL).is_empty());
         shell.wait().unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! The alert rules. There is one for each action of an operator, and `health` names the cause.
+//! The Prometheus alert rules. Failures that need the same action share one alert, and the `health` command names the cause.
 //!
 //! `tests/processes/alerts` evaluates them with Prometheus, in real outages and through the procedures of the manual.
 
@@ -8,9 +8,9 @@ use serde_json::Value;
 
 struct Alert {
     name: &'static str,
-    /// The alert fires if any of these holds. `JOB` stands for the name of the job.
+    /// PromQL expressions, any of which fires the alert. [`rules`] replaces `JOB` with the name of the scrape job.
     conditions: &'static [&'static str],
-    /// Time for which a condition must hold.
+    /// The `for` clause: how long a condition must hold before the alert fires.
     pending_period: &'static str,
     /// The `summary` annotation.
     summary: &'static str,
@@ -18,7 +18,7 @@ struct Alert {
     action: &'static str,
 }
 
-/// Users notice these failures already, or data is at risk.
+/// Failures that users notice already, or that put data at risk.
 const CRITICAL_ALERTS: &[Alert] = &[
     Alert {
         name: "RivvenNoLeader",
@@ -29,7 +29,7 @@ const CRITICAL_ALERTS: &[Alert] = &[
     },
     Alert {
         name: "RivvenPartitionsUnavailable",
-        // A node without a leader has stale metadata.
+        // Only nodes that know a Raft leader count, because the others have stale metadata.
         conditions: &[
             "max by (job) (rivven_partitions_leaderless and rivven_has_leader == 1) > 0",
             "max by (job) (rivven_partitions_below_min_in_sync and rivven_has_leader == 1) > 0",
@@ -41,8 +41,8 @@ const CRITICAL_ALERTS: &[Alert] = &[
     Alert {
         name: "RivvenDiskFailing",
         conditions: &[
-            // `increase` alone would miss damage that a node finds before its first scrape.
             "increase(rivven_damage_found_total[1h]) > 0",
+            // `increase` misses damage that a node finds before its first scrape, so the first hour has its own condition.
             "rivven_damage_found_total > 0 and rivven_uptime_seconds < 3600",
             "rivven_damaged_batches > 0",
             "rivven_problems{kind=~\"disk_hung|database_unreadable\"} > 0",
@@ -60,7 +60,10 @@ const CRITICAL_ALERTS: &[Alert] = &[
     },
     Alert {
         name: "RivvenCertificateExpires",
-        // A short-lived certificate that is renewed regularly counts only in the last quarter of its lifetime.
+        // Fires if less than six hours remain. `> 0` leaves out nodes that report no expiry.
+        //
+        // `unless` exempts a short-lived certificate that was renewed within the last six hours, as long as more than a quarter
+        // of its lifetime remains. `max_over_time` of the remaining time estimates that lifetime.
         conditions: &["(rivven_certificate_expires_timestamp_seconds > 0) - time() < 6 * 3600 unless \
              (changes(rivven_certificate_expires_timestamp_seconds[6h]) > 0 and \
              rivven_certificate_expires_timestamp_seconds - time() > \
@@ -71,9 +74,10 @@ const CRITICAL_ALERTS: &[Alert] = &[
     },
     Alert {
         name: "RivvenDataLost",
-        // A node that was started on old data notices that before its first scrape.
+        // An alarm is a received message that violates Raft safety.
         conditions: &[
             "increase(rivven_alarms_total[15m]) > 0",
+            // `increase` misses an alarm before the first scrape, as after a start on old data. 900 s is its window.
             "rivven_alarms_total > 0 and rivven_uptime_seconds < 900",
         ],
         pending_period: "0s",
@@ -85,6 +89,7 @@ const CRITICAL_ALERTS: &[Alert] = &[
         conditions: &[
             "increase(rivven_duplicate_ids_total[15m]) > 0",
             "rivven_duplicate_ids_total > 0 and rivven_uptime_seconds < 900",
+            // An independent cluster is a test system that was made with `--independent`. It causes only a warning.
             "rivven_problems{kind=\"other_cluster\"} > 0 unless ignoring (kind) rivven_independent_cluster == 1",
         ],
         pending_period: "30s",
@@ -107,11 +112,12 @@ const CRITICAL_ALERTS: &[Alert] = &[
     },
 ];
 
+/// Failures that need an operator, but not immediately.
 const WARNING_ALERTS: &[Alert] = &[
     Alert {
         name: "RivvenNodeDown",
         conditions: &[
-            // The target of a removed node does not count while all members run.
+            // Prometheus may still scrape a removed node, so a target that is down does not count while all members are up.
             "up{job=\"JOB\"} == 0 unless on (job) \
              sum by (job) (rivven_is_member) >= max by (job) (rivven_voters + rivven_learners)",
             "rivven_problems{kind=\"suspended\"} > 0",
@@ -124,6 +130,7 @@ const WARNING_ALERTS: &[Alert] = &[
         name: "RivvenPeerUnreachable",
         conditions: &[
             "rivven_has_leader == 0",
+            // A problem keeps the node out of its cluster, or two clusters share a name.
             "rivven_refused == 1",
             "rivven_independent_cluster == 1",
             "max by (job) (rivven_address_conflicts) > 0",
@@ -188,7 +195,8 @@ const WARNING_ALERTS: &[Alert] = &[
     },
     Alert {
         name: "RivvenPeersTurnedAway",
-        // The window is shorter than `pending_period`, so that one burst, as during a replacement, raises nothing.
+        // The reasons `full` (a connection or memory limit) and `crowd` (too many handshakes) belong to `RivvenOverloaded`.
+        // The window is shorter than `pending_period`, so that one burst, as when a node is replaced, fires no alert.
         conditions: &["rate(rivven_turned_away_total{reason!~\"full|crowd\"}[2m]) > 0.1"],
         pending_period: "5m",
         summary: "The node rejects connections.",
@@ -199,6 +207,7 @@ const WARNING_ALERTS: &[Alert] = &[
         conditions: &[
             "rate(rivven_answers_dropped_total[2m]) > 0",
             "rate(rivven_turned_away_total{reason=~\"full|crowd\"}[2m]) > 0",
+            // Lifeguard's local health score, from 0 (healthy) to 7.
             "rivven_member_health >= 4",
         ],
         pending_period: "5m",
@@ -214,25 +223,33 @@ const WARNING_ALERTS: &[Alert] = &[
     },
 ];
 
-/// Returns the rules as YAML.
+/// Returns the rules as YAML, for the scrape job with this name.
 pub fn rules(job: &str) -> String {
-    let quoted = |text: &str| Value::from(text).to_string();
-    let mut text = "groups:\n  - name: rivven\n    rules:\n".to_owned();
+    let mut yaml = "groups:\n  - name: rivven\n    rules:\n".to_owned();
     for (severity, alerts) in [("critical", CRITICAL_ALERTS), ("warning", WARNING_ALERTS)] {
         for Alert { name, conditions, pending_period, summary, action } in alerts {
             // `or` has the lowest precedence, so the conditions need no parentheses.
-            let expression = conditions.join(" or ").replace("\"JOB\"", &quoted(job));
+            let expression = conditions.join(" or ").replace("\"JOB\"", &quote(job));
+            // Appends a Go template that names the node, if the alert has one. `{{{{` is the format string for `{{`.
+            let description =
+                format!("{action}{{{{ with $labels.instance }}}} Node: {{{{ . }}}}{{{{ end }}}}");
+            // Writing to a `String` cannot fail.
             let _ = write!(
-                text,
+                yaml,
                 "      - alert: {name}\n        expr: {}\n        for: {pending_period}\n        labels: {{ severity: {severity} }}\n        \
                  annotations:\n          summary: {}\n          description: {}\n",
-                quoted(&expression),
-                quoted(summary),
-                quoted(&format!("{action}{{{{ with $labels.instance }}}} Node: {{{{ . }}}}{{{{ end }}}}")),
+                quote(&expression),
+                quote(summary),
+                quote(&description),
             );
         }
     }
-    text
+    yaml
+}
+
+/// Returns a JSON string literal, which is also valid in YAML and PromQL.
+fn quote(text: &str) -> String {
+    Value::from(text).to_string()
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! Reads and prints grants, and warns of those that are probably mistakes.
+//! Parses and prints grants, and warns of those that are probably mistakes.
+//!
+//! An argument is `KIND:PREFIX` or `KIND=NAME`. `KIND` is a kind of [`Resource`], such as `key` or `topic`, or else `all`.
 
 use rivven_cluster::access::{Access, Grant, Resource};
 
@@ -16,41 +18,50 @@ pub struct GrantOptions {
     produce: Vec<GrantArgument>,
 }
 
-/// The grants of one argument, which differ only in their kind.
+/// One parsed argument.
 #[derive(Clone)]
-struct GrantArgument(Vec<Grant>);
+struct GrantArgument {
+    /// A single grant, or for `all` one for each kind of resource.
+    grants: Vec<Grant>,
+}
 
 fn parse_argument(access: Access, text: &str) -> Result<GrantArgument, String> {
-    let (kind, name) =
+    let (kind, name_or_prefix) =
         text.split_once([':', '=']).ok_or("expected KIND:PREFIX or KIND=NAME, such as key:shop/")?;
-    let mut grants = Grant::all(access, name);
+    let is_exact = text.starts_with(&format!("{kind}="));
+    // Begins with one grant for each kind of resource.
+    let mut grants = Grant::all(access, name_or_prefix);
     if kind != "all" {
         let resource: Resource =
             kind.parse().map_err(|error| format!("{error}; `all` stands for each of them"))?;
         grants.retain(|grant| grant.resource == resource);
     }
     for grant in &mut grants {
-        grant.is_exact = text[kind.len()..].starts_with('=');
+        grant.is_exact = is_exact;
     }
-    Ok(GrantArgument(grants))
+    Ok(GrantArgument { grants })
 }
 
+/// Parses an argument of `--produce`. Appending to a topic is a kind of resource of its own, which the user writes as `topic`.
 fn parse_produce(text: &str) -> Result<GrantArgument, &'static str> {
-    let grant = match (text.strip_prefix("topic="), text.strip_prefix("topic:")) {
-        (Some(name), _) => Grant::exact(Access::Write, Resource::Produce, name),
-        (None, Some(prefix)) => Grant::new(Access::Write, Resource::Produce, prefix),
-        (None, None) => return Err("expected topic=NAME or topic:PREFIX, such as topic=orders"),
+    let grant = if let Some(name) = text.strip_prefix("topic=") {
+        Grant::exact(Access::Write, Resource::Produce, name)
+    } else if let Some(prefix) = text.strip_prefix("topic:") {
+        Grant::new(Access::Write, Resource::Produce, prefix)
+    } else {
+        return Err("expected topic=NAME or topic:PREFIX, such as topic=orders");
     };
-    Ok(GrantArgument(vec![grant]))
+    Ok(GrantArgument { grants: vec![grant] })
 }
 
 impl GrantOptions {
     /// Iterates over the grants of each argument.
     pub fn per_argument(&self) -> impl Iterator<Item = &[Grant]> {
-        self.read.iter().chain(&self.write).chain(&self.produce).map(|argument| &argument.0[..])
+        self.read.iter().chain(&self.write).chain(&self.produce).map(|argument| argument.grants.as_slice())
     }
 
-    pub fn all(&self) -> Vec<Grant> {
+    /// Returns the grants of all arguments.
+    pub fn to_vec(&self) -> Vec<Grant> {
         self.per_argument().flatten().cloned().collect()
     }
 
@@ -62,45 +73,65 @@ impl GrantOptions {
     }
 }
 
+/// Returns a note if the grants of one argument probably do not match what the user means.
 fn describe_likely_mistake(grants: &[Grant]) -> Option<String> {
-    let Grant { resource, prefix: name, is_exact, .. } = grants.first()?;
-    let resource = if *resource == Resource::Produce { Resource::Topic } else { *resource };
-    let kind = if grants.len() > 1 { "all".to_owned() } else { resource.to_string() };
+    // These grants differ only in their resource. `pattern` is a prefix, or a whole name if `is_exact`.
+    let Grant { resource, prefix: pattern, is_exact, .. } = grants.first()?;
+    // The note repeats the argument as the user has written it.
+    let kind = if grants.len() > 1 {
+        "all".to_owned()
+    } else if *resource == Resource::Produce {
+        Resource::Topic.to_string()
+    } else {
+        resource.to_string()
+    };
+    let separator = if *is_exact { '=' } else { ':' };
     let applies_to_topics =
         grants.iter().any(|grant| matches!(grant.resource, Resource::Topic | Resource::Produce));
     let is_quote = |character: char| "\"'“”‘’".contains(character);
-    let is_invisible = |character: char| character.is_control() || "\u{feff}\u{200b}".contains(character);
     let is_valid_in_topic = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    let is_list =
-        name.contains(',') || name.split(' ').skip(1).any(|word| parse_argument(Access::Read, word).is_ok());
-    let problem = if name.is_empty() && *is_exact {
+    let problem = if pattern.is_empty() && *is_exact {
         "matches only the empty name; is a variable unset?"
-    } else if name.is_empty() {
+    } else if pattern.is_empty() {
         "matches everything, because its prefix is empty"
-    } else if is_list {
+    } else if looks_like_list(pattern) {
         "is a single grant, and probably matches nothing; repeat the option for each grant"
-    } else if name.contains('*') {
+    } else if pattern.contains('*') {
         "probably matches nothing: `*` is an ordinary character, and a prefix needs no wildcard"
-    } else if name.trim() != name || name.contains(is_invisible) {
+    } else if pattern.trim() != pattern || pattern.contains(is_invisible) {
         "has white space at an end or an invisible character, and probably matches nothing"
-    } else if name.starts_with(is_quote) || name.starts_with(['$', '=', ':']) || name.contains("${") {
+    } else if pattern.starts_with(is_quote) || pattern.starts_with(['$', '=', ':']) || pattern.contains("${")
+    {
         "has a stray quote, separator or variable, and probably matches nothing"
-    } else if applies_to_topics && !name.bytes().all(is_valid_in_topic) {
+    } else if applies_to_topics && !pattern.bytes().all(is_valid_in_topic) {
         "can match no topic, because their names have only letters, digits, '.', '_' and '-'"
-    } else if *is_exact && name.ends_with('/') {
+    } else if *is_exact && pattern.ends_with('/') {
         "matches only this very name; write `:` instead of `=` for a prefix"
     } else {
         return None;
     };
-    Some(format!("{kind}{}{name:?} {problem}", if *is_exact { '=' } else { ':' }))
+    Some(format!("{kind}{separator}{pattern:?} {problem}"))
 }
 
-/// Describes the grants of a caller, which has `None` if it is unrestricted.
+/// Returns whether the text after `KIND:` seems to list further grants, as in `key:a,b` or `key:a key:b`.
+fn looks_like_list(pattern: &str) -> bool {
+    let is_grant = |word: &str| parse_argument(Access::Read, word).is_ok();
+    let mut further_words = pattern.split(' ').skip(1);
+    pattern.contains(',') || further_words.any(is_grant)
+}
+
+fn is_invisible(character: char) -> bool {
+    const BYTE_ORDER_MARK: char = '\u{feff}';
+    const ZERO_WIDTH_SPACE: char = '\u{200b}';
+    character.is_control() || character == BYTE_ORDER_MARK || character == ZERO_WIDTH_SPACE
+}
+
+/// Describes a list of grants. `None` stands for unrestricted access.
 pub fn describe_grants(grants: Option<&[Grant]>) -> String {
     match grants {
         None => "full access".to_owned(),
         Some([]) => "nothing".to_owned(),
-        Some(grants) => Vec::from_iter(grants.iter().map(ToString::to_string)).join(", "),
+        Some(grants) => grants.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
     }
 }
 
@@ -111,7 +142,7 @@ mod tests {
     #[test]
     fn grant_that_matches_nothing_or_everything_gets_a_note() {
         let has_note =
-            |text| describe_likely_mistake(&parse_argument(Access::Write, text).unwrap().0).is_some();
+            |text| describe_likely_mistake(&parse_argument(Access::Write, text).unwrap().grants).is_some();
         for text in [
             "key:",
             "key=",
@@ -132,7 +163,7 @@ mod tests {
             assert!(!has_note(text), "{text}");
         }
         assert!(
-            describe_likely_mistake(&parse_produce("topic=a/b").unwrap().0)
+            describe_likely_mistake(&parse_produce("topic=a/b").unwrap().grants)
                 .unwrap()
                 .starts_with("topic=\"a/b\" can match no")
         );

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rivven_cluster::access::{CertificateId, Principal};
-use rivven_cluster::config::{ClientFile, NodeFile};
+use rivven_cluster::config::ClientFile;
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{Authority, Credentials};
@@ -39,11 +39,12 @@ pub struct IssueOptions {
     addresses: Vec<PeerName>,
 }
 
-/// What is known of the certificate that a file had before.
-struct ReplacedCertificate {
-    id: Option<CertificateId>,
-    /// Expiry in seconds since the Unix epoch.
-    expires: Option<u64>,
+/// The file that holds the new key, and the certificate that the new one replaces.
+struct WrittenFile {
+    path: PathBuf,
+    /// `None` if there was no readable certificate before.
+    replaced_id: Option<CertificateId>,
+    replaced_expiry: Option<OffsetDateTime>,
 }
 
 impl IssueOptions {
@@ -52,10 +53,11 @@ impl IssueOptions {
         let name = self.name;
         let requested_expiry = SystemTime::now() + Duration::from_secs(self.ttl);
         let credentials = self.issue(connection, &cluster_config, requested_expiry)?;
+        // With `--out /dev/stdout`, the report must not end up in the written file.
         let writes_to_stdout = self.out.as_deref().is_some_and(is_standard_output);
         let print_line =
             |line: String| if writes_to_stdout { eprintln!("{line}") } else { println!("{line}") };
-        let (path, replaced_certificate) = match name.role() {
+        let WrittenFile { path, replaced_id, replaced_expiry } = match name.role() {
             Caller::Node(_) => self.write_node_files(&cluster_config, &credentials)?,
             Caller::Client | Caller::Operator => self.write_client_file(&cluster_config, &credentials)?,
         };
@@ -63,30 +65,30 @@ impl IssueOptions {
         if let Some(id) = credentials.sender().certificate {
             print_line(format!("certificate  {id}"));
         }
-        let actual_expiry = to_date_time(credentials.expires());
-        if let Some(actual_expiry) =
-            actual_expiry.and_then(|actual_expiry| actual_expiry.format(&Rfc3339).ok())
+        let new_expiry = expiry_of(&credentials);
+        if let Some(new_expiry) = new_expiry
+            && let Ok(expiry_text) = new_expiry.format(&Rfc3339)
         {
-            print_line(format!("expires      {actual_expiry}"));
+            print_line(format!("expires      {expiry_text}"));
         }
-        if let Some(id) = replaced_certificate.id {
+        if let Some(id) = replaced_id {
             print_line(format!("replaces     {id}, which works until it expires or is revoked"));
         }
         print_line(format!("access       {}", describe_access(&cluster_config, &credentials).await));
         // A certificate stores whole seconds, so a difference of up to one second is only rounding.
-        if actual_expiry
-            .is_some_and(|actual_expiry| actual_expiry + Duration::from_secs(1) < requested_expiry)
+        if let Some(new_expiry) = new_expiry
+            && new_expiry + Duration::from_secs(1) < requested_expiry
         {
             eprintln!("note: the certificate expires before --ttl is over, because its CA does");
         }
-        if let Some(new_expiry) = actual_expiry
-            && let Some(old_expiry) = to_date_time(replaced_certificate.expires)
-            && new_expiry < old_expiry
+        if let Some(new_expiry) = new_expiry
+            && let Some(replaced_expiry) = replaced_expiry
+            && new_expiry < replaced_expiry
         {
-            let new_expiry = new_expiry.date();
-            let old_expiry = old_expiry.date();
+            let new_date = new_expiry.date();
+            let replaced_date = replaced_expiry.date();
             eprintln!(
-                "note: the new certificate expires on {new_expiry}, earlier than the one that it replaces ({old_expiry}); {name} is locked out \
+                "note: the new certificate expires on {new_date}, earlier than the one that it replaces ({replaced_date}); {name} is locked out \
                  then, unless you repeat this command before, or now with a longer --ttl"
             );
         }
@@ -96,6 +98,7 @@ impl IssueOptions {
         Ok(())
     }
 
+    /// Signs a new certificate with the CA of `--authority`, or else with that of the node.
     fn issue(
         &self,
         connection: &ConnectionOptions,
@@ -103,7 +106,7 @@ impl IssueOptions {
         requested_expiry: SystemTime,
     ) -> Result<Credentials, Failure> {
         let node_ca_directory = match &cluster_config.node_file {
-            Some(node) if Authority::exists(&node.authority) => Some(&node.authority),
+            Some(node_file) if Authority::exists(&node_file.authority) => Some(&node_file.authority),
             Some(_) | None => None,
         };
         let ca_directory = self.authority.as_ref().or(node_ca_directory).ok_or_else(|| {
@@ -115,6 +118,7 @@ impl IssueOptions {
         let cluster_name = cluster_config.credentials.identity().cluster.clone();
         let credentials =
             Authority::read(ca_directory)?.issue_named(self.name, cluster_name, requested_expiry)?;
+        // Adopts the CAs that the configuration trusts, and checks that they accept the new certificate.
         credentials.trusted_by(&cluster_config.credentials).map_err(|error| {
             Failure(format!(
                 "{} does not trust the CA in {}: {error}; an intermediate CA needs the CAs above it in its ca.pem",
@@ -124,96 +128,106 @@ impl IssueOptions {
         })
     }
 
-    /// Writes the file of a client or an operator. Returns its path, and the certificate that it had before.
+    /// Writes the file of a client or an operator. Overwrites only an earlier file for the same holder and cluster.
     fn write_client_file(
         &self,
         cluster_config: &ClusterConfig,
         credentials: &Credentials,
-    ) -> Result<(PathBuf, ReplacedCertificate), Failure> {
+    ) -> Result<WrittenFile, Failure> {
         let name = self.name;
         let path = self.out.clone().unwrap_or_else(|| format!("{name}.pem").into());
-        // Reading a pipe would block.
+        // Only a regular file is read, because reading a pipe would block.
         let is_nonempty_file = path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0);
-        let has_content = is_nonempty_file && !is_standard_output(&path);
-        let previous_file = if has_content { ClientFile::read(&path).ok() } else { None };
-        let previous_file =
-            previous_file.filter(|file| file.credentials.identity() == credentials.identity());
-        let previous_sender = previous_file.as_ref().map(|file| file.credentials.sender());
-        if has_content && previous_sender.is_none_or(|holder| holder.principal != name) {
+        let would_overwrite = is_nonempty_file && !is_standard_output(&path);
+        let replaced_file = if !would_overwrite {
+            None
+        } else if let Ok(file) = ClientFile::read(&path)
+            && file.credentials.identity() == credentials.identity()
+            && file.credentials.sender().principal == name
+        {
+            Some(file)
+        } else {
             return Err(Failure(format!(
                 "{} exists, and is not a file of {name} that `access issue` has written for this cluster; choose another one with --out",
                 path.display()
             )));
-        }
-        let expires = previous_file.as_ref().and_then(|file| file.credentials.expires());
-        let mut addresses = self.addresses.clone();
-        if addresses.is_empty() {
-            addresses = previous_file.map(|file| file.addresses).unwrap_or_default();
-            for kept_address in addresses.iter().filter(|address| !cluster_config.addresses.contains(address))
-            {
-                eprintln!(
-                    "note: the file keeps the address {kept_address}, which --config does not know; --address replaces all"
-                );
-            }
-            let added_addresses: Vec<_> = cluster_config
-                .addresses
-                .iter()
-                .filter(|address| !addresses.contains(address))
-                .cloned()
-                .collect();
-            addresses.extend(added_addresses);
-        }
+        };
+        let replaced_id = replaced_file.as_ref().and_then(|file| file.credentials.sender().certificate);
+        let replaced_expiry = replaced_file.as_ref().and_then(|file| expiry_of(&file.credentials));
+        let addresses = if self.addresses.is_empty() {
+            let replaced_addresses = replaced_file.map(|file| file.addresses).unwrap_or_default();
+            merge_addresses(&replaced_addresses, &cluster_config.addresses)
+        } else {
+            self.addresses.clone()
+        };
         let mut file = ClientFile::new(addresses, credentials.clone());
+        // The lineage is the ID and generation of the cluster. With it, the holder refuses the nodes of any other one.
         file.lineage = cluster_config.lineage;
         file.write(&path)?;
-        Ok((path, ReplacedCertificate { id: previous_sender.and_then(|holder| holder.certificate), expires }))
+        Ok(WrittenFile { path, replaced_id, replaced_expiry })
     }
 
-    /// Replaces the certificate and the key of a node. Returns the path of the key, and the previous certificate.
+    /// Replaces the certificate and the key of the node that `--config` describes.
     fn write_node_files(
         &self,
         cluster_config: &ClusterConfig,
         credentials: &Credentials,
-    ) -> Result<(PathBuf, ReplacedCertificate), Failure> {
-        let is_renewal = |node: &&NodeFile| {
-            Caller::Node(node.settings.node_id) == self.name.role()
-                && self.out.is_none()
-                && self.addresses.is_empty()
-        };
-        let Some(node) = cluster_config.node_file.as_ref().filter(is_renewal) else {
+    ) -> Result<WrittenFile, Failure> {
+        let has_client_file_options = self.out.is_some() || !self.addresses.is_empty();
+        let tls = if let Some(node_file) = &cluster_config.node_file
+            && self.name.role() == Caller::Node(node_file.settings.node_id)
+            && !has_client_file_options
+        {
+            &node_file.runnable.tls
+        } else {
             return Err(Failure(format!(
                 "a node gets its certificate with `join`, or with `certs`; to renew that of {}, pass its file as --config, \
                  without --out and --address",
                 self.name
             )));
         };
-        let tls = &node.runnable.tls;
-        // With separate files for the certificate and the key, writing them would overwrite CAs that share one of the files.
-        if tls.cert != tls.key && [&tls.cert, &tls.key].contains(&&tls.ca) {
+        // If the certificate and the key have separate files, `write` puts nothing else into them, so CAs there would be lost.
+        let has_separate_key_file = tls.cert != tls.key;
+        let is_ca_file_overwritten = tls.ca == tls.cert || tls.ca == tls.key;
+        if has_separate_key_file && is_ca_file_overwritten {
             return Err(Failure(format!(
                 "{} would lose its CAs; move them to a file of their own",
                 tls.ca.display()
             )));
         }
-        let id = CertificateId::read(&tls.cert).ok().map(|(id, _)| id);
-        let expires = Credentials::read(&tls.ca, &tls.cert, &tls.key)
-            .ok()
-            .and_then(|old_credentials| old_credentials.expires());
+        let replaced_id = CertificateId::read(&tls.cert).ok().map(|(id, _principal)| id);
+        let replaced_credentials = Credentials::read(&tls.ca, &tls.cert, &tls.key).ok();
+        let replaced_expiry = replaced_credentials.as_ref().and_then(expiry_of);
         credentials.write(&tls.cert, &tls.key)?;
-        Ok((tls.key.clone(), ReplacedCertificate { id, expires }))
+        Ok(WrittenFile { path: tls.key.clone(), replaced_id, replaced_expiry })
     }
 }
 
-fn to_date_time(unix_seconds: Option<u64>) -> Option<OffsetDateTime> {
-    OffsetDateTime::from_unix_timestamp(unix_seconds?.try_into().ok()?).ok()
+/// Adds the configured addresses to those of a replaced file. Prints a note for each one that only the file has.
+fn merge_addresses(replaced_addresses: &[PeerName], configured_addresses: &[PeerName]) -> Vec<PeerName> {
+    for address in replaced_addresses {
+        if !configured_addresses.contains(address) {
+            eprintln!(
+                "note: the file keeps the address {address}, which --config does not know; --address replaces all"
+            );
+        }
+    }
+    let added_addresses = configured_addresses.iter().filter(|address| !replaced_addresses.contains(address));
+    replaced_addresses.iter().chain(added_addresses).cloned().collect()
+}
+
+fn expiry_of(credentials: &Credentials) -> Option<OffsetDateTime> {
+    let unix_seconds = i64::try_from(credentials.expires()?).ok()?;
+    OffsetDateTime::from_unix_timestamp(unix_seconds).ok()
 }
 
 fn is_standard_output(path: &Path) -> bool {
-    let file_id_of = |path: &Path| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
-    file_id_of(path).is_some_and(|file_id| Some(file_id) == file_id_of(Path::new("/dev/stdout")))
+    let Ok(file) = path.metadata() else { return false };
+    let Ok(stdout) = Path::new("/dev/stdout").metadata() else { return false };
+    file.dev() == stdout.dev() && file.ino() == stdout.ino()
 }
 
-/// Asks the cluster, with the new certificate, what that may do.
+/// Connects with the new certificate, and describes the access that the cluster grants it.
 async fn describe_access(cluster_config: &ClusterConfig, credentials: &Credentials) -> String {
     let unrestricted_text = match credentials.identity().caller {
         Caller::Client => "full access to all data, until `access restrict` narrows it",
@@ -226,11 +240,11 @@ async fn describe_access(cluster_config: &ClusterConfig, credentials: &Credentia
     let Ok(client) = cluster_config.open_client(credentials, ACCESS_QUERY_TIMEOUT) else {
         return unconfirmed_text;
     };
-    let grants = client.own_grants().await;
+    let grants_result = client.own_grants().await;
     client.close();
-    match grants {
+    match grants_result {
         Ok(None) => unrestricted_text.to_owned(),
-        Ok(grants) => describe_grants(grants.as_deref()),
+        Ok(Some(grants)) => describe_grants(Some(&grants)),
         Err(error) if error.denial().is_some() => {
             eprintln!("note: the cluster does not accept this certificate now: {error}");
             "none".to_owned()

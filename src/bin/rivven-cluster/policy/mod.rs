@@ -18,6 +18,7 @@ use self::issue::IssueOptions;
 use crate::connection::ConnectionOptions;
 use crate::output::{Failure, print_json};
 
+/// The flags of [`GrantOptions`], by their clap IDs.
 const GRANT_FLAGS: [&str; 3] = ["read", "write", "produce"];
 
 /// Issue named certificates, restrict clients, and revoke access.
@@ -127,77 +128,92 @@ struct RevocationTarget {
 }
 
 impl RevocationTarget {
-    fn revocation(&self) -> Result<Revocation, Failure> {
-        let Some(certificate) = &self.certificate else {
+    fn to_revocation(&self) -> Result<Revocation, Failure> {
+        let Some(path_or_id) = &self.certificate else {
             return Ok(Revocation::Name(self.name.expect("clap requires one of the two")));
         };
-        let text = certificate.to_str().unwrap_or_default().trim();
-        if let Ok(id) = text.parse() {
+        let text = path_or_id.to_str().unwrap_or_default().trim();
+        if let Ok(id) = text.parse::<CertificateId>() {
             return Ok(Revocation::Certificate(id));
         }
-        // A serial number or a fingerprint, as OpenSSL prints them, is a likely mistake.
-        let digits = text.strip_prefix("serial=").or(text.strip_prefix("0x")).unwrap_or(text);
-        if digits.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b':') && !certificate.exists() {
+        if looks_like_serial_or_fingerprint(text) && !path_or_id.exists() {
             return Err(Failure(
                 "this is neither a file nor the ID of a certificate, which has 32 hexadecimal digits and differs from its \
                  serial number and its fingerprint; pass the file of the certificate"
                     .to_owned(),
             ));
         }
-        let (id, _principal) = CertificateId::read(certificate)?;
+        let (id, _principal) = CertificateId::read(path_or_id)?;
         Ok(Revocation::Certificate(id))
     }
 }
 
-pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
-    let client = match action {
-        Action::Issue { connection, issue } => return issue.run(connection).await,
-        Action::Show { connection, json } => return show(connection, *json).await,
-        Action::Restrict { connection, .. }
-        | Action::Grant { connection, .. }
-        | Action::Withdraw { connection, .. }
-        | Action::Unrestrict { connection, .. }
-        | Action::Revoke { connection, .. }
-        | Action::Reinstate { connection, .. }
-        | Action::List { connection, .. } => connection.for_administration().client()?,
-    };
-    match action {
-        Action::Restrict { name, grants, .. } => {
+/// Returns whether a text has the form in which OpenSSL prints the serial number or the fingerprint of a certificate.
+fn looks_like_serial_or_fingerprint(text: &str) -> bool {
+    let digits = text.strip_prefix("serial=").or(text.strip_prefix("0x")).unwrap_or(text);
+    digits.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b':')
+}
+
+pub async fn access(options: &Options) -> Result<(), Failure> {
+    match &options.action {
+        Action::Issue { connection, issue } => issue.run(connection).await?,
+        Action::Show { connection, json } => show(connection, *json).await?,
+        Action::Restrict { connection, name, grants, .. } => {
+            let operator = connection.for_administration().client()?;
             grants.warn_of_mistakes();
-            client.restrict(*name, grants.all()).await?;
-            print_current_access(&client, name).await?;
+            operator.restrict(*name, grants.to_vec()).await?;
+            fetch_and_print_access(&operator, name).await?;
+            operator.close();
         }
-        Action::Grant { edit: GrantEdit { name, grants }, .. } => {
+        Action::Grant { connection, edit: GrantEdit { name, grants } } => {
+            let operator = connection.for_administration().client()?;
             grants.warn_of_mistakes();
-            client.grant(*name, grants.all()).await?;
-            print_current_access(&client, name).await?;
+            operator.grant(*name, grants.to_vec()).await?;
+            fetch_and_print_access(&operator, name).await?;
+            operator.close();
         }
-        Action::Withdraw { edit, .. } => withdraw(&client, edit).await?,
-        Action::Unrestrict { name, .. } => {
-            client.unrestrict(*name).await?;
-            print_current_access(&client, name).await?;
+        Action::Withdraw { connection, edit: GrantEdit { name, grants } } => {
+            let operator = connection.for_administration().client()?;
+            withdraw(&operator, name, grants).await?;
+            operator.close();
         }
-        Action::Revoke { target, .. } => {
-            let revocation = target.revocation()?;
-            client.revoke(revocation).await?;
+        Action::Unrestrict { connection, name } => {
+            let operator = connection.for_administration().client()?;
+            operator.unrestrict(*name).await?;
+            fetch_and_print_access(&operator, name).await?;
+            operator.close();
+        }
+        Action::Revoke { connection, target } => {
+            let operator = connection.for_administration().client()?;
+            let revocation = target.to_revocation()?;
+            operator.revoke(revocation).await?;
             println!("revoked {revocation}");
-            warn_if_unseen(&client, revocation).await;
+            warn_if_unseen(&operator, revocation).await;
+            operator.close();
         }
-        Action::Reinstate { target, .. } => {
-            let revocation = target.revocation()?;
-            let was_revoked = client.policy().await?.revocations().any(|existing| *existing == revocation);
-            client.reinstate(revocation).await?;
+        Action::Reinstate { connection, target } => {
+            let operator = connection.for_administration().client()?;
+            let revocation = target.to_revocation()?;
+            let was_revoked = operator.policy().await?.revocations().any(|existing| *existing == revocation);
+            operator.reinstate(revocation).await?;
             println!("{revocation} is not revoked");
             if !was_revoked {
                 eprintln!("note: it was not revoked before, either; `access list` shows the revocations");
             }
+            operator.close();
         }
-        Action::List { json, .. } => list(&client.policy().await?, *json)?,
-        // These have returned above.
-        Action::Issue { .. } | Action::Show { .. } => {}
+        Action::List { connection, json } => {
+            let operator = connection.for_administration().client()?;
+            list(&operator.policy().await?, *json)?;
+            operator.close();
+        }
     }
-    client.close();
     Ok(())
+}
+
+/// Returns the name `client`, whose grants apply to every client that has none of its own.
+fn default_client_name() -> Principal {
+    Principal::from(Caller::Client)
 }
 
 async fn show(connection: &ConnectionOptions, json: bool) -> Result<(), Failure> {
@@ -214,29 +230,38 @@ async fn show(connection: &ConnectionOptions, json: bool) -> Result<(), Failure>
     Ok(())
 }
 
-/// Removes grants. It fails for one that the client does not have, because a misspelt grant would leave the real one in place.
-async fn withdraw(client: &Client, GrantEdit { name, grants }: &GrantEdit) -> Result<(), Failure> {
-    let policy = client.policy().await?;
+/// Checks that a client has the grants that are to be withdrawn, because a misspelled grant would leave the real one in place.
+fn check_has_grants(policy: &Policy, name: &Principal, grants: &GrantOptions) -> Result<(), Failure> {
+    if name.role() != Caller::Client {
+        return Ok(());
+    }
     let listed_grants_of = |name: Principal| {
         policy.clients().find(|(listed_name, _)| **listed_name == name).map(|(_, grants)| grants)
     };
-    // A client without grants of its own has those of `client`. An argument such as `all:PREFIX` stands for several grants,
-    // and counts as missing only if the client has none of them.
-    if name.role() == Caller::Client
-        && let Some(current_grants) =
-            listed_grants_of(*name).or_else(|| listed_grants_of(Caller::Client.into()))
-        && let Some(missing_grants) = grants
-            .per_argument()
-            .find(|argument| !argument.iter().any(|grant| current_grants.contains(grant)))
-    {
-        let missing_grants = describe_grants(Some(missing_grants));
-        let current_grants = describe_grants(Some(current_grants));
-        return Err(Failure(format!(
-            "{name} has no grant {missing_grants}, so nothing was changed; it has {current_grants}"
-        )));
+    let Some(current_grants) = listed_grants_of(*name).or_else(|| listed_grants_of(default_client_name()))
+    else {
+        // The client is unrestricted.
+        return Ok(());
+    };
+    // An argument such as `all:PREFIX` stands for several grants, and counts as missing only if the client has none of them.
+    for argument_grants in grants.per_argument() {
+        let has_any = argument_grants.iter().any(|grant| current_grants.contains(grant));
+        if !has_any {
+            let missing_text = describe_grants(Some(argument_grants));
+            let current_text = describe_grants(Some(current_grants));
+            return Err(Failure(format!(
+                "{name} has no grant {missing_text}, so nothing was changed; it has {current_text}"
+            )));
+        }
     }
-    client.withdraw(*name, grants.all()).await?;
-    let policy = print_current_access(client, name).await?;
+    Ok(())
+}
+
+/// Removes grants, and prints a note for each one whose access the remaining grants still allow.
+async fn withdraw(operator: &Client, name: &Principal, grants: &GrantOptions) -> Result<(), Failure> {
+    check_has_grants(&operator.policy().await?, name, grants)?;
+    operator.withdraw(*name, grants.to_vec()).await?;
+    let policy = fetch_and_print_access(operator, name).await?;
     let is_still_allowed = |grant: &Grant| {
         // A client without a list of grants is unrestricted.
         let Some(remaining_grants) = policy.grants_of(name) else { return true };
@@ -244,42 +269,46 @@ async fn withdraw(client: &Client, GrantEdit { name, grants }: &GrantEdit) -> Re
             .require_name(grant.access, grant.resource, &grant.prefix)
             .is_ok()
     };
-    for grant in grants.all().into_iter().filter(is_still_allowed) {
-        let action = if grant.resource == Resource::Produce {
+    for grant in grants.to_vec().into_iter().filter(is_still_allowed) {
+        let operation = if grant.resource == Resource::Produce {
             "produce to topic".to_owned()
         } else {
             format!("{} {}", grant.access, grant.resource)
         };
-        eprintln!("note: another grant still lets {name} {action} {:?}", grant.prefix);
+        eprintln!("note: another grant still lets {name} {operation} {:?}", grant.prefix);
     }
     Ok(())
 }
 
-/// Prints the access that a client has now, and returns the policy.
-async fn print_current_access(client: &Client, name: &Principal) -> Result<Policy, Failure> {
-    let policy = client.policy().await?;
+/// Fetches the policy, prints the access that it gives to `name`, and returns the policy.
+async fn fetch_and_print_access(operator: &Client, name: &Principal) -> Result<Policy, Failure> {
+    let policy = operator.policy().await?;
     println!("{name}: {}", describe_grants(policy.grants_of(name)));
-    if let Err(denial) = policy.check_revocations(&Sender::new(*name, None)) {
+    // Without a certificate, this finds only a revocation of the name.
+    let certificate = None;
+    if let Err(denial) = policy.check_revocations(&Sender::new(*name, certificate)) {
         eprintln!("note: {denial}");
     }
-    warn_if_unseen(client, Revocation::Name(*name)).await;
+    warn_if_unseen(operator, Revocation::Name(*name)).await;
     Ok(policy)
 }
 
-/// Warns if no running node has seen this name or certificate. A misspelling would leave the intended caller's access intact.
-async fn warn_if_unseen(client: &Client, subject: Revocation) {
-    let is_role =
-        [Caller::Client, Caller::Operator].iter().any(|role| subject == Revocation::Name((*role).into()));
-    if is_role {
+/// Warns if no running node has seen a name or certificate. A misspelling would leave the intended holder's access intact.
+///
+/// `subject` need not be revoked: [`Revocation`] is only the library's type for a name or a certificate.
+async fn warn_if_unseen(operator: &Client, subject: Revocation) {
+    // The built-in names `client` and `operator` cannot be misspelled.
+    if let Revocation::Name(name) = subject
+        && (name == default_client_name() || name == Principal::from(Caller::Operator))
+    {
         return;
     }
-    let advice = match subject {
-        Revocation::Certificate(_) => {
-            "check that this is the ID that `access issue` printed, and not a serial number"
-        }
-        Revocation::Name(_) | _ => "check its spelling",
+    let advice = if matches!(subject, Revocation::Certificate(_)) {
+        "check that this is the ID that `access issue` printed, and not a serial number"
+    } else {
+        "check its spelling"
     };
-    match client.has_seen(subject).await {
+    match operator.has_seen(subject).await {
         Ok(true) => {}
         Ok(false) => {
             eprintln!("note: the running nodes have never seen {subject} since they started; {advice}")
@@ -308,7 +337,7 @@ fn list(policy: &Policy, json: bool) -> Result<(), Failure> {
     for (name, grants) in policy.clients() {
         println!("{name}: {}", describe_grants(Some(grants)));
     }
-    let default_grants = policy.grants_of(&Caller::Client.into());
+    let default_grants = policy.grants_of(&default_client_name());
     println!("all other clients: {}", describe_grants(default_grants));
     for revocation in policy.revocations() {
         println!("revoked: {revocation}");

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::options::{ConsumeOptions, OnDeletion, OnDivergence};
 use super::printing::{Printer, PrinterState};
-use super::retries::Retries;
+use super::retries::{FailureCause, Retries};
 use crate::output::Failure;
 use crate::plural::counted_are;
 use crate::records::group::fetch_members_and_rows;
@@ -24,7 +24,7 @@ use crate::signals::Signals;
 
 /// Interval at which the member records how far it has printed, and checks that it still owns the partition.
 const PRINTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time after a signal in which the record that is being printed must be complete. Otherwise the next owner gets it, too.
+/// Time after a stop signal to finish printing the current record. If it takes longer, the partition's next owner repeats it.
 const LAST_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a member at the end of its partitions checks the lag of the other members.
 const LAG_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -58,9 +58,11 @@ pub async fn consume(
         GroupConsumer::join_with(Arc::clone(&manager), group, &options.topic, group_options).await?;
     let stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
-    let wait_limit =
-        (lease_ttl + LAST_RECORD_TIMEOUT).min(options.connection.timeout.unwrap_or(Duration::MAX));
-    let takeover_deadline = Instant::now() + wait_limit;
+    let mut takeover_wait = lease_ttl + LAST_RECORD_TIMEOUT;
+    if let Some(timeout) = options.connection.timeout {
+        takeover_wait = takeover_wait.min(timeout);
+    }
+    let takeover_deadline = Instant::now() + takeover_wait;
     let mut member = Member {
         options,
         group,
@@ -73,10 +75,13 @@ pub async fn consume(
         has_reported_wait: false,
     };
     let print_result = member.print_all().await;
+    // The member commits its positions and leaves the group even after a failure.
     let close_result = member.consumer.close().await;
-    print_result.and(close_result.map_err(Failure::from))
+    print_result?;
+    Ok(close_result?)
 }
 
+/// This process as a member of a consumer group.
 struct Member<'a> {
     options: &'a ConsumeOptions,
     group: &'a str,
@@ -88,7 +93,7 @@ struct Member<'a> {
     /// End of the wait for the partitions of other members. If one of them crashed before this member joined, its lease
     /// has expired by then, unless `--timeout` is shorter.
     takeover_deadline: Instant,
-    /// Whether the member has said that it waits for partitions.
+    /// Whether the member has printed the notice that it waits for partitions.
     has_reported_wait: bool,
 }
 
@@ -116,9 +121,10 @@ impl Member<'_> {
                 }
                 Event::EndOfPartitions => self.wait_for_takeover().await?,
                 Event::ReadFailed(failure)
-                    if failure.denial().is_some_and(|denial| self.retries.should_retry(denial)) =>
+                    if let Some(denial) = failure.denial()
+                        && self.retries.should_retry(denial) =>
                 {
-                    let is_new_failure = self.retries.record_failure(failure.denial());
+                    let is_new_failure = self.retries.record_failure(FailureCause::Denial(denial));
                     if is_new_failure {
                         eprintln!("cannot read, retrying: {failure}");
                     }
@@ -130,10 +136,11 @@ impl Member<'_> {
                 }
                 Event::ReadFailed(GroupFailure::Partition {
                     number,
-                    failure: ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }),
+                    failure:
+                        ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start: log_start, .. }),
                 }) if self.options.on_deletion == OnDeletion::Stop => {
                     return Err(Failure(format!(
-                        "partition {number}: the unread records before offset {start} were deleted; use `group reset` or `--on-deletion continue` to skip them"
+                        "partition {number}: the unread records before offset {log_start} were deleted; use `group reset` or `--on-deletion continue` to skip them"
                     )));
                 }
                 Event::ReadFailed(failure) => return Err(failure.into()),
@@ -150,13 +157,18 @@ impl Member<'_> {
         let timeout = if follows { None } else { self.options.connection.timeout };
         // Without a timeout, the branch that waits for this deadline is disabled.
         let deadline = Instant::now() + timeout.unwrap_or_default();
+        // The notice is considered once in each call, until it has been printed.
         let mut may_report_wait = !self.has_reported_wait;
         loop {
             let consumer = &mut self.consumer;
             let read = async {
-                let result =
-                    if follows { consumer.next().await.map(Some) } else { consumer.next_before_end().await };
-                match result {
+                if follows {
+                    return match consumer.next().await {
+                        Ok(batch) => Event::Records(batch),
+                        Err(failure) => Event::ReadFailed(failure),
+                    };
+                }
+                match consumer.next_before_end().await {
                     Ok(Some(batch)) => Event::Records(batch),
                     Ok(None) => Event::EndOfPartitions,
                     Err(failure) => Event::ReadFailed(failure),
@@ -181,7 +193,7 @@ impl Member<'_> {
         }
     }
 
-    /// Says that the member waits for the group, unless it only waits for records.
+    /// Prints a notice if the member waits for partitions: if it owns none, or without `--follow` if it does not own all.
     fn report_wait_for_partitions(&mut self) {
         let has_no_partition = self.consumer.partitions().is_empty();
         if has_no_partition || (!self.options.follow && !self.owns_all_partitions()) {
@@ -194,28 +206,32 @@ impl Member<'_> {
     }
 
     fn owns_all_partitions(&self) -> bool {
-        let owned_count = u32::try_from(self.consumer.partitions().len()).ok();
-        let partition_count = self.manager.partitions(&self.options.topic).ok();
-        owned_count == partition_count
+        let owned_count = self.consumer.partitions().len();
+        let Ok(partition_count) = self.manager.partitions(&self.options.topic) else { return false };
+        u32::try_from(owned_count) == Ok(partition_count)
     }
 
     /// Prints records while the member owns their partition, and marks the printed ones as processed.
     ///
     /// Breaks after a stop signal, or if the printer accepts no more records.
     async fn print_batch(&mut self, mut batch: GroupRecords) -> Result<ControlFlow<()>, Failure> {
-        self.printer.begin_batch(batch.position.partition().number, core::mem::take(&mut batch.records));
+        // The printer takes the records. The rest of the batch still identifies the assignment, for `owns`.
+        let records = core::mem::take(&mut batch.records);
+        self.printer.begin_batch(batch.position.partition().number, records);
         loop {
-            let printer_state = tokio::select! {
+            let wait_result = tokio::select! {
                 biased;
                 _ = self.stop_signals.next() => {
                     self.printer.stop();
-                    // After a signal, no batch follows, even if this one has not ended.
-                    self.printer.wait_for_batch(LAST_RECORD_TIMEOUT).await.map(|_| PrinterState::Finished)
+                    // After a signal, no batch follows, whatever state the printer reports.
+                    let wait_result = self.printer.wait_for_batch(LAST_RECORD_TIMEOUT).await;
+                    wait_result.map(|_printer_state| PrinterState::Finished)
                 }
-                printer_state = self.printer.wait_for_batch(PRINTER_POLL_INTERVAL) => printer_state,
+                wait_result = self.printer.wait_for_batch(PRINTER_POLL_INTERVAL) => wait_result,
             };
+            // The printed records count as processed even if the printer has failed afterward.
             self.consumer.finish_before(self.printer.printed_end_offset());
-            match printer_state? {
+            match wait_result? {
                 PrinterState::Ready => return Ok(ControlFlow::Continue(())),
                 PrinterState::Finished => return Ok(ControlFlow::Break(())),
                 PrinterState::Printing if !self.consumer.owns(&batch) => self.printer.stop(),
@@ -224,15 +240,19 @@ impl Member<'_> {
         }
     }
 
-    /// Waits a moment if other members own partitions with a lag, since they may have crashed. Breaks if nothing is left to read.
+    /// Waits for one poll interval if other members own partitions with unread records, since those members may have crashed.
+    ///
+    /// Breaks after a stop signal, or if nothing is left for this member to read.
     async fn wait_for_takeover(&mut self) -> Result<ControlFlow<()>, Failure> {
         let owned_partitions = self.consumer.partitions();
         if self.owns_all_partitions() {
             return Ok(ControlFlow::Break(()));
         }
-        let (_, rows) = fetch_members_and_rows(&self.manager, self.group, &self.options.topic).await?;
-        let other_rows = rows.iter().filter(|row| owned_partitions.binary_search(&row.partition).is_err());
-        let lag_of_others: u64 = other_rows.filter_map(|row| row.lag).sum();
+        // There is one row for each partition, as in the output of `group describe`.
+        let (_members, rows) = fetch_members_and_rows(&self.manager, self.group, &self.options.topic).await?;
+        let is_owned = |partition: u32| owned_partitions.binary_search(&partition).is_ok();
+        let rows_of_others = rows.iter().filter(|row| !is_owned(row.partition));
+        let lag_of_others: u64 = rows_of_others.filter_map(|row| row.lag).sum();
         if lag_of_others > 0 && Instant::now() < self.takeover_deadline {
             return Ok(tokio::select! {
                 _ = self.stop_signals.next() => ControlFlow::Break(()),

@@ -23,7 +23,7 @@ pub use self::options::ConsumeOptions;
 use self::options::{OnDeletion, OnDivergence};
 use self::position_file::PositionFile;
 use self::printing::{Printer, PrinterState};
-use self::retries::Retries;
+use self::retries::{FailureCause, Retries};
 use super::stall::NeededPartitions;
 use super::start::Start;
 use crate::output::Failure;
@@ -34,9 +34,11 @@ const EMPTY_RESPONSES_MAX: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause before `--follow` reads again after access was denied.
 const RETRY_DELAY_AFTER_DENIAL: Duration = Duration::from_secs(2);
-/// Time for which a node holds a read of `--follow` while the partition has no new records.
+/// Time for which the leader holds a fetch that finds no new records, like `fetch.max.wait.ms` in Kafka.
+const FETCH_WAIT_SHORT: Duration = Duration::from_millis(500);
+/// The same for `--follow`, once the position has been validated.
 const FETCH_WAIT_LONG: Duration = Duration::from_secs(20);
-/// How often a position is stored.
+/// Interval at which the file of `--position` is written, and at which `--follow` looks for new partitions.
 const POSITION_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of batches that wait for the printer.
@@ -63,57 +65,54 @@ pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     };
     let needed_partitions =
         NeededPartitions { manager: &manager, topic: &options.topic, only_partition: options.partition };
+    // Tells the user if the command stalls because a partition cannot be read.
     let result = needed_partitions.with_read_notice(consumption).await;
     client.close();
     result
 }
 
+/// Runs one reader task for each partition, and prints the batches that the readers send.
 async fn consume_without_group(
     options: &ConsumeOptions,
     manager: Arc<PartitionManager>,
     retries: Retries,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
-    let mut partition_numbers = selected_partitions(options, &manager)?;
-    let mut position_file = PositionFile::read(options.position.as_deref(), topic)?;
-    if position_file.is_empty() {
-        check_start_offset(&manager, topic, &Vec::from_iter(partition_numbers.clone()), options.start())
-            .await?;
-    }
-    let fallback_start = options.on_deletion.fallback_start();
-    if position_file.is_empty() && must_store_start_positions(options) {
-        for partition_number in partition_numbers.clone() {
-            position_file
-                .record(find_start_position(&manager, topic, partition_number, options.start()).await?);
-        }
-    }
+    let partition_numbers = selected_partitions(options, &manager)?;
+    let mut position_file = open_position_file(options, &manager, partition_numbers.clone()).await?;
     let (sender, mut receiver) = mpsc::channel(QUEUED_BATCHES_MAX);
     let memory_share = manager.memory_share(partition_numbers.end - partition_numbers.start);
-    let read_partition = |number: u32, requested_start: Option<Start>, position_file: &PositionFile| {
-        let id = partition_id(&manager, topic, number);
-        let (consumer, requested_start) = match id.and_then(|id| position_file.position(id)) {
-            Some(position) => (Consumer::resume(manager.clone(), topic, position), None),
-            None => (Consumer::new(manager.clone(), topic, number, fallback_start), requested_start),
+    let fallback_start = options.on_deletion.fallback_start();
+    let read_partition =
+        |partition_number: u32, requested_start: Option<Start>, position_file: &PositionFile| {
+            let stored_position =
+                partition_id(&manager, topic, partition_number).and_then(|id| position_file.position(id));
+            // A stored position takes precedence over `--from`.
+            let requested_start = if stored_position.is_some() { None } else { requested_start };
+            let consumer = match stored_position {
+                Some(position) => Consumer::resume(manager.clone(), topic, position),
+                None => Consumer::new(manager.clone(), topic, partition_number, fallback_start),
+            };
+            let reader = PartitionReader {
+                consumer,
+                partition_number,
+                requested_start,
+                follows: options.follow,
+                on_divergence: options.on_difference,
+                on_deletion: options.on_deletion,
+                retries,
+            };
+            reader.read(memory_share.clone(), sender.clone())
         };
-        let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
-        let reader = PartitionReader {
-            consumer,
-            partition_number: number,
-            requested_start,
-            follows,
-            on_divergence: on_difference,
-            on_deletion,
-            retries,
-        };
-        reader.read(memory_share.clone(), sender.clone())
-    };
     // If the file has positions, a partition without one was added after the last run, so all its records are unread.
     let uses_requested_start = position_file.is_empty() || options.partition.is_some();
     let requested_start = uses_requested_start.then_some(options.start());
-    let mut readers: JoinSet<_> = partition_numbers
-        .clone()
-        .map(|partition_number| read_partition(partition_number, requested_start, &position_file))
-        .collect();
+    let mut readers = JoinSet::new();
+    for partition_number in partition_numbers.clone() {
+        readers.spawn(read_partition(partition_number, requested_start, &position_file));
+    }
+    let reads_new_partitions = options.follow && options.partition.is_none();
+    let mut first_new_partition = partition_numbers.end;
     let mut printer = Printer::start(options.format(), options.count)?;
     let mut position_write_ticks = tokio::time::interval(POSITION_WRITE_INTERVAL);
     let result = loop {
@@ -121,13 +120,13 @@ async fn consume_without_group(
             biased;
             _ = position_write_ticks.tick() => {
                 position_file.write()?;
-                if options.follow && options.partition.is_none() {
-                    // Starts readers for the partitions that were added since the last tick.
-                    let partition_count = manager.partitions(topic).unwrap_or(partition_numbers.end);
-                    partition_numbers = partition_numbers.end..partition_count.max(partition_numbers.end);
-                    for partition_number in partition_numbers.clone() {
-                        readers.spawn(read_partition(partition_number, None, &position_file));
+                if reads_new_partitions && let Ok(partition_count) = manager.partitions(topic) {
+                    // `--from` does not apply to partitions that are added during the run.
+                    let requested_start = None;
+                    for partition_number in first_new_partition..partition_count {
+                        readers.spawn(read_partition(partition_number, requested_start, &position_file));
                     }
+                    first_new_partition = first_new_partition.max(partition_count);
                 }
             }
             Some(batch) = receiver.recv() => match print_batch(&mut printer, &mut position_file, batch).await {
@@ -135,10 +134,14 @@ async fn consume_without_group(
                 Ok(ControlFlow::Break(())) => break Ok(()),
                 Err(failure) => break Err(failure),
             },
-            joined_reader = readers.join_next(), if receiver.is_empty() => match joined_reader.transpose()? {
-                Some(Ok(())) => {}
-                Some(Err(failure)) => break Err(failure),
-                None => break Ok(()),
+            // The end of a reader counts only after all queued batches have been printed.
+            join_result = readers.join_next(), if receiver.is_empty() => {
+                // `None` means that all readers have finished.
+                let Some(join_result) = join_result else { break Ok(()) };
+                let read_result = join_result?;
+                if let Err(failure) = read_result {
+                    break Err(failure);
+                }
             }
         }
     };
@@ -146,9 +149,33 @@ async fn consume_without_group(
     result
 }
 
+/// Reads the file of `--position`. Without stored positions, checks the requested start, and records it if necessary.
+async fn open_position_file(
+    options: &ConsumeOptions,
+    manager: &Arc<PartitionManager>,
+    partition_numbers: Range<u32>,
+) -> Result<PositionFile, Failure> {
+    let topic = &options.topic;
+    let mut position_file = PositionFile::read(options.position.as_deref(), topic)?;
+    if !position_file.is_empty() {
+        return Ok(position_file);
+    }
+    let partition_numbers: Vec<u32> = partition_numbers.collect();
+    check_start_offset(manager, topic, &partition_numbers, options.start()).await?;
+    if must_store_start_positions(options) {
+        for partition_number in partition_numbers {
+            let position = find_start_position(manager, topic, partition_number, options.start()).await?;
+            position_file.record(position);
+        }
+    }
+    Ok(position_file)
+}
+
 fn partition_id(manager: &PartitionManager, topic: &str, number: u32) -> Option<PartitionId> {
-    manager
-        .with_metadata(|metadata| metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number }))
+    manager.with_metadata(|metadata| {
+        let (topic_id, _) = metadata.topic_named(topic)?;
+        Some(PartitionId { topic: topic_id, number })
+    })
 }
 
 /// Returns the numbers of the partitions to read.
@@ -157,16 +184,16 @@ fn selected_partitions(
     manager: &Arc<PartitionManager>,
 ) -> Result<Range<u32>, Failure> {
     let topic = &options.topic;
-    Ok(match options.partition {
-        Some(number) => manager.partition_for(topic, RouteBy::Partition(number))?..number + 1,
-        None => 0..manager.partitions(topic)?,
-    })
+    let Some(number) = options.partition else { return Ok(0..manager.partitions(topic)?) };
+    // Fails if the partition does not exist.
+    manager.partition_for(topic, RouteBy::Partition(number))?;
+    Ok(number..number + 1)
 }
 
 /// Returns whether a new position file needs the start of every partition before the first read.
 ///
 /// The run may end before it has read each partition. The next run would then treat a partition without a stored position
-/// as newly added, and ignore the requested start.
+/// as newly added, and read it from the [fallback start](OnDeletion::fallback_start) instead of the requested one.
 fn must_store_start_positions(options: &ConsumeOptions) -> bool {
     let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
     let fallback_start = Start::At(options.on_deletion.fallback_start());
@@ -179,6 +206,7 @@ async fn print_batch(
     position_file: &mut PositionFile,
     batch: FetchedBatch,
 ) -> Result<ControlFlow<()>, Failure> {
+    // The reservation lasts until this function returns.
     let FetchedBatch { position, records, _memory_reservation } = batch;
     if records.is_empty() {
         position_file.record(position);
@@ -186,9 +214,11 @@ async fn print_batch(
     }
     printer.begin_batch(position.partition().number, records);
     loop {
-        let printer_state = printer.wait_for_batch(POSITION_WRITE_INTERVAL).await;
-        position_file.record(position.before(printer.printed_end_offset()));
-        match printer_state? {
+        let wait_result = printer.wait_for_batch(POSITION_WRITE_INTERVAL).await;
+        // Moves the position back from the end of the batch to the first record that has not been printed.
+        let printed_position = position.before(printer.printed_end_offset());
+        position_file.record(printed_position);
+        match wait_result? {
             PrinterState::Printing => position_file.write()?,
             PrinterState::Ready => return Ok(ControlFlow::Continue(())),
             PrinterState::Finished => return Ok(ControlFlow::Break(())),
@@ -229,12 +259,14 @@ async fn check_start_offset(
             return Ok(());
         }
     }
-    let subject = if let [partition_number] = partition_numbers {
+    let subject_and_verb = if let [partition_number] = partition_numbers {
         format!("partition {partition_number} ends")
     } else {
         "all partitions end".to_owned()
     };
-    Err(Failure(format!("{subject} at offset {end_offset_max}, before the requested offset {start_offset}")))
+    Err(Failure(format!(
+        "{subject_and_verb} at offset {end_offset_max}, before the requested offset {start_offset}"
+    )))
 }
 
 /// Reads one partition.
@@ -251,8 +283,7 @@ struct PartitionReader {
 }
 
 impl PartitionReader {
-    /// Reads until the end of what was committed at the start, or forever.
-    /// Sends the records, each time with the position after them.
+    /// Fetches batches and sends them to the printer: up to the current high watermark, or with `--follow` forever.
     async fn read(
         mut self,
         memory_share: MemoryShare,
@@ -262,39 +293,47 @@ impl PartitionReader {
         // `None` with `--follow`, which never stops.
         let mut stop_offset = self.fetch_stop_offset().await?;
         if let Some(Start::At(StartAt::Offset(requested_offset))) = self.requested_start
-            && stop_offset.is_some_and(|stop_offset| stop_offset < requested_offset)
+            && let Some(stop_offset) = stop_offset
+            && stop_offset < requested_offset
         {
+            // This partition ends before the requested offset, so it has nothing to print.
             self.consumer.seek(StartAt::Latest);
         }
+        // The first fetch returns at once, even without records.
         let mut fetch_wait = Duration::ZERO;
         let mut empty_response_count = 0;
         while self.follows || empty_response_count < EMPTY_RESPONSES_MAX {
             let (records, reservation) = match self.consumer.next_in(&memory_share, fetch_wait).await {
                 Ok(fetched) => fetched,
                 Err(failure) => {
-                    fetch_wait = fetch_wait.min(RETRY_DELAY);
+                    fetch_wait = fetch_wait.min(FETCH_WAIT_SHORT);
                     self.recover_from(failure).await?;
                     // The log may have become shorter.
-                    stop_offset = stop_offset.min(self.fetch_stop_offset().await?);
+                    if let Some(old_stop_offset) = stop_offset
+                        && let Some(new_stop_offset) = self.fetch_stop_offset().await?
+                    {
+                        stop_offset = Some(old_stop_offset.min(new_stop_offset));
+                    }
                     continue;
                 }
             };
             self.retries.record_success();
+            // The position counts only once the consumer has checked that the leader's log has not diverged from it.
+            let is_position_validated = self.consumer.is_checked();
             fetch_wait =
-                if self.follows && self.consumer.is_checked() { FETCH_WAIT_LONG } else { RETRY_DELAY };
+                if self.follows && is_position_validated { FETCH_WAIT_LONG } else { FETCH_WAIT_SHORT };
             empty_response_count =
                 if records.is_empty() { empty_response_count.saturating_add(1) } else { 0 };
-            // The position counts only once it has been checked against the leader's log.
-            if !self.consumer.is_checked() {
+            if !is_position_validated {
                 continue;
             }
             let Some(position) = self.consumer.position() else { continue };
             self.requested_start = None;
             let is_at_end = stop_offset.is_some_and(|stop_offset| stop_offset <= position.offset());
-            let send_result = sender
-                .send(FetchedBatch { position: position.clone(), records, _memory_reservation: reservation })
-                .await;
-            if send_result.is_err() || is_at_end {
+            let batch =
+                FetchedBatch { position: position.clone(), records, _memory_reservation: reservation };
+            let is_receiver_closed = sender.send(batch).await.is_err();
+            if is_receiver_closed || is_at_end {
                 return Ok(());
             }
         }
@@ -317,7 +356,7 @@ impl PartitionReader {
         }
     }
 
-    /// Returns the offset at which this run stops, if it does.
+    /// Returns the high watermark, before which this run stops. Returns `None` with `--follow`.
     async fn fetch_stop_offset(&mut self) -> Result<Option<Offset>, Failure> {
         if self.follows {
             return Ok(None);
@@ -333,8 +372,9 @@ impl PartitionReader {
     /// Prepares the next attempt after a failure, or returns the failure.
     async fn recover_from(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
         let partition_number = self.partition_number;
+        // If the read has failed at a gap or a divergence in the log, this moves the consumer to the next valid offset.
         match self.consumer.skip_to_valid() {
-            // The failure is no gap or divergence in the log.
+            // The failure has another cause.
             None => return self.back_off_or_fail(failure).await,
             // The user has asked for an exact offset, which no longer exists.
             Some(Discontinuity::Deleted { .. })
@@ -342,11 +382,11 @@ impl PartitionReader {
             {
                 return Err(failure.into());
             }
-            Some(Discontinuity::Deleted { had: next_offset, start })
+            Some(Discontinuity::Deleted { had: next_offset, start: log_start })
                 if self.on_deletion == OnDeletion::Stop =>
             {
                 return Err(Failure(format!(
-                    "partition {partition_number}: the unread records from offset {next_offset} to {start} were deleted; use `--on-deletion continue` to skip them"
+                    "partition {partition_number}: the unread records from offset {next_offset} to {log_start} were deleted; use `--on-deletion continue` to skip them"
                 )));
             }
             Some(deletion @ Discontinuity::Deleted { .. }) => {
@@ -359,6 +399,7 @@ impl PartitionReader {
             }
             Some(divergence) => {
                 eprintln!("partition {partition_number}: {divergence}; continuing with the first new record");
+                // The topic was recreated, or is in another cluster, so all its records are unread.
                 if divergence == Discontinuity::Replaced {
                     self.consumer.seek(self.on_deletion.fallback_start());
                 }
@@ -367,34 +408,32 @@ impl PartitionReader {
         Ok(())
     }
 
-    /// With `--follow`, waits before the next attempt. Otherwise returns the failure.
+    /// With `--follow`, waits before the next attempt after a denial of access or a timeout. Otherwise returns the failure.
     async fn back_off_or_fail(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
+        let partition_number = self.partition_number;
         if let Some(denial) = failure.denial()
             && self.retries.should_retry(denial)
         {
-            let is_new_failure = self.retries.record_failure(Some(denial));
+            let is_new_failure = self.retries.record_failure(FailureCause::Denial(denial));
             if is_new_failure {
-                eprintln!("cannot read partition {}, retrying: {failure}", self.partition_number);
+                eprintln!("cannot read partition {partition_number}, retrying: {failure}");
             }
             sleep(RETRY_DELAY_AFTER_DENIAL).await;
             return Ok(());
         }
-        let ConsumeFailure::TooLate(reason) = &failure else {
-            let offset_text =
-                self.consumer.position().map(|position| format!(" at offset {}", position.offset()));
-            return Err(Failure(format!(
-                "partition {}{}: {failure}",
-                self.partition_number,
-                offset_text.unwrap_or_default()
-            )));
+        let ConsumeFailure::TooLate(timeout_reason) = &failure else {
+            let offset_text = match self.consumer.position() {
+                Some(position) => format!(" at offset {}", position.offset()),
+                None => String::new(),
+            };
+            return Err(Failure(format!("partition {partition_number}{offset_text}: {failure}")));
         };
         if !self.follows {
-            return Err(Failure(format!("partition {}: {failure}", self.partition_number)));
+            return Err(Failure(format!("partition {partition_number}: {failure}")));
         }
-        let denial = None;
-        let is_new_failure = self.retries.record_failure(denial);
+        let is_new_failure = self.retries.record_failure(FailureCause::Outage);
         if is_new_failure {
-            eprintln!("cannot read partition {}, retrying: {reason}", self.partition_number);
+            eprintln!("cannot read partition {partition_number}, retrying: {timeout_reason}");
         }
         sleep(RETRY_DELAY).await;
         Ok(())

@@ -14,7 +14,7 @@ pub(super) struct Retries {
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum FailureCause {
+pub(super) enum FailureCause {
     Outage,
     Denial(DenialKind),
 }
@@ -35,9 +35,8 @@ impl Retries {
         self.follows && (self.was_permitted || denial != DenialKind::Permission)
     }
 
-    /// Records a failure, and returns whether it differs from the last one. A failure without a denial is an outage.
-    pub(super) fn record_failure(&mut self, denial: Option<DenialKind>) -> bool {
-        let cause = denial.map_or(FailureCause::Outage, FailureCause::Denial);
+    /// Records a failure, and returns whether it differs from the last one.
+    pub(super) fn record_failure(&mut self, cause: FailureCause) -> bool {
         let is_new = self.last_reported_cause != Some(cause);
         self.last_reported_cause = Some(cause);
         is_new
