@@ -26,13 +26,13 @@ pub(super) struct Chaos {
     /// Time in the plan at which the next call begins.
     next_period_begins_at: u64,
     /// Number of calls so far, which is also the number of the latest period.
-    period_count: u64,
+    last_period_id: u64,
     active_periods: Vec<Period>,
 }
 
 /// A call of `random_faults` that is in progress. Times are in milliseconds.
 struct Period {
-    number: u64,
+    id: u64,
     /// Time of the run at which it has begun.
     started_at: u64,
     /// The times of the plan that it covers.
@@ -50,7 +50,7 @@ impl Chaos {
             generates_faults,
             fault_time_max_ms,
             next_period_begins_at: 0,
-            period_count: 0,
+            last_period_id: 0,
             active_periods: Vec::new(),
         }
     }
@@ -61,23 +61,23 @@ impl Chaos {
     }
 
     /// Begins a call for the next `length_ms` milliseconds of the plan, and returns its number.
-    pub(super) fn begin(&mut self, length_ms: u64, schedule: &mut Schedule) -> u64 {
+    pub(super) fn begin_period(&mut self, length_ms: u64, schedule: &mut Schedule) -> u64 {
         let Context { site, journal, limits, .. } = &*self.context;
         let plan_range = self.next_period_begins_at
             ..self.next_period_begins_at + length_ms.min(self.fault_time_max_ms).min(PERIOD_MAX_MS);
         self.next_period_begins_at = plan_range.end;
-        self.period_count += 1;
+        self.last_period_id += 1;
         let generator = self
             .generates_faults
             .then(|| FaultGenerator::new(site.seed.stream("faults", plan_range.start), &plan_range));
         let mut period = Period {
-            number: self.period_count,
+            id: self.last_period_id,
             started_at: journal.now(),
             plan_range,
             generator,
             fault_ids: BTreeSet::new(),
         };
-        let is_first_period = self.period_count == 1;
+        let is_first_period = self.last_period_id == 1;
         let has_nodes = site.shape.nodes > 0;
         let history_limit = journal.with_plan(|plan| {
             match &mut period.generator {
@@ -96,9 +96,9 @@ impl Chaos {
         // Lower the history for watches while the faults last, if the plan says so.
         let history_knob = history_limit.map(|change_count| (Knob::HistoryChanges, change_count));
         lock(limits).change(Knobs::from_iter(history_knob));
-        self.context.messages.set_backoff(true);
+        self.context.messages.set_backoff_enabled(true);
         self.active_periods.push(period);
-        self.period_count
+        self.last_period_id
     }
 
     /// Draws the faults that begin at `now`.
@@ -115,38 +115,39 @@ impl Chaos {
                 continue;
             }
             let busy_hosts = (1..=host_count).filter(|host| context.kernel(*host).is_busy(now)).collect();
-            let calling_hosts =
-                (1..=host_count).filter(|host| context.kernel(*host).has_recent_call(now)).collect();
-            let has_files = (1..=host_count).any(|host| context.kernel(host).has_changed_files());
+            let resource_callers = (1..=host_count)
+                .filter(|host| context.kernel(*host).has_recently_called_resource(now))
+                .collect();
+            let has_changed_files = (1..=host_count).any(|host| context.kernel(host).has_changed_files());
             let targets = Targets {
                 host_count,
                 node_count: context.site.shape.nodes,
                 busy_hosts,
-                calling_hosts,
-                has_files,
+                resource_callers,
+                has_changed_files,
             };
             let shortened =
                 context.journal.with_plan(|plan| generator.shorten_at_takeover(plan_time, &targets, plan));
-            if let Some(ShortenedFault { window_ids, ends }) = shortened {
-                schedule.end(now + (ends - plan_time), |window| window_ids.contains(&window.id));
+            if let Some(ShortenedFault { window_ids, ends_at }) = shortened {
+                schedule.end(now + (ends_at - plan_time), |window| window_ids.contains(&window.id));
             }
             let new_faults = context.journal.with_plan(|plan| {
-                let previous_count = plan.faults.len();
+                let first_new_index = plan.faults.len();
                 generator.add_due_faults(plan_time, &targets, plan);
-                plan.faults[previous_count..].to_vec()
+                plan.faults[first_new_index..].to_vec()
             });
             period.schedule_faults(&new_faults, schedule);
         }
     }
 
     /// Ends a call and its faults.
-    pub(super) fn end(&mut self, period_number: u64, schedule: &mut Schedule) {
-        for period in self.active_periods.extract_if(.., |period| period.number == period_number) {
+    pub(super) fn end_period(&mut self, period_id: u64, schedule: &mut Schedule) {
+        for period in self.active_periods.extract_if(.., |period| period.id == period_id) {
             schedule.end(self.context.journal.now(), |window| period.fault_ids.contains(&window.id));
         }
         if self.active_periods.is_empty() {
             lock(&self.context.limits).change(Knobs::default());
-            self.context.messages.set_backoff(false);
+            self.context.messages.set_backoff_enabled(false);
         }
     }
 }

@@ -24,7 +24,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use tokio::io::ReadBuf;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::journal::lane_of;
+use super::journal::program_lane;
 use super::messages::{Envelope, Messages, Payload};
 use super::settings::ip_address;
 use crate::kit::faults::Cut;
@@ -55,25 +55,25 @@ pub(super) struct SocketId {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Endpoint {
     pub(super) id: SocketId,
-    pub(super) local: SocketAddr,
-    pub(super) peer: SocketAddr,
+    pub(super) local_address: SocketAddr,
+    pub(super) peer_address: SocketAddr,
 }
 
 /// The TCP stack of all hosts. Clones share it.
 #[derive(Clone)]
 pub(super) struct Connections {
     messages: Messages,
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<SocketTable>>,
 }
 
-struct Table {
+struct SocketTable {
     listeners: SortedMap<SocketId, Listener>,
     sockets: SortedMap<SocketId, Socket>,
     last_socket_number: u64,
     /// For each host, the number of the last socket before its latest power loss.
     last_socket_before_power_loss: SortedMap<u64, u64>,
     /// The ephemeral port that was allocated last, on any host.
-    last_port: u16,
+    last_ephemeral_port: u16,
     /// Decides where writes are split.
     rng: Stream,
 }
@@ -89,7 +89,7 @@ struct Listener {
 #[derive(Default)]
 struct Socket {
     /// `None` until the connection is established.
-    peer: Option<SocketId>,
+    peer_id: Option<SocketId>,
     /// Number of segments that it has sent.
     next_send_sequence: u64,
     /// Bytes that it has sent, and that its peer has not read.
@@ -111,7 +111,7 @@ struct Socket {
 
 enum Segment {
     /// TCP's SYN-ACK: the listener has put the connection into its backlog.
-    Accept,
+    SynAck,
     Data(Bytes),
     Fin,
     Reset,
@@ -121,12 +121,12 @@ enum Segment {
 struct Packet {
     connections: Connections,
     from: SocketId,
-    content: Content,
+    kind: PacketKind,
 }
 
-enum Content {
+enum PacketKind {
     /// TCP's SYN.
-    Connect {
+    Syn {
         /// The host that has the address `destination`.
         host: u64,
         source: SocketAddr,
@@ -138,19 +138,19 @@ enum Content {
         segment: Segment,
     },
     /// A reset outside of the sequence of segments: the socket or the listener that `to` has addressed does not exist.
-    Refusal {
+    UnsequencedReset {
         to: SocketId,
     },
 }
 
 impl Connections {
     pub(super) fn new(messages: Messages, rng: Stream) -> Connections {
-        let table = Table {
+        let table = SocketTable {
             listeners: SortedMap::new(),
             sockets: SortedMap::new(),
             last_socket_number: 0,
             last_socket_before_power_loss: SortedMap::new(),
-            last_port: EPHEMERAL_PORTS.start,
+            last_ephemeral_port: EPHEMERAL_PORTS.start,
             rng,
         };
         Connections { messages, table: Arc::new(Mutex::new(table)) }
@@ -182,21 +182,21 @@ impl Connections {
         Poll::Pending
     }
 
-    /// Begins to connect `host` to an address of the host `target_host`.
-    pub(super) fn connect(&self, host: u64, target_host: u64, peer: SocketAddr) -> Endpoint {
+    /// Begins to connect `host` to an address of the host `peer_host`.
+    pub(super) fn connect(&self, host: u64, peer_host: u64, peer_address: SocketAddr) -> Endpoint {
         let mut table = lock(&self.table);
         let id = table.allocate_id(host);
-        let ip = if peer.ip().is_loopback() { peer.ip() } else { ip_address(host) };
-        let local = SocketAddr::new(ip, table.allocate_port(host));
+        let ip = if peer_address.ip().is_loopback() { peer_address.ip() } else { ip_address(host) };
+        let local_address = SocketAddr::new(ip, table.allocate_port(host));
         table.sockets.insert(id, Socket::default());
-        self.send(id, Content::Connect { host: target_host, source: local, destination: peer });
-        Endpoint { id, local, peer }
+        self.send(id, PacketKind::Syn { host: peer_host, source: local_address, destination: peer_address });
+        Endpoint { id, local_address, peer_address }
     }
 
     pub(super) fn poll_connected(&self, id: SocketId, cx: &Context<'_>) -> Poll<io::Result<()>> {
         let mut table = lock(&self.table);
         let socket = table.live_socket_mut(id)?;
-        if socket.peer.is_some() {
+        if socket.peer_id.is_some() {
             return Poll::Ready(Ok(()));
         }
         if let Some(error) = socket.error {
@@ -222,17 +222,17 @@ impl Connections {
             socket.read_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let mut read_bytes = 0;
+        let mut bytes_read = 0;
         while buffer.remaining() > 0
             && let Some(front_chunk) = socket.receive_buffer.front_mut()
         {
             let chunk = front_chunk.split_to(front_chunk.len().min(buffer.remaining()));
             buffer.put_slice(&chunk);
-            read_bytes += chunk.len();
+            bytes_read += chunk.len();
             socket.receive_buffer.pop_front_if(|front_chunk| front_chunk.is_empty());
         }
-        if let Some(peer) = socket.peer.and_then(|peer| table.sockets.get_mut(&peer)) {
-            peer.bytes_unread_by_peer -= read_bytes;
+        if let Some(peer) = socket.peer_id.and_then(|peer| table.sockets.get_mut(&peer)) {
+            peer.bytes_unread_by_peer -= bytes_read;
             wake(&mut peer.write_waker);
         }
         Poll::Ready(Ok(()))
@@ -243,7 +243,7 @@ impl Connections {
         // TCP keeps no boundaries between writes, so even a short one may arrive in two chunks.
         let is_split = table.rng.chance(1, 16);
         // A split at 0 leaves the head empty, so the write stays whole.
-        let split_at = if is_split { below(&mut table.rng, bytes.len() + 1) } else { 0 };
+        let head_length = if is_split { below(&mut table.rng, bytes.len() + 1) } else { 0 };
         let socket = table.live_socket_mut(id)?;
         if let Some(error) = socket.error {
             return Poll::Ready(Err(error.into()));
@@ -257,7 +257,7 @@ impl Connections {
             return Poll::Pending;
         }
         socket.bytes_unread_by_peer += length;
-        let (head, tail) = bytes[..length].split_at(split_at.min(length));
+        let (head, tail) = bytes[..length].split_at(head_length.min(length));
         for chunk in head.chunks(SEGMENT_BYTES_MAX).chain(tail.chunks(SEGMENT_BYTES_MAX)) {
             self.send_segment(id, socket, Segment::Data(Bytes::copy_from_slice(chunk)));
         }
@@ -295,11 +295,11 @@ impl Connections {
         }
     }
 
-    fn close_in_table(&self, table: &mut Table, id: SocketId) {
+    fn close_in_table(&self, table: &mut SocketTable, id: SocketId) {
         if let Some(listener) = table.listeners.remove(&id) {
             for endpoint in listener.backlog {
                 if let Ok(socket) = table.live_socket_mut(endpoint.id) {
-                    self.reset(endpoint.id, socket, ErrorKind::ConnectionAborted);
+                    self.abort(endpoint.id, socket, ErrorKind::ConnectionAborted);
                 }
                 self.close_in_table(table, endpoint.id);
             }
@@ -310,17 +310,17 @@ impl Connections {
         if unread_chunks.is_empty() {
             self.send_fin(id, socket);
         } else {
-            self.reset(id, socket, ErrorKind::ConnectionAborted);
+            self.abort(id, socket, ErrorKind::ConnectionAborted);
         }
         // A closed socket stays in the table while its peer can send. It answers further data with a reset that has a sequence
         // number, and therefore cannot overtake the data that the socket has sent.
-        let peer = socket.peer;
-        let peer_socket = peer.and_then(|peer| table.sockets.get(&peer));
+        let peer_id = socket.peer_id;
+        let peer_socket = peer_id.and_then(|peer_id| table.sockets.get(&peer_id));
         let can_peer_send = peer_socket.is_some_and(|peer_socket| !peer_socket.is_closed);
         if !can_peer_send {
             table.sockets.remove(&id);
-            if let Some(peer) = peer {
-                table.sockets.remove(&peer);
+            if let Some(peer_id) = peer_id {
+                table.sockets.remove(&peer_id);
             }
         }
     }
@@ -332,7 +332,7 @@ impl Connections {
         }
     }
 
-    fn reset(&self, id: SocketId, socket: &mut Socket, error: ErrorKind) {
+    fn abort(&self, id: SocketId, socket: &mut Socket, error: ErrorKind) {
         if socket.error.is_none() {
             socket.fail(error);
             self.send_segment(id, socket, Segment::Reset);
@@ -340,42 +340,44 @@ impl Connections {
     }
 
     fn send_segment(&self, id: SocketId, socket: &mut Socket, segment: Segment) {
-        let Some(to) = socket.peer else { return };
-        self.send(id, Content::Segment { to, sequence: socket.next_send_sequence, segment });
+        let Some(to) = socket.peer_id else { return };
+        self.send(id, PacketKind::Segment { to, sequence: socket.next_send_sequence, segment });
         socket.next_send_sequence += 1;
     }
 
-    fn send(&self, from: SocketId, content: Content) {
-        let (destination_host, retransmit_for_ms) = match &content {
-            Content::Connect { host: destination_host, .. } => (*destination_host, CONNECT_TIMEOUT_MS),
-            Content::Segment { to, .. } | Content::Refusal { to } => (to.host, SEND_TIMEOUT_MS),
+    fn send(&self, from: SocketId, kind: PacketKind) {
+        let (destination_host, retransmit_for_ms) = match &kind {
+            PacketKind::Syn { host: destination_host, .. } => (*destination_host, CONNECT_TIMEOUT_MS),
+            PacketKind::Segment { to, .. } | PacketKind::UnsequencedReset { to } => {
+                (to.host, SEND_TIMEOUT_MS)
+            }
         };
         let is_from_process =
-            matches!(content, Content::Connect { .. } | Content::Segment { segment: Segment::Data(_), .. });
-        let text = content.describe();
+            matches!(kind, PacketKind::Syn { .. } | PacketKind::Segment { segment: Segment::Data(_), .. });
+        let text = kind.describe();
         let envelope = Envelope {
-            from: lane_of(from.host),
-            to: lane_of(destination_host),
+            from: program_lane(from.host),
+            to: program_lane(destination_host),
             is_from_process,
             retransmit_for_ms,
             text,
         };
-        self.messages.send(envelope, Box::new(Packet { connections: self.clone(), from, content }));
+        self.messages.send(envelope, Box::new(Packet { connections: self.clone(), from, kind }));
     }
 
-    fn on_connect(&self, from: SocketId, host: u64, source: SocketAddr, destination: SocketAddr) {
+    fn on_syn(&self, from: SocketId, host: u64, source: SocketAddr, destination: SocketAddr) {
         let mut table = lock(&self.table);
         let id = table.allocate_id(host);
         let listener = match table.listener_at(host, destination.port()) {
             Some(listener) if listener.is_bound_to_interface_of(destination) => listener,
-            Some(_) | None => return self.send(id, Content::Refusal { to: from }),
+            Some(_) | None => return self.send(id, PacketKind::UnsequencedReset { to: from }),
         };
-        listener.backlog.push_back(Endpoint { id, local: destination, peer: source });
+        listener.backlog.push_back(Endpoint { id, local_address: destination, peer_address: source });
         for waker in listener.wakers.drain(..) {
             waker.wake();
         }
-        let mut socket = Socket { peer: Some(from), ..Socket::default() };
-        self.send_segment(id, &mut socket, Segment::Accept);
+        let mut socket = Socket { peer_id: Some(from), ..Socket::default() };
+        self.send_segment(id, &mut socket, Segment::SynAck);
         table.sockets.insert(id, socket);
     }
 
@@ -384,7 +386,7 @@ impl Connections {
         let sender_exists = table.sockets.contains_key(&from);
         let Some(socket) = table.sockets.get_mut(&to) else {
             if sender_exists && !matches!(segment, Segment::Reset) {
-                self.send(to, Content::Refusal { to: from });
+                self.send(to, PacketKind::UnsequencedReset { to: from });
             }
             return;
         };
@@ -394,11 +396,11 @@ impl Connections {
         {
             socket.next_receive_sequence += 1;
             match segment {
-                Segment::Accept => {
-                    socket.peer = Some(from);
+                Segment::SynAck => {
+                    socket.peer_id = Some(from);
                     wake(&mut socket.write_waker);
                 }
-                Segment::Data(_) if socket.is_closed => self.reset(to, socket, ErrorKind::ConnectionAborted),
+                Segment::Data(_) if socket.is_closed => self.abort(to, socket, ErrorKind::ConnectionAborted),
                 Segment::Data(bytes) => socket.receive_buffer.push_back(bytes),
                 Segment::Fin => socket.has_received_fin = true,
                 Segment::Reset => socket.handle_reset(),
@@ -410,13 +412,15 @@ impl Connections {
 
 impl Payload for Packet {
     fn arrive(self: Box<Self>) {
-        let Packet { connections, from, content } = *self;
-        match content {
-            Content::Connect { host, source, destination } => {
-                connections.on_connect(from, host, source, destination);
+        let Packet { connections, from, kind } = *self;
+        match kind {
+            PacketKind::Syn { host, source, destination } => {
+                connections.on_syn(from, host, source, destination);
             }
-            Content::Segment { to, sequence, segment } => connections.on_segment(from, to, sequence, segment),
-            Content::Refusal { to } => {
+            PacketKind::Segment { to, sequence, segment } => {
+                connections.on_segment(from, to, sequence, segment)
+            }
+            PacketKind::UnsequencedReset { to } => {
                 if let Some(socket) = lock(&connections.table).sockets.get_mut(&to) {
                     socket.handle_reset();
                 }
@@ -426,46 +430,46 @@ impl Payload for Packet {
 
     fn is_abandoned(&self) -> bool {
         let table = lock(&self.connections.table);
-        match self.content {
-            Content::Connect { .. } => !table.sockets.contains_key(&self.from),
-            Content::Segment { .. } => table.predates_power_loss(self.from),
+        match self.kind {
+            PacketKind::Syn { .. } => !table.sockets.contains_key(&self.from),
+            PacketKind::Segment { .. } => table.predates_power_loss(self.from),
             // Retransmitting a refusal does no harm: the peer's next segment would cause another one anyway.
-            Content::Refusal { .. } => false,
+            PacketKind::UnsequencedReset { .. } => false,
         }
     }
 
     fn fail(self: Box<Self>) {
-        let Packet { connections, from, content } = *self;
+        let Packet { connections, from, kind } = *self;
         let mut table = lock(&connections.table);
         let Some(socket) = table.sockets.get_mut(&from) else { return };
         socket.fail(ErrorKind::TimedOut);
         // The lost segment leaves a gap in the stream, so the FIN of a closed socket would never be processed. Reset the peer.
         if socket.is_closed
-            && let Content::Segment { to, .. } = content
+            && let PacketKind::Segment { to, .. } = kind
         {
-            connections.send(from, Content::Refusal { to });
+            connections.send(from, PacketKind::UnsequencedReset { to });
         }
     }
 }
 
-impl Content {
+impl PacketKind {
     fn describe(&self) -> String {
         match self {
-            Content::Connect { destination, .. } => format!("TCP: connect to {destination}"),
-            Content::Segment { segment: Segment::Accept, .. } => "TCP: accepted".to_owned(),
-            Content::Segment { segment: Segment::Data(bytes), .. } => {
+            PacketKind::Syn { destination, .. } => format!("TCP: connect to {destination}"),
+            PacketKind::Segment { segment: Segment::SynAck, .. } => "TCP: accepted".to_owned(),
+            PacketKind::Segment { segment: Segment::Data(bytes), .. } => {
                 let preview = bytes[..bytes.len().min(PREVIEW_BYTES)].escape_ascii();
                 format!("TCP: {} bytes with the hash {:016x}: {preview}", bytes.len(), xxh3_64(bytes))
             }
-            Content::Segment { segment: Segment::Fin, .. } => "TCP: end of the stream".to_owned(),
-            Content::Segment { segment: Segment::Reset, .. } | Content::Refusal { .. } => {
+            PacketKind::Segment { segment: Segment::Fin, .. } => "TCP: end of the stream".to_owned(),
+            PacketKind::Segment { segment: Segment::Reset, .. } | PacketKind::UnsequencedReset { .. } => {
                 "TCP: reset".to_owned()
             }
         }
     }
 }
 
-impl Table {
+impl SocketTable {
     fn allocate_id(&mut self, host: u64) -> SocketId {
         self.last_socket_number += 1;
         SocketId { host, number: self.last_socket_number }
@@ -473,11 +477,11 @@ impl Table {
 
     fn allocate_port(&mut self, host: u64) -> u16 {
         loop {
-            let next_port = self.last_port + 1;
-            self.last_port =
+            let next_port = self.last_ephemeral_port + 1;
+            self.last_ephemeral_port =
                 if EPHEMERAL_PORTS.contains(&next_port) { next_port } else { EPHEMERAL_PORTS.start };
-            if self.listener_at(host, self.last_port).is_none() {
-                return self.last_port;
+            if self.listener_at(host, self.last_ephemeral_port).is_none() {
+                return self.last_ephemeral_port;
             }
         }
     }
@@ -516,7 +520,7 @@ impl Listener {
 
 impl Socket {
     fn handle_reset(&mut self) {
-        self.fail(if self.peer.is_none() {
+        self.fail(if self.peer_id.is_none() {
             ErrorKind::ConnectionRefused
         } else if self.has_received_fin {
             ErrorKind::BrokenPipe

@@ -15,7 +15,7 @@ use rivven_cluster::testing::Replicas;
 use rivven_cluster::{Client, ClientConfig};
 
 use super::connections::Connections;
-use super::hooks::catch_panics;
+use super::hooks::route_panics_to;
 use super::journal::Journal;
 use super::kernel::Kernel;
 use super::messages::Messages;
@@ -77,7 +77,7 @@ impl Context {
 
     /// Makes the present thread part of this run, for the rest of its life.
     pub(super) fn enter(self: &Arc<Context>) {
-        catch_panics(&self.journal);
+        route_panics_to(&self.journal);
         CURRENT.set(Some(Arc::clone(self)));
         if let Some(install) = self.install_system {
             install(self.system.clone());
@@ -90,8 +90,8 @@ impl Context {
             let text = "simulated sockets and files exist only in the tasks of a `Simulation`, and in `spawn_blocking`";
             return Err(io::Error::new(ErrorKind::Unsupported, text));
         };
-        context.journal.stop_if_interrupted();
-        let kernel = context.kernel(context.journal.host());
+        context.journal.unwind_if_interrupted();
+        let kernel = context.kernel(context.journal.current_host());
         Ok((context, kernel))
     }
 
@@ -144,7 +144,7 @@ impl Context {
     }
 
     /// Opens the socket of a QUIC endpoint on a host. Port 0 selects a free port.
-    pub(super) fn environment(self: &Arc<Context>, host: u64, port: u16) -> io::Result<Environment> {
+    pub(super) fn open_environment(self: &Arc<Context>, host: u64, port: u16) -> io::Result<Environment> {
         let seed = self.site.seed.child("client", self.endpoint_count.fetch_add(1, Ordering::Relaxed) + 1);
         let environment = self.site.network.environment(Host(host), port, seed, PauseGate::default())?;
         Ok(Environment { resolver: Arc::new(HostResolver(Arc::clone(self))), ..environment })
@@ -158,8 +158,8 @@ impl Context {
             node_count > 0,
             "a client needs a cluster: pass the number of its nodes to `Simulation::new`"
         );
-        let host = self.journal.host();
-        let environment = self.environment(host, ANY_PORT).expect("a host has a free port");
+        let host = self.journal.current_host();
+        let environment = self.open_environment(host, ANY_PORT).expect("a host has a free port");
         let addresses = (1..=node_count).map(|node| Names::default().own(node).name()).collect();
         let config = ClientConfig { addresses, timeout: Duration::from_secs(10) };
         Client::open(&environment, &credentials(caller), config).expect("the credentials are valid")

@@ -1,7 +1,7 @@
 //! Finds the first step in which two runs of the same seed differ.
 
 use super::journal::Outcome;
-use super::log::seconds;
+use super::log::format_seconds;
 
 /// Sources of nondeterminism that no seed controls.
 const GENERAL_ADVICE: &str = "Look there, and shortly before, for a thread, `spawn_blocking`, and a `static` or another value that outlives a run.";
@@ -15,24 +15,24 @@ const TOKIO_ADVICE: &str = "\
     To seed it, set `rustflags = [\"--cfg\", \"tokio_unstable\"]` under `[build]` in .cargo/config.toml.";
 
 /// Describes the first difference between two runs, with its host, its time and the likely causes.
-pub(super) fn describe(first: &Outcome, second: &Outcome, has_seeded_std: bool) -> Option<String> {
-    let common_steps =
-        first.steps.iter().zip(&second.steps).take_while(|(left, right)| left == right).count();
+pub(super) fn describe(run_a: &Outcome, run_b: &Outcome, has_seeded_std: bool) -> Option<String> {
+    let common_step_count =
+        run_a.steps.iter().zip(&run_b.steps).take_while(|(left, right)| left == right).count();
     // If one run has a step that the other one lacks, that is the earlier of the two.
-    let diverging_step = [first, second]
+    let diverging_step = [run_a, run_b]
         .into_iter()
-        .filter_map(|run| run.steps.get(common_steps))
+        .filter_map(|run| run.steps.get(common_step_count))
         .min_by_key(|step| (step.at, step.actor));
     let mut lines = Vec::new();
     if let Some(diverging_step) = diverging_step {
         lines.push(format!(
             "Two runs first differ at {}, in a step of {}:",
-            seconds(diverging_step.at),
-            first.plan.name_of(diverging_step.actor)
+            format_seconds(diverging_step.at),
+            run_a.plan.name_of(diverging_step.actor)
         ));
-        lines.extend(describe_events(first, second, diverging_step.at));
-    } else if first.cause() != second.cause() || first.ended_at != second.ended_at {
-        let at = seconds(first.ended_at.min(second.ended_at));
+        lines.extend(describe_events(run_a, run_b, diverging_step.at));
+    } else if run_a.cause() != run_b.cause() || run_a.ended_at != run_b.ended_at {
+        let at = format_seconds(run_a.ended_at.min(run_b.ended_at));
         lines.push(format!(
             "Two runs have the same events, but only one of them ends or fails in this way at {at}."
         ));
@@ -50,16 +50,15 @@ pub(super) fn describe(first: &Outcome, second: &Outcome, has_seeded_std: bool) 
 }
 
 /// Describes the first event in which two runs differ during the millisecond `at_ms`.
-fn describe_events(first: &Outcome, second: &Outcome, at_ms: u64) -> Vec<String> {
+fn describe_events(run_a: &Outcome, run_b: &Outcome, at_ms: u64) -> Vec<String> {
     let from_micros = at_ms * 1000;
     let to_micros = from_micros + 1000;
-    let first_events = first.picture.lines(from_micros, to_micros);
-    let second_events = second.picture.lines(from_micros, to_micros);
-    let common_events =
-        first_events.iter().zip(&second_events).take_while(|(left, right)| left == right).count();
-    let first_event = first_events.get(common_events);
-    let second_event = second_events.get(common_events);
-    if first_event.is_none() && second_event.is_none() {
+    let events_a = run_a.timeline.lines(from_micros, to_micros);
+    let events_b = run_b.timeline.lines(from_micros, to_micros);
+    let common_event_count = events_a.iter().zip(&events_b).take_while(|(left, right)| left == right).count();
+    let event_a = events_a.get(common_event_count);
+    let event_b = events_b.get(common_event_count);
+    if event_a.is_none() && event_b.is_none() {
         return vec![
             "    it sends other datagrams, or its events are too long or too old to be shown".to_owned(),
         ];
@@ -67,5 +66,5 @@ fn describe_events(first: &Outcome, second: &Outcome, at_ms: u64) -> Vec<String>
     let format_line = |run_label: &str, event: Option<&String>| {
         format!("    {run_label:<8} {}", event.map_or("no further event", |event| event.trim_start()))
     };
-    vec![format_line("one run:", first_event), format_line("another:", second_event)]
+    vec![format_line("one run:", event_a), format_line("another:", event_b)]
 }

@@ -38,7 +38,7 @@ enum EventSource {
     Library,
     Node,
     /// The simulator, or a crate that the node uses, such as quinn.
-    Transport,
+    Infrastructure,
 }
 
 impl EventSource {
@@ -46,7 +46,7 @@ impl EventSource {
         match metadata.module_path().unwrap_or(metadata.target()).split("::").next() {
             Some("rivven_cluster") => EventSource::Node,
             Some("rivven_sim" | "quinn" | "quinn_proto" | "quinn_udp" | "rustls" | "tokio") => {
-                EventSource::Transport
+                EventSource::Infrastructure
             }
             _ if metadata.file().is_some_and(|file| file.contains("/registry/src/")) => EventSource::Library,
             Some(_) | None => EventSource::Application,
@@ -100,7 +100,7 @@ impl Subscriber for Collector {
             EventSource::Application => *metadata.level() <= Level::DEBUG,
             EventSource::Library => *metadata.level() <= Level::INFO,
             EventSource::Node => metadata.is_event() && *metadata.level() <= Level::INFO,
-            EventSource::Transport => false,
+            EventSource::Infrastructure => false,
         }
     }
 
@@ -110,13 +110,13 @@ impl Subscriber for Collector {
 
     fn event(&self, event: &Event<'_>) {
         let Some(journal) = current_journal() else { return };
-        let Some(actor) = journal.actor() else { return };
-        if journal.is_quiet() {
+        let Some(actor) = journal.live_actor() else { return };
+        if journal.is_exiting() {
             return;
         }
-        let mut visitor = EventText::default();
-        event.record(&mut visitor);
-        let event_text = format!("{}{}", visitor.message, visitor.fields);
+        let mut formatter = FieldFormatter::default();
+        event.record(&mut formatter);
+        let event_text = format!("{}{}", formatter.message, formatter.fields);
         let level = event.metadata().level();
         if EventSource::of(event.metadata()) == EventSource::Node {
             let lane = if let Lane::Application(host) = actor { Lane::Node(host) } else { actor };
@@ -131,14 +131,14 @@ impl Subscriber for Collector {
     }
 
     fn new_span(&self, span: &span::Attributes<'_>) -> span::Id {
-        let mut text = EventText::default();
-        span.record(&mut text);
+        let mut formatter = FieldFormatter::default();
+        span.record(&mut formatter);
         let id = with_spans(|spans| {
             let ancestors = spans.describe(span.parent(), span.is_contextual());
             spans.last_id += 1;
             spans.open_by_id.insert(
                 spans.last_id,
-                Span { metadata: span.metadata(), ancestors, fields: text.fields, handle_count: 1 },
+                Span { metadata: span.metadata(), ancestors, fields: formatter.fields, handle_count: 1 },
             );
             spans.last_id
         });
@@ -146,11 +146,11 @@ impl Subscriber for Collector {
     }
 
     fn record(&self, id: &span::Id, values: &span::Record<'_>) {
-        let mut text = EventText::default();
-        values.record(&mut text);
+        let mut formatter = FieldFormatter::default();
+        values.record(&mut formatter);
         with_spans(|spans| {
             if let Some(span) = spans.open_by_id.get_mut(&id.into_u64()) {
-                span.fields.push_str(&text.fields);
+                span.fields.push_str(&formatter.fields);
             }
         });
     }
@@ -197,12 +197,12 @@ impl Subscriber for Collector {
 }
 
 #[derive(Default)]
-struct EventText {
+struct FieldFormatter {
     message: String,
     fields: String,
 }
 
-impl Visit for EventText {
+impl Visit for FieldFormatter {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         // If a value fails to format itself, the rest of the event is still recorded.
         let _ = match field.name() {

@@ -11,7 +11,7 @@ use crate::kit::faults::Window;
 use crate::kit::search::shrink::shrink_any;
 
 /// Number of runs that measure how often a nondeterministic failure repeats, including the first.
-pub(super) const REPETITIONS: u64 = 10;
+pub(super) const DETERMINISM_RUNS: u64 = 10;
 /// Number of runs of each smaller plan, if the failure is nondeterministic.
 const ATTEMPTS_PER_PLAN: u64 = 3;
 /// Simulated time that shrinking may take, in milliseconds. Real time would make its result depend on the machine.
@@ -19,7 +19,7 @@ const SHRINKING_BUDGET_MS: u64 = 1_000_000;
 /// Factor by which shrinking may take longer without nodes, which cost most of the real time.
 const SHRINKING_FACTOR_WITHOUT_NODES: u64 = 5;
 /// Time for which a smaller plan may run beyond the original failure, in milliseconds.
-const OVERTIME_MS: u64 = 5000;
+const RUN_TIME_MARGIN_MS: u64 = 5000;
 /// Limits of the number of plans that shrinking tries.
 const PLANS_MIN: u64 = 8;
 const PLANS_MAX: u64 = 100;
@@ -34,7 +34,7 @@ pub(super) struct Explanation {
 
 pub(super) struct Nondeterminism {
     pub(super) difference: String,
-    /// Number of runs among [`REPETITIONS`] that have failed in the same way.
+    /// Number of runs among [`DETERMINISM_RUNS`] that have failed in the same way.
     pub(super) failure_count: u64,
 }
 
@@ -67,7 +67,7 @@ fn detect_nondeterminism(runner: &Runner, original: &Outcome) -> Option<Nondeter
     let second_run = runner.run_seed(original.plan.seed);
     let difference = difference::describe(original, &second_run, runner.settings.has_seeded_std())?;
     // Two runs have taken place already.
-    let reruns = (2..REPETITIONS).map(|_| runner.run_seed(original.plan.seed));
+    let reruns = (2..DETERMINISM_RUNS).map(|_| runner.run_seed(original.plan.seed));
     // The original run is the first failure.
     let mut failure_count = 1;
     for run in core::iter::once(second_run).chain(reruns) {
@@ -84,9 +84,9 @@ fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome>
         return None;
     }
     let smallest_failing_run = RefCell::new(None);
-    let until_ms = original.ended_at + OVERTIME_MS;
+    let until_ms = original.ended_at + RUN_TIME_MARGIN_MS;
     // The shrinker needs no description of a failure, only the time after which faults no longer matter.
-    let fails = |plan: &Plan| {
+    let reproduce = |plan: &Plan| {
         if *plan == original.plan {
             return Some(((), last_fault_start(original)));
         }
@@ -97,20 +97,20 @@ fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome>
         smallest_failing_run.replace(Some(outcome));
         Some(((), last_fault_at))
     };
-    let budget_ms = if runner.settings.hosts == 0 {
+    let budget_ms = if runner.settings.node_count == 0 {
         SHRINKING_FACTOR_WITHOUT_NODES * SHRINKING_BUDGET_MS
     } else {
         SHRINKING_BUDGET_MS
     };
     let affordable_plan_count = budget_ms / attempts / until_ms;
     let plans_max = affordable_plan_count.clamp(PLANS_MIN, PLANS_MAX);
-    shrink_any(&original.plan, (), plans_max, &fails);
+    shrink_any(&original.plan, (), plans_max, &reproduce);
     smallest_failing_run.take()
 }
 
 /// Returns the time in the plan at which the last fault of a run has begun.
 fn last_fault_start(outcome: &Outcome) -> Duration {
-    let has_begun = |planned: &&Window| outcome.faults.iter().any(|window| window.id == planned.id);
+    let has_begun = |planned: &&Window| outcome.started_faults.iter().any(|window| window.id == planned.id);
     let starts_ms = outcome.plan.faults.iter().filter(has_begun).map(|window| window.begins);
     Duration::from_millis(starts_ms.max().unwrap_or_default())
 }

@@ -4,10 +4,10 @@ use core::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::explanation::{Explanation, Nondeterminism, REPETITIONS};
-use super::invocation::{Invocation, PLAN_VARIABLE, SEED_VARIABLE, quote};
-use super::journal::{Cause, Defect, Outcome};
-use super::log::seconds;
+use super::explanation::{DETERMINISM_RUNS, Explanation, Nondeterminism};
+use super::invocation::{Invocation, PLAN_VARIABLE, SEED_VARIABLE, shell_quote};
+use super::journal::{Cause, Outcome, RunFailure};
+use super::log::format_seconds;
 use super::plan::{FIRST_SCRIPTED_ID, OPEN_ENDED, Plan};
 use super::summary::Summary;
 use crate::kit::faults::Window;
@@ -20,7 +20,7 @@ pub struct Failure {
     seed: u64,
     trace_hash: u64,
     /// The shrunk plan, as JSON.
-    plan: String,
+    plan_json: String,
     timeline: Option<PathBuf>,
     log: Option<PathBuf>,
     /// The complete explanation.
@@ -42,31 +42,32 @@ impl Failure {
         let Explanation { original, shrunk, nondeterminism } = explanation;
         let shown_run = shrunk.as_ref().unwrap_or(original);
         let seed = original.plan.seed;
-        let mut sections = vec![format!("seed {seed} fails {}", describe_defect(defect_of(original)))];
+        let mut sections = vec![format!("seed {seed} fails {}", describe_failure(failure_of(original)))];
         if let Some(Nondeterminism { failure_count, difference }) = nondeterminism {
-            sections.push(format!("The application is not deterministic: this failure occurs in {failure_count} of {REPETITIONS} runs.\n{difference}"));
+            sections.push(format!("The application is not deterministic: this failure occurs in {failure_count} of {DETERMINISM_RUNS} runs.\n{difference}"));
         }
         if let Some(shrunk) = shrunk {
             let remaining_count = shrunk.plan.faults.len();
             let total_count = original.plan.faults.len();
             sections.push(format!(
                 "With {remaining_count} of its {total_count} random faults, it fails {}",
-                describe_defect(defect_of(shrunk))
+                describe_failure(failure_of(shrunk))
             ));
         }
-        let fault_lines = shown_run.faults.iter().map(|window| describe_fault(&shown_run.plan, window));
+        let fault_lines =
+            shown_run.started_faults.iter().map(|window| describe_fault(&shown_run.plan, window));
         let history_line = shown_run.plan.describe_history().map(|text| format!("  {text}"));
         sections.push(format_section("Faults", fault_lines.chain(history_line)));
         sections.push(format_section(
             "Last events",
             shown_run.log.last_events(|lane| shown_run.plan.label(lane)).into_iter(),
         ));
-        if let Some(backtrace) = &defect_of(shown_run).backtrace {
+        if let Some(backtrace) = &failure_of(shown_run).backtrace {
             sections.push(format!("Backtrace:\n{backtrace}"));
         }
 
         let command_with_plan = |path: &Path| {
-            format!("{PLAN_VARIABLE}={} {}", quote(&path.to_string_lossy()), invocation.command)
+            format!("{PLAN_VARIABLE}={} {}", shell_quote(&path.to_string_lossy()), invocation.command)
         };
         let (file_stem, repeat_command) = match origin {
             FaultOrigin::Seed => {
@@ -75,11 +76,11 @@ impl Failure {
             FaultOrigin::File(path) => (format!("seed-{seed}-replay"), command_with_plan(path)),
             FaultOrigin::Code => (format!("seed-{seed}-replay"), invocation.command.clone()),
         };
-        let plan_text = shown_run.plan.to_text();
-        let trace_hash = original.hash();
+        let plan_json = shown_run.plan.to_text();
+        let trace_hash = original.trace_hash();
         let mut footer_lines = vec![format!("Repeat:     {repeat_command}")];
         if matches!(origin, FaultOrigin::Seed) {
-            let plan_file = invocation.save(&format!("{file_stem}.json"), &plan_text);
+            let plan_file = invocation.save(&format!("{file_stem}.json"), &plan_json);
             footer_lines.push(format!(
                 "Run once:   {}",
                 plan_file.map_or_else(|error| error.to_string(), |path| command_with_plan(&path))
@@ -87,7 +88,7 @@ impl Failure {
         }
         let timeline_file = invocation.save(
             &format!("{file_stem}.html"),
-            &html(&shown_run.picture, &caption(shown_run, invocation, repeat_command)),
+            &html(&shown_run.timeline, &caption(shown_run, invocation, repeat_command)),
         );
         let log_file = invocation.save(&format!("{file_stem}.log"), &shown_run.log_text());
         footer_lines.push(format!("Timeline:   {}", describe_file(&timeline_file)));
@@ -97,7 +98,7 @@ impl Failure {
         Failure {
             seed,
             trace_hash,
-            plan: plan_text,
+            plan_json,
             timeline: timeline_file.ok(),
             log: log_file.ok(),
             text: sections.join("\n\n"),
@@ -108,7 +109,8 @@ impl Failure {
     ///
     /// `plan` is the empty plan of the first seed, which the failure names.
     pub(super) fn of_unreached_situations(summary: &Summary, plan: &Plan) -> Option<Failure> {
-        let unreached_situations = summary.tally.situations.iter().filter(|situation| situation.seeds == 0);
+        let unreached_situations =
+            summary.tally.situations.iter().filter(|situation| situation.seed_count == 0);
         let texts = Vec::from_iter(unreached_situations.map(|situation| format!("{:?}", situation.text)));
         if texts.is_empty() {
             return None;
@@ -120,7 +122,14 @@ impl Failure {
             plan.seed
         );
         let trace_hash = summary.trace_hash();
-        Some(Failure { seed: plan.seed, trace_hash, plan: plan.to_text(), timeline: None, log: None, text })
+        Some(Failure {
+            seed: plan.seed,
+            trace_hash,
+            plan_json: plan.to_text(),
+            timeline: None,
+            log: None,
+            text,
+        })
     }
 
     /// Returns the seed.
@@ -138,7 +147,7 @@ impl Failure {
     /// Returns the shrunk plan, for [`Simulation::replay`](super::Simulation::replay).
     #[must_use]
     pub fn plan(&self) -> &str {
-        &self.plan
+        &self.plan_json
     }
 
     /// Returns the path of the HTML timeline, unless it could not be written.
@@ -169,12 +178,12 @@ impl fmt::Debug for Failure {
 
 impl std::error::Error for Failure {}
 
-fn defect_of(outcome: &Outcome) -> &Defect {
-    outcome.defect.as_ref().expect("only runs that have failed are explained")
+fn failure_of(outcome: &Outcome) -> &RunFailure {
+    outcome.failure.as_ref().expect("only runs that have failed are explained")
 }
 
-fn describe_defect(defect: &Defect) -> String {
-    format!("at {}: {}", seconds(defect.at), defect.text.replace('\n', "\n    "))
+fn describe_failure(failure: &RunFailure) -> String {
+    format!("at {}: {}", format_seconds(failure.at), failure.text.replace('\n', "\n    "))
 }
 
 /// Returns the path of a file, or why it could not be written.
@@ -183,9 +192,9 @@ pub(super) fn describe_file(saved: &io::Result<PathBuf>) -> String {
 }
 
 fn describe_fault(plan: &Plan, window: &Window) -> String {
-    let ends = if window.ends == OPEN_ENDED { "the end".to_owned() } else { seconds(window.ends) };
+    let ends = if window.ends == OPEN_ENDED { "the end".to_owned() } else { format_seconds(window.ends) };
     let origin = if window.id >= FIRST_SCRIPTED_ID { " (scripted)" } else { "" };
-    format!("{:>10} to {ends:>9}  {}{origin}", seconds(window.begins), plan.describe(&window.fault))
+    format!("{:>10} to {ends:>9}  {}{origin}", format_seconds(window.begins), plan.describe(&window.fault))
 }
 
 fn format_section(title: &str, lines: impl Iterator<Item = String>) -> String {
@@ -194,8 +203,8 @@ fn format_section(title: &str, lines: impl Iterator<Item = String>) -> String {
 }
 
 fn caption(outcome: &Outcome, invocation: &Invocation, command: String) -> Caption {
-    let defect = defect_of(outcome);
-    let rule = match &defect.cause {
+    let failure = failure_of(outcome);
+    let rule = match &failure.cause {
         Cause::Rule(rule) => rule.to_string(),
         Cause::Panic(_) => "panic".to_owned(),
         Cause::Error => "error".to_owned(),
@@ -210,9 +219,9 @@ fn caption(outcome: &Outcome, invocation: &Invocation, command: String) -> Capti
         command,
         about: vec![format!(
             "{} of simulated time; faults: {}",
-            seconds(outcome.ended_at),
-            outcome.faults.len()
+            format_seconds(outcome.ended_at),
+            outcome.started_faults.len()
         )],
-        verdict: Some(Verdict { rule, text: defect.text.clone() }),
+        verdict: Some(Verdict { rule, text: failure.text.clone() }),
     }
 }

@@ -25,35 +25,35 @@ use core::ops::Range;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;
 
-use super::plan::{PROCESS_KINDS, Plan, SECONDARY_KINDS};
+use super::plan::{PRIMARY_KINDS, Plan, SECONDARY_KINDS};
 use super::schedule::PAUSE_DELAY_MAX_MS;
 use crate::kit::faults::bursts::{self, collide};
 use crate::kit::faults::{Fault, FaultKind, Window, WorldKind};
 use crate::kit::runtime::choice::pick;
 
 /// The lengths of the shortest faults.
-const BRIEF_LENGTHS: Range<u64> = 5..150;
+const SHORTEST_LENGTHS_MS: Range<u64> = 5..150;
 /// The lengths of short faults. Each range is equally likely.
-const SHORT_LENGTHS: [Range<u64>; 4] = [BRIEF_LENGTHS, 150..2000, 2000..6000, 4000..10_000];
+const SHORT_LENGTHS_MS: [Range<u64>; 4] = [SHORTEST_LENGTHS_MS, 150..2000, 2000..6000, 4000..10_000];
 /// The time between the end of a long fault and the next one.
-const LONG_FAULT_GAPS: Range<u64> = 4000..12_000;
+const LONG_GAPS_MS: Range<u64> = 4000..12_000;
 /// Shortest time between the starts of two short faults.
-const SHORT_GAP_MIN: u64 = 50;
+const SHORT_INTERVAL_MIN_MS: u64 = 50;
 /// A length that outlasts a lease or a request of 10 s, and the failover after it.
-const LEASE_OUTLASTING_LENGTH: u64 = 14_000;
+const LEASE_FAILOVER_MS: u64 = 14_000;
 /// A length that outlasts the 30 s for which a producer retries.
-const RETRY_OUTLASTING_LENGTH: u64 = 36_000;
+const RETRY_EXHAUSTION_MS: u64 = 36_000;
 /// Time in which a cluster forms and its application begins to work.
-const STARTUP_TIME: u64 = 2500;
+const STARTUP_MS: u64 = 2500;
 /// Longest time for which a long fault waits until a host is busy. A lease of 10 s expires within it.
-const BUSY_HOST_TIMEOUT: u64 = 12_000;
+const BUSY_HOST_TIMEOUT_MS: u64 = 12_000;
 /// Shortest length to which a takeover shortens a fault.
 ///
 /// A pause takes effect after at most `min(PAUSE_DELAY_MAX_MS, length / 4)`. From this length on, that delay is constant, so a
 /// replay of the shortened pause begins at the same time.
-const TAKEOVER_LENGTH_MIN: u64 = 4 * PAUSE_DELAY_MAX_MS;
+const SHORTENED_LENGTH_MIN_MS: u64 = 4 * PAUSE_DELAY_MAX_MS;
 /// Time after its end for which a fault is still checked for collisions.
-const COLLISION_MARGIN: u64 = 1000;
+const COLLISION_MARGIN_MS: u64 = 1000;
 /// Probabilities, in eighths, that a long and a short fault hit a busy host.
 const LONG_FAULT_BUSY_EIGHTHS: u64 = 7;
 const SHORT_FAULT_BUSY_EIGHTHS: u64 = 4;
@@ -65,7 +65,7 @@ const LONG_KINDS: [FaultKind; 9] = {
 };
 
 /// The kinds of faults that interrupt the update of a file.
-const FILE_KINDS: [FaultKind; 4] = {
+const CRASH_KINDS: [FaultKind; 4] = {
     use FaultKind::{PowerLoss, ReorderedWrites, Restart, TornWrites};
     [Restart, PowerLoss, TornWrites, ReorderedWrites]
 };
@@ -84,9 +84,9 @@ pub(super) struct Targets {
     /// The hosts whose programs have just sent or stored something.
     pub(super) busy_hosts: Vec<u64>,
     /// The hosts whose programs have just called a resource.
-    pub(super) calling_hosts: Vec<u64>,
+    pub(super) resource_callers: Vec<u64>,
     /// Whether any program has changed a file.
-    pub(super) has_files: bool,
+    pub(super) has_changed_files: bool,
 }
 
 /// The hosts whose processes the faults may end.
@@ -103,7 +103,7 @@ struct AwaitedTakeover {
     /// The IDs of the fault's windows, one for each host.
     window_ids: Range<u64>,
     /// The start of the fault, and its end if no host takes over.
-    planned_time: Range<u64>,
+    planned_range: Range<u64>,
     /// The hosts that have not been busy since the fault began.
     idle_hosts: Vec<u64>,
 }
@@ -113,7 +113,7 @@ pub(super) struct ShortenedFault {
     /// The IDs of its windows, one for each host.
     pub(super) window_ids: Range<u64>,
     /// The new end of the fault.
-    pub(super) ends: u64,
+    pub(super) ends_at: u64,
 }
 
 pub(super) struct FaultGenerator {
@@ -121,11 +121,11 @@ pub(super) struct FaultGenerator {
     /// End of the period. No fault lasts longer, and one that is scheduled for this time never begins.
     period_end: u64,
     /// Longest time between the starts of two short faults.
-    short_gap_max: u64,
+    short_interval_max: u64,
     /// Shortest length of a long fault.
     long_length_min: u64,
     /// Whether short faults leave a quorum, without which no other host can take over.
-    spares_quorum: bool,
+    must_preserve_quorum: bool,
     crash_scope: CrashScope,
     /// The active long fault, if a takeover may end it early.
     awaited_takeover: Option<AwaitedTakeover>,
@@ -135,13 +135,13 @@ pub(super) struct FaultGenerator {
     /// Whether any host has been busy. Some programs never are.
     has_seen_busy_host: bool,
     /// The faults that a new one can collide with.
-    recent_faults: Vec<Window>,
+    recent_windows: Vec<Window>,
 }
 
 impl FaultGenerator {
     pub(super) fn new(mut rng: Stream, period: &Range<u64>) -> FaultGenerator {
         let period_length = period.end - period.start;
-        let startup_ends_at = period.start + STARTUP_TIME.min(period_length / 4);
+        let startup_ends_at = period.start + STARTUP_MS.min(period_length / 4);
         // A time at the end of the period is never reached.
         let never = period.end;
         let (next_short_fault_at, next_long_fault_at) = match rng.below(8) {
@@ -152,18 +152,17 @@ impl FaultGenerator {
             // A long fault first.
             _ => (never, startup_ends_at + rng.below(period_length / 10 + 1)),
         };
-        let long_length_min =
-            if rng.chance(1, 2) { LEASE_OUTLASTING_LENGTH } else { RETRY_OUTLASTING_LENGTH };
+        let long_length_min = if rng.chance(1, 2) { LEASE_FAILOVER_MS } else { RETRY_EXHAUSTION_MS };
         FaultGenerator {
             period_end: period.end,
-            short_gap_max: *pick(&mut rng, &[500, 1500, 3000]),
+            short_interval_max: *pick(&mut rng, &[500, 1500, 3000]),
             // A long period is for an application with long timeouts.
             long_length_min: if rng.chance(1, 2) {
                 long_length_min.max(period_length / 4)
             } else {
                 long_length_min
             },
-            spares_quorum: rng.chance(2, 3),
+            must_preserve_quorum: rng.chance(2, 3),
             crash_scope: *pick(
                 &mut rng,
                 &[CrashScope::Nowhere, CrashScope::OneHost(None), CrashScope::Anywhere, CrashScope::Anywhere],
@@ -172,7 +171,7 @@ impl FaultGenerator {
             next_short_fault_at,
             next_long_fault_at,
             has_seen_busy_host: false,
-            recent_faults: Vec::new(),
+            recent_windows: Vec::new(),
             rng,
         }
     }
@@ -195,35 +194,35 @@ impl FaultGenerator {
         targets: &Targets,
         plan: &mut Plan,
     ) -> Option<ShortenedFault> {
-        let AwaitedTakeover { window_ids, planned_time, mut idle_hosts } = self.awaited_takeover.take()?;
-        if now >= planned_time.end {
+        let AwaitedTakeover { window_ids, planned_range, mut idle_hosts } = self.awaited_takeover.take()?;
+        if now >= planned_range.end {
             return None;
         }
         let previous_idle_count = idle_hosts.len();
         idle_hosts.retain(|host| !targets.busy_hosts.contains(host));
         let has_taken_over = idle_hosts.len() < previous_idle_count;
-        if !has_taken_over || now < planned_time.start + TAKEOVER_LENGTH_MIN {
-            self.awaited_takeover = Some(AwaitedTakeover { window_ids, planned_time, idle_hosts });
+        if !has_taken_over || now < planned_range.start + SHORTENED_LENGTH_MIN_MS {
+            self.awaited_takeover = Some(AwaitedTakeover { window_ids, planned_range, idle_hosts });
             return None;
         }
         // The first request of the successor takes a few milliseconds.
-        let ends = planned_time.end.min(now + self.rng.between(1, 4));
+        let ends_at = planned_range.end.min(now + self.rng.between(1, 4));
         for window in plan
             .faults
             .iter_mut()
-            .chain(&mut self.recent_faults)
+            .chain(&mut self.recent_windows)
             .filter(|window| window_ids.contains(&window.id))
         {
-            window.ends = ends;
+            window.ends = ends_at;
         }
-        self.next_short_fault_at = self.next_short_fault_at.min(ends);
-        self.schedule_next_long_fault(ends);
-        Some(ShortenedFault { window_ids, ends })
+        self.next_short_fault_at = self.next_short_fault_at.min(ends_at);
+        self.schedule_next_long_fault(ends_at);
+        Some(ShortenedFault { window_ids, ends_at })
     }
 
     /// Adds the faults that begin at `now` to the plan.
     pub(super) fn add_due_faults(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
-        self.recent_faults.retain(|window| window.ends + COLLISION_MARGIN > now);
+        self.recent_windows.retain(|window| window.ends + COLLISION_MARGIN_MS > now);
         if !targets.busy_hosts.is_empty() {
             self.has_seen_busy_host = true;
         }
@@ -233,9 +232,8 @@ impl FaultGenerator {
             }
             return;
         }
-        let timeout = if self.has_seen_busy_host { BUSY_HOST_TIMEOUT } else { STARTUP_TIME };
-        let can_wait =
-            now < self.next_long_fault_at + timeout && now + LEASE_OUTLASTING_LENGTH < self.period_end;
+        let timeout = if self.has_seen_busy_host { BUSY_HOST_TIMEOUT_MS } else { STARTUP_MS };
+        let can_wait = now < self.next_long_fault_at + timeout && now + LEASE_FAILOVER_MS < self.period_end;
         let waits_for_busy_host = targets.busy_hosts.is_empty() && can_wait;
         if !waits_for_busy_host {
             self.add_long_fault(now, targets, plan);
@@ -247,10 +245,10 @@ impl FaultGenerator {
         // Messages that the fault has held back must arrive before the test checks its results. So the last 2 % of the remaining
         // period stay free.
         let drain_time = (self.period_end - now) / 50;
-        let ends = (now + length).min(self.period_end - drain_time);
+        let ends_at = (now + length).min(self.period_end - drain_time);
         // Two cases are drawn most often. An outage takes the quorum away, and is the only fault that exhausts the retries of a
         // call. A pause is the only fault after which a process acts on stale knowledge.
-        let is_outage = ends - now >= RETRY_OUTLASTING_LENGTH && self.rng.chance(2, 3);
+        let is_outage = ends_at - now >= RETRY_EXHAUSTION_MS && self.rng.chance(2, 3);
         let is_pause = !is_outage && self.rng.chance(5, 8);
         let kinds = if is_outage { &OUTAGE_KINDS[..] } else { &LONG_KINDS };
         let kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.rng, kinds) };
@@ -276,7 +274,7 @@ impl FaultGenerator {
             } else {
                 self.random_fault(kind, host, targets)
             };
-            if self.try_add(plan, now..ends, fault) {
+            if self.try_add(plan, now..ends_at, fault) {
                 has_added_fault = true;
             }
         }
@@ -285,45 +283,48 @@ impl FaultGenerator {
         }
         let overlaps_with_short_faults = !is_outage && self.rng.chance(1, 2);
         self.next_short_fault_at =
-            if overlaps_with_short_faults { self.rng.between(now, ends) } else { ends };
-        self.schedule_next_long_fault(ends);
-        let ends_at_takeover = !is_outage && !ends_process(kind) && self.rng.chance(1, 2);
-        if ends_at_takeover {
+            if overlaps_with_short_faults { self.rng.between(now, ends_at) } else { ends_at };
+        self.schedule_next_long_fault(ends_at);
+        let awaits_takeover = !is_outage && !terminates_process(kind) && self.rng.chance(1, 2);
+        if awaits_takeover {
             let idle_hosts =
                 (1..=targets.host_count).filter(|host| !targets.busy_hosts.contains(host)).collect();
             self.awaited_takeover = Some(AwaitedTakeover {
                 window_ids: first_window_id..to_u64(plan.faults.len()) + 1,
-                planned_time: now..ends,
+                planned_range: now..ends_at,
                 idle_hosts,
             });
         }
     }
 
-    fn schedule_next_long_fault(&mut self, previous_ends: u64) {
-        let next_at = previous_ends + self.rng.between(LONG_FAULT_GAPS.start, LONG_FAULT_GAPS.end);
+    fn schedule_next_long_fault(&mut self, previous_ends_at: u64) {
+        let next_at = previous_ends_at + self.rng.between(LONG_GAPS_MS.start, LONG_GAPS_MS.end);
         self.next_long_fault_at =
-            if next_at + LEASE_OUTLASTING_LENGTH < self.period_end { next_at } else { self.period_end };
+            if next_at + LEASE_FAILOVER_MS < self.period_end { next_at } else { self.period_end };
     }
 
     fn add_short_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
-        self.next_short_fault_at = now + self.rng.between(SHORT_GAP_MIN, self.short_gap_max);
+        self.next_short_fault_at = now + self.rng.between(SHORT_INTERVAL_MIN_MS, self.short_interval_max);
         let secondary_kinds = fault_sampler(targets).kinds(|kind| SECONDARY_KINDS.contains(&kind));
-        let kinds = if self.rng.chance(2, 3) { &PROCESS_KINDS[..] } else { &secondary_kinds };
+        let kinds = if self.rng.chance(2, 3) { &PRIMARY_KINDS[..] } else { &secondary_kinds };
         // Few of the steps of an update are unsafe to interrupt, so files need many crashes. Brief crashes leave time for more.
         let interrupts_file_update =
-            targets.has_files && self.crash_scope != CrashScope::Nowhere && self.rng.chance(1, 2);
-        let kind = *pick(&mut self.rng, if interrupts_file_update { &FILE_KINDS } else { kinds });
+            targets.has_changed_files && self.crash_scope != CrashScope::Nowhere && self.rng.chance(1, 2);
+        let kind = *pick(&mut self.rng, if interrupts_file_update { &CRASH_KINDS } else { kinds });
         let kind = self.permitted_kind(kind);
-        let length_range =
-            if interrupts_file_update { &BRIEF_LENGTHS } else { pick(&mut self.rng, &SHORT_LENGTHS) };
-        let ends = (now + self.rng.between(length_range.start, length_range.end)).min(self.period_end);
+        let length_range = if interrupts_file_update {
+            &SHORTEST_LENGTHS_MS
+        } else {
+            pick(&mut self.rng, &SHORT_LENGTHS_MS)
+        };
+        let ends_at = (now + self.rng.between(length_range.start, length_range.end)).min(self.period_end);
         let hits_several_hosts = !self.is_confined_to_one_host(kind) && self.rng.chance(1, 8);
         let victim_count = if hits_several_hosts { self.rng.between(1, targets.host_count + 1) } else { 1 };
         let first_victim = self.random_victim(kind, targets, SHORT_FAULT_BUSY_EIGHTHS);
         for host in consecutive_hosts(first_victim, victim_count, targets.host_count) {
             let fault = self.random_fault(kind, host, targets);
-            if !self.spares_quorum || self.leaves_quorum(now, &fault, targets) {
-                self.try_add(plan, now..ends, fault);
+            if !self.must_preserve_quorum || self.preserves_quorum(now, &fault, targets) {
+                self.try_add(plan, now..ends_at, fault);
             }
         }
     }
@@ -331,7 +332,7 @@ impl FaultGenerator {
     /// Replaces a kind of fault that would end a process which this seed spares.
     fn permitted_kind(&self, kind: FaultKind) -> FaultKind {
         match self.crash_scope {
-            CrashScope::Nowhere if ends_process(kind) => FaultKind::Isolation,
+            CrashScope::Nowhere if terminates_process(kind) => FaultKind::Isolation,
             CrashScope::OneHost(_) if kind == FaultKind::RollingRestart => FaultKind::PowerLoss,
             CrashScope::Nowhere | CrashScope::OneHost(_) | CrashScope::Anywhere => kind,
         }
@@ -339,19 +340,20 @@ impl FaultGenerator {
 
     /// Checks whether faults of this kind may hit only one host in this seed.
     fn is_confined_to_one_host(&self, kind: FaultKind) -> bool {
-        ends_process(kind) && self.crash_scope != CrashScope::Anywhere
+        terminates_process(kind) && self.crash_scope != CrashScope::Anywhere
     }
 
     /// Chooses the host of a fault. It is a busy one with a probability of `busy_eighths` / 8.
     fn random_victim(&mut self, kind: FaultKind, targets: &Targets, busy_eighths: u64) -> u64 {
         if let CrashScope::OneHost(Some(host)) = self.crash_scope
-            && ends_process(kind)
+            && terminates_process(kind)
         {
             return host;
         }
-        let prefers_caller = kind == FaultKind::Unreachable || (!ends_process(kind) && self.rng.chance(1, 2));
-        let host = if prefers_caller && !targets.calling_hosts.is_empty() {
-            *pick(&mut self.rng, &targets.calling_hosts)
+        let prefers_resource_caller =
+            kind == FaultKind::Unreachable || (!terminates_process(kind) && self.rng.chance(1, 2));
+        let host = if prefers_resource_caller && !targets.resource_callers.is_empty() {
+            *pick(&mut self.rng, &targets.resource_callers)
         } else if !targets.busy_hosts.is_empty() && self.rng.chance(busy_eighths, 8) {
             *pick(&mut self.rng, &targets.busy_hosts)
         } else {
@@ -374,17 +376,21 @@ impl FaultGenerator {
     }
 
     /// Adds a fault unless it collides with another one. Returns whether it was added.
-    fn try_add(&mut self, plan: &mut Plan, during: Range<u64>, fault: Fault) -> bool {
-        let window =
-            Window { id: to_u64(plan.faults.len()) + 1, begins: during.start, ends: during.end, fault };
+    fn try_add(&mut self, plan: &mut Plan, time_range: Range<u64>, fault: Fault) -> bool {
+        let window = Window {
+            id: to_u64(plan.faults.len()) + 1,
+            begins: time_range.start,
+            ends: time_range.end,
+            fault,
+        };
         // Isolations count as colliding even if they hit different hosts, but here they may overlap.
         let isolates_another_host =
             |recent: &Window| matches!(recent.fault, Fault::Isolation { .. }) && recent.fault != window.fault;
-        if self.recent_faults.iter().any(|recent| collide(recent, &window) && !isolates_another_host(recent))
+        if self.recent_windows.iter().any(|recent| collide(recent, &window) && !isolates_another_host(recent))
         {
             return false;
         }
-        self.recent_faults.push(window.clone());
+        self.recent_windows.push(window.clone());
         plan.faults.push(window);
         true
     }
@@ -392,10 +398,10 @@ impl FaultGenerator {
     /// Checks that a new fault hits no voter, or together with the active faults only a minority of the voters.
     ///
     /// Fewer than three voters cannot spare any, so for them every fault passes.
-    fn leaves_quorum(&self, now: u64, fault: &Fault, targets: &Targets) -> bool {
+    fn preserves_quorum(&self, now: u64, fault: &Fault, targets: &Targets) -> bool {
         let voter_count = targets.voter_count();
         let active_faults =
-            self.recent_faults.iter().filter(|recent| recent.ends > now).map(|recent| &recent.fault);
+            self.recent_windows.iter().filter(|recent| recent.ends > now).map(|recent| &recent.fault);
         let mut victims = Vec::from_iter(active_faults.chain([fault]).flat_map(Fault::victims));
         victims.retain(|host| *host <= voter_count);
         victims.sort_unstable();
@@ -414,7 +420,7 @@ impl Targets {
 }
 
 /// Checks whether a fault ends a process, or makes most programs exit.
-fn ends_process(kind: FaultKind) -> bool {
+fn terminates_process(kind: FaultKind) -> bool {
     use FaultKind::{
         DiskFills, FailedSync, FullDisk, PowerLoss, ReorderedWrites, Restart, RollingRestart, TornWrites,
     };
@@ -474,8 +480,8 @@ mod tests {
                     host_count: hosts,
                     node_count: hosts,
                     busy_hosts: Vec::new(),
-                    calling_hosts: Vec::new(),
-                    has_files: false,
+                    resource_callers: Vec::new(),
+                    has_changed_files: false,
                 },
                 7000..27_000,
             );
@@ -483,7 +489,7 @@ mod tests {
             assert_eq!(Plan::parse(&plan.to_text(), hosts).unwrap(), plan);
             kinds.extend(plan.faults.iter().map(|window| window.fault.kind()));
         }
-        assert_eq!(kinds, PROCESS_KINDS.into_iter().chain(SECONDARY_KINDS).collect());
+        assert_eq!(kinds, PRIMARY_KINDS.into_iter().chain(SECONDARY_KINDS).collect());
     }
 
     #[test]
@@ -492,8 +498,8 @@ mod tests {
             host_count: 9,
             node_count: 3,
             busy_hosts: vec![7],
-            calling_hosts: Vec::new(),
-            has_files: false,
+            resource_callers: Vec::new(),
+            has_changed_files: false,
         };
         let is_hit = |window: &Window| {
             window.fault == Fault::Pause { node: 7 } && window.ends - window.begins >= 12_000

@@ -37,7 +37,7 @@ thread_local! {
 }
 
 /// Sends the panics of this thread to a journal.
-pub(super) fn catch_panics(journal: &Arc<Journal>) {
+pub(super) fn route_panics_to(journal: &Arc<Journal>) {
     static INSTALL: Once = Once::new();
     INSTALL.call_once(install_hook);
     JOURNAL.set(Some(Arc::clone(journal)));
@@ -45,7 +45,7 @@ pub(super) fn catch_panics(journal: &Arc<Journal>) {
 
 fn install_hook() {
     let hook = Hook { previous: panic::take_hook() };
-    panic::set_hook(Box::new(move |panic| hook.call(panic)));
+    panic::set_hook(Box::new(move |info| hook.call(info)));
 }
 
 struct Hook {
@@ -53,10 +53,10 @@ struct Hook {
 }
 
 impl Hook {
-    fn call(&self, panic: &PanicHookInfo<'_>) {
+    fn call(&self, info: &PanicHookInfo<'_>) {
         match current_journal() {
-            Some(journal) => record_panic(&journal, panic),
-            None => (self.previous)(panic),
+            Some(journal) => record_panic(&journal, info),
+            None => (self.previous)(info),
         }
     }
 }
@@ -74,9 +74,9 @@ pub(super) fn current_journal() -> Option<Arc<Journal>> {
     JOURNAL.try_with(|journal| journal.borrow().clone()).ok().flatten()
 }
 
-fn record_panic(journal: &Journal, panic: &PanicHookInfo<'_>) {
-    let location = panic.location().map(ToString::to_string).unwrap_or_default();
-    let message = panic.payload_as_str().unwrap_or("the panic has no message");
+fn record_panic(journal: &Journal, info: &PanicHookInfo<'_>) {
+    let location = info.location().map(ToString::to_string).unwrap_or_default();
+    let message = info.payload_as_str().unwrap_or("the panic has no message");
     let mut description = format!("panicked at {location}:\n{message}");
     if let Some((_, hint)) = HINTS.iter().find(|(message_part, _)| message.contains(message_part)) {
         description = format!("{description}\n{hint}");
@@ -85,14 +85,14 @@ fn record_panic(journal: &Journal, panic: &PanicHookInfo<'_>) {
         LAST_PANIC.try_with(|last_panic| last_panic.replace(description.clone())).unwrap_or_default();
     if message == "panic in a destructor during cleanup" {
         let seed = journal.with_plan(|plan| plan.seed);
-        let host = journal.host();
+        let host = journal.current_host();
         // The process aborts next, which would lose what the test harness has captured from `eprintln!`.
         let _ = writeln!(
             io::stderr(),
             "seed {seed}: while its task was unwinding, a destructor on host {host} {previous_panic}"
         );
     }
-    let Some(actor) = journal.actor() else { return };
+    let Some(actor) = journal.live_actor() else { return };
     if journal.has_failed() {
         return;
     }

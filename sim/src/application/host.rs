@@ -47,10 +47,10 @@ struct Shared {
 
 struct State {
     rng: Stream,
-    handles_sigterm: bool,
+    has_sigterm_handler: bool,
     has_received_sigterm: bool,
     /// Whether this process has started a node that has not yet released the disk.
-    has_node: bool,
+    is_disk_in_use: bool,
     /// Why the latest node has halted, or `None` if it has not.
     halt_reason: Option<String>,
 }
@@ -65,9 +65,9 @@ impl Host {
     ) -> Host {
         let state = Mutex::new(State {
             rng: seed.stream("application", 0),
-            handles_sigterm: false,
+            has_sigterm_handler: false,
             has_received_sigterm: false,
-            has_node: false,
+            is_disk_in_use: false,
             halt_reason: None,
         });
         Host(Arc::new(Shared { context, kernel, config, state, sigterm_notify: Notify::new() }))
@@ -138,7 +138,7 @@ impl Host {
     pub async fn swim_node(&self, config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
         self.assert_is_current("start its member");
         let address = config.bind_addr;
-        let environment = self.0.context.environment(self.id(), address.port());
+        let environment = self.0.context.open_environment(self.id(), address.port());
         let environment = environment.map_err(|reason| SwimNodeError::Bind { address, reason })?;
         let credentials = credentials(Caller::Node(node_id(self.id())));
         let cluster = credentials.identity().cluster.to_string();
@@ -160,7 +160,7 @@ impl Host {
     /// Calling this installs the signal handler. Without one, SIGTERM kills the process. With one, the program must return within
     /// 60 s, or the test fails.
     pub fn terminated(&self) -> impl Future<Output = ()> + Send + use<> {
-        lock(&self.0.state).handles_sigterm = true;
+        lock(&self.0.state).has_sigterm_handler = true;
         let shared = Arc::clone(&self.0);
         async move {
             let signal = shared.sigterm_notify.notified();
@@ -189,7 +189,7 @@ impl Host {
         let mut state = lock(&self.0.state);
         state.has_received_sigterm = true;
         self.0.sigterm_notify.notify_waiters();
-        state.handles_sigterm
+        state.has_sigterm_handler
     }
 
     /// Returns why the node has halted, if it has.
@@ -200,7 +200,7 @@ impl Host {
     #[track_caller]
     fn assert_is_current(&self, action: &str) {
         let id = self.id();
-        let actor = self.0.context.journal.actor();
+        let actor = self.0.context.journal.live_actor();
         assert!(actor == Some(Lane::Application(id)), "only the tasks of host {id} can {action}");
     }
 
@@ -211,7 +211,7 @@ impl Host {
         let Some(config) = config else {
             panic!("the host {name} has no node, because `World::host` has added it; use `Host::client`");
         };
-        if lock(state).has_node {
+        if lock(state).is_disk_in_use {
             return Err(LaunchError::Storage(StorageError::InUse {
                 place: format!("the disk of host {id}"),
             })
@@ -220,9 +220,9 @@ impl Host {
         let has_disk_fault = hardware.has_disk_fault()
             || hardware.database_may_fail()
             || lock(&context.site.node_faults).is_on(*id, FaultKind::DiskFills);
-        let start_result = self.launch(config, state_machine);
+        let start_result = self.launch_node(config, state_machine);
         // A later crash cannot interrupt the disk operations of the start.
-        kernel.settle();
+        kernel.complete_disk_operations();
         if let Err(error) = &start_result
             && !has_disk_fault
             && !is_expected_start_error(error)
@@ -235,7 +235,7 @@ impl Host {
         start_result
     }
 
-    fn launch(&self, config: &Config, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
+    fn launch_node(&self, config: &Config, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
         let Shared { context, kernel, state, .. } = &*self.0;
         let Kernel { id, hardware, .. } = &**kernel;
         let site = &context.site;
@@ -270,10 +270,10 @@ impl Host {
         state_machine.update(|condition| condition.is_offloaded = is_offloaded);
         {
             let mut state = lock(state);
-            state.has_node = true;
+            state.is_disk_in_use = true;
             state.halt_reason = None;
         }
-        let checker_probe = Probe::new(host, node, site.clone(), UnknownMachine);
+        let checker_probe = Probe::new(host, node, site.clone(), OpaqueStateMachine);
         let divergence_observer = context.replicas.observer(config.id);
         let node_observer = NodeObserver { host: Arc::clone(&self.0) };
         // A pair of observers is an observer.
@@ -310,11 +310,11 @@ impl fmt::Debug for Host {
 
 /// Tells the checkers nothing about the state machine. They keep no copy of it to compare with, because a copy would repeat
 /// the side effects of the application.
-struct UnknownMachine;
+struct OpaqueStateMachine;
 
-impl Describe for UnknownMachine {}
+impl Describe for OpaqueStateMachine {}
 
-impl Inspect<BoxedMachine> for UnknownMachine {}
+impl Inspect<BoxedMachine> for OpaqueStateMachine {}
 
 /// Tells a host when its node halts, and when it has released the disk. Fails the test if the state machine fails.
 struct NodeObserver {
@@ -347,6 +347,6 @@ impl<S> Observer<S> for NodeObserver {
 
 impl Drop for NodeObserver {
     fn drop(&mut self) {
-        lock(&self.host.state).has_node = false;
+        lock(&self.host.state).is_disk_in_use = false;
     }
 }

@@ -67,7 +67,7 @@ use crate::kit::trace::Trace;
 #[derive(Clone)]
 pub struct TurmoilCluster {
     shared: Arc<Shared>,
-    configure: Vec<Configure>,
+    config_hooks: Vec<Configure>,
 }
 
 struct Shared {
@@ -108,14 +108,14 @@ impl TurmoilCluster {
         let site = Site::new(root_seed, shape, checkers, Arc::new(Mutex::new(Trace::off())), ip_address);
         let shared =
             Shared { network: Network::new(seed, names), site, members, socket_count: AtomicU64::new(0) };
-        TurmoilCluster { shared: Arc::new(shared), configure: Vec::new() }
+        TurmoilCluster { shared: Arc::new(shared), config_hooks: Vec::new() }
     }
 
     /// Changes the configuration of the nodes that this value and its later clones start, like
     /// [`Simulation::configure`](super::Simulation::configure).
     #[must_use]
     pub fn configure(mut self, configure: impl Fn(&mut Config) + Send + Sync + 'static) -> TurmoilCluster {
-        self.configure.push(Arc::new(configure));
+        self.config_hooks.push(Arc::new(configure));
         self
     }
 
@@ -146,7 +146,11 @@ impl TurmoilCluster {
     /// Outside of a simulation.
     pub fn client(&self, host: &str) -> Result<Client, EndpointError> {
         let config = ClientConfig { addresses: self.shared.addresses(), timeout: Duration::from_secs(10) };
-        Client::open(&self.shared.environment(host, ANY_PORT)?, &credentials(Caller::Client, ISSUER), config)
+        Client::open(
+            &self.shared.open_environment(host, ANY_PORT)?,
+            &credentials(Caller::Client, ISSUER),
+            config,
+        )
     }
 
     fn start_node(&self, host: &str, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
@@ -157,11 +161,11 @@ impl TurmoilCluster {
             panic!("{host:?} is not a host of {self:?}")
         };
         let mut config = initial_config(site.seed, id, &self.shared.addresses());
-        for configure in &self.configure {
+        for configure in &self.config_hooks {
             configure(&mut config);
         }
         // The port is taken while an earlier node uses the disk.
-        let environment = self.shared.environment(host, PORT).map_err(EndpointError::from)?;
+        let environment = self.shared.open_environment(host, PORT).map_err(EndpointError::from)?;
         let seed = environment.entropy;
         // The end of the earlier process counts as a power loss.
         hardware.cut(Cut::Lost, seed.stream("power loss", 0));
@@ -182,7 +186,7 @@ impl TurmoilCluster {
         let builder = NodeBuilder::new(config, bind_address, unused_data_directory, node_credentials);
         let shared = Arc::clone(&self.shared);
         let host = host.to_owned();
-        let open_socket = move |bind_address: SocketAddr| shared.environment(&host, bind_address.port());
+        let open_socket = move |bind_address: SocketAddr| shared.open_environment(&host, bind_address.port());
         let operator_credentials = credentials(Caller::Operator, ISSUER);
         let no_observer = ();
         RaftNode::start_simulated(
@@ -203,7 +207,7 @@ impl Shared {
     }
 
     /// Opens a socket on a host, and returns it with everything else that a QUIC endpoint needs.
-    fn environment(&self, host: &str, port: u16) -> io::Result<Environment> {
+    fn open_environment(&self, host: &str, port: u16) -> io::Result<Environment> {
         Ok(Environment {
             socket: self.network.socket(host, port)?,
             runtime: Arc::new(quinn::TokioRuntime),

@@ -24,49 +24,48 @@ pub(super) struct Invocation {
 impl Invocation {
     /// Describes the present thread. `caller` is a place in the source of the test.
     pub(super) fn current(caller: &Location<'_>) -> Invocation {
-        let program = env::current_exe().unwrap_or_default();
+        let executable = env::current_exe().unwrap_or_default();
         // libtest and nextest name the thread of a test after it.
         let test_name = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
-        Invocation::new(&program, test_name, env::var("CARGO_PKG_NAME").ok(), Path::new(caller.file()))
+        Invocation::new(&executable, test_name, env::var("CARGO_PKG_NAME").ok(), Path::new(caller.file()))
     }
 
     fn new(
-        program: &Path,
+        executable: &Path,
         test_name: Option<String>,
         package: Option<String>,
         source_file: &Path,
     ) -> Invocation {
-        let program_stem = program.file_stem().unwrap_or_default().to_string_lossy();
+        let executable_stem = executable.file_stem().unwrap_or_default().to_string_lossy();
         // Cargo names a test program `TARGET-HASH`.
         let cargo_target =
-            program_stem.rsplit_once('-').map_or(&*program_stem, |(cargo_target, _hash)| cargo_target);
-        let profile_directory = profile_directory(program);
+            executable_stem.rsplit_once('-').map_or(&*executable_stem, |(cargo_target, _hash)| cargo_target);
+        let profile_directory = profile_directory(executable);
         let command = match (&test_name, profile_directory, package) {
             (Some(test_name), Some(profile_directory), Some(package)) => {
                 let profile_flag = profile_flag(profile_directory);
                 let target_flag = target_flag(cargo_target, source_file);
                 format!(
                     "cargo test -p {package}{profile_flag}{target_flag} -- --include-ignored --exact {}",
-                    quote(test_name)
+                    shell_quote(test_name)
                 )
             }
             (Some(test_name), ..) => {
                 format!(
                     "{} --include-ignored --exact {}",
-                    quote(&program.to_string_lossy()),
-                    quote(test_name)
+                    shell_quote(&executable.to_string_lossy()),
+                    shell_quote(test_name)
                 )
             }
-            (None, ..) => quote(&program.to_string_lossy()),
+            (None, ..) => shell_quote(&executable.to_string_lossy()),
         };
         let name = test_name.unwrap_or_else(|| cargo_target.to_owned());
-        let target_directory =
-            profile_directory.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
-        let file_name = name
+        let output_root = profile_directory.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
+        let directory_name = name
             .replace("::", ".")
             .replace(|character: char| !character.is_alphanumeric() && !"._".contains(character), "_");
         Invocation {
-            directory: target_directory.join("rivven-sim").join(cargo_target).join(file_name),
+            directory: output_root.join("rivven-sim").join(cargo_target).join(directory_name),
             name,
             command,
         }
@@ -86,8 +85,8 @@ impl Invocation {
 /// Returns the directory `target/PROFILE` of a program that cargo has built.
 ///
 /// Cargo puts a test program into `target/PROFILE/build/PACKAGE/HASH/out`, and an example into `target/PROFILE/examples`.
-fn profile_directory(program: &Path) -> Option<&Path> {
-    let directory = program.parent()?;
+fn profile_directory(executable: &Path) -> Option<&Path> {
+    let directory = executable.parent()?;
     if directory.ends_with("examples") {
         return directory.parent();
     }
@@ -127,7 +126,7 @@ fn target_flag(cargo_target: &str, source_file: &Path) -> String {
 }
 
 /// Quotes a word for a POSIX shell, if it needs that.
-pub(super) fn quote(word: &str) -> String {
+pub(super) fn shell_quote(word: &str) -> String {
     let is_plain = word.chars().all(|character| character.is_alphanumeric() || "_-./:".contains(character));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
@@ -193,7 +192,7 @@ mod tests {
 
     #[test]
     fn command_names_the_package_the_profile_and_the_target() {
-        for (program, source_file, flags) in [
+        for (executable, source_file, flags) in [
             ("/w/target/debug/build/shop/01ab/out/my_test-01ab", "shop/tests/my-test.rs", " --test my-test"),
             (
                 "/w/target/release/build/shop/01ab/out/chaos-01ab",
@@ -208,7 +207,7 @@ mod tests {
             ("/w/target/debug/build/shop/01ab/out/shop-01ab", "src/tests/orders.rs", ""),
         ] {
             let invocation = Invocation::new(
-                Path::new(program),
+                Path::new(executable),
                 Some("a::b".into()),
                 Some("shop".into()),
                 Path::new(source_file),
@@ -225,8 +224,8 @@ mod tests {
         let example =
             Invocation::new(Path::new("/w/target/full/examples/jobs"), None, None, Path::new("jobs.rs"));
         assert_eq!(example.directory, Path::new("/w/target/rivven-sim/jobs/jobs"));
-        let program = Invocation::new(Path::new("/it's mine/soak"), None, None, Path::new("src/main.rs"));
-        assert_eq!(program.command, "'/it'\\''s mine/soak'");
+        let executable = Invocation::new(Path::new("/it's mine/soak"), None, None, Path::new("src/main.rs"));
+        assert_eq!(executable.command, "'/it'\\''s mine/soak'");
     }
 
     #[test]

@@ -22,14 +22,14 @@ use crate::kit::trace::Trace;
 /// The host of the test and its resources.
 pub(super) const TEST_HOST: u64 = 0;
 /// Number of events that a timeline keeps.
-const PICTURE_EVENTS_MAX: usize = 100_000;
+const TIMELINE_EVENTS_MAX: usize = 100_000;
 
 /// Records the events of a run in three places: the trace, the timeline and the text log. Times are in milliseconds.
 pub(super) struct Journal {
     /// Hashes the events that must be the same in each run of a seed.
     pub(super) trace: Arc<Mutex<Trace>>,
     /// The contents of the HTML timeline.
-    picture: SharedPicture,
+    timeline: SharedPicture,
     /// The simulated time. The simulated clocks read it without a lock.
     now: AtomicU64,
     state: Mutex<State>,
@@ -45,8 +45,8 @@ struct State {
     step_count: u64,
     /// The places in the source at which the test is waiting for a resource.
     wait_locations: Vec<&'static Location<'static>>,
-    /// Whether [`Journal::conclude`] has taken the outcome.
-    has_concluded: bool,
+    /// Whether [`Journal::take_outcome`] has taken the outcome.
+    is_outcome_taken: bool,
     outcome: Outcome,
 }
 
@@ -57,7 +57,7 @@ enum Mode {
     Normal,
     /// Panics count, but events do not. This is for the destructors of a process that has exited: tokio drops the tasks of
     /// a process in an order that no seed controls.
-    Quiet,
+    Exiting,
     /// Nothing counts, because these are the destructors of a process that was killed.
     Killed,
     /// Nothing counts, because the process has crashed in the middle of this step.
@@ -67,10 +67,10 @@ enum Mode {
 /// The result and the records of a run.
 pub(super) struct Outcome {
     /// `None` unless the run has failed.
-    pub(super) defect: Option<Defect>,
+    pub(super) failure: Option<RunFailure>,
     /// The steps that have added to the trace.
     pub(super) steps: Vec<Step>,
-    pub(super) picture: Picture,
+    pub(super) timeline: Picture,
     pub(super) log: Log,
     /// Counts of what has happened, for the summary.
     pub(super) tally: Tally,
@@ -78,7 +78,7 @@ pub(super) struct Outcome {
     pub(super) plan: Plan,
     /// All faults that have begun, random or scripted, with times since the start of the run. The end of an active one is
     /// [`OPEN_ENDED`].
-    pub(super) faults: Vec<Window>,
+    pub(super) started_faults: Vec<Window>,
     pub(super) ended_at: u64,
 }
 
@@ -87,12 +87,12 @@ pub(super) struct Outcome {
 pub(super) struct Step {
     pub(super) at: u64,
     pub(super) actor: Lane,
-    pub(super) hash: u64,
+    pub(super) trace_hash: u64,
 }
 
 /// The reason why a run has failed.
 #[derive(Clone, Debug)]
-pub(super) struct Defect {
+pub(super) struct RunFailure {
     pub(super) at: u64,
     pub(super) cause: Cause,
     pub(super) text: String,
@@ -129,19 +129,19 @@ impl Cause {
 impl Journal {
     /// Creates the journal of a run, which looks for `tracing` events that contain the texts in `situations`.
     pub(super) fn new(plan: Plan, situations: &[String]) -> Journal {
-        let picture = Arc::new(Mutex::new(Picture::new(PICTURE_EVENTS_MAX)));
+        let timeline = Arc::new(Mutex::new(Picture::new(TIMELINE_EVENTS_MAX)));
         let state = State {
             actor: Lane::Test,
             mode: Mode::Normal,
             step_waker: None,
             step_count: 0,
             wait_locations: Vec::new(),
-            has_concluded: false,
+            is_outcome_taken: false,
             outcome: Outcome { tally: Tally::new(situations), ..Outcome::new(plan) },
         };
         let text_writer = None;
-        let trace = Arc::new(Mutex::new(Trace::new(text_writer, Some(Arc::clone(&picture)))));
-        Journal { trace, picture, now: AtomicU64::new(0), state: Mutex::new(state) }
+        let trace = Arc::new(Mutex::new(Trace::new(text_writer, Some(Arc::clone(&timeline)))));
+        Journal { trace, timeline, now: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
     pub(super) fn now(&self) -> u64 {
@@ -153,13 +153,13 @@ impl Journal {
     }
 
     /// Returns the lane of the code that is running, unless its process has crashed.
-    pub(super) fn actor(&self) -> Option<Lane> {
+    pub(super) fn live_actor(&self) -> Option<Lane> {
         let state = lock(&self.state);
-        matches!(state.mode, Mode::Normal | Mode::Quiet).then_some(state.actor)
+        matches!(state.mode, Mode::Normal | Mode::Exiting).then_some(state.actor)
     }
 
     /// Returns the host of the code that is running, even if its process has crashed.
-    pub(super) fn host(&self) -> u64 {
+    pub(super) fn current_host(&self) -> u64 {
         host_of(lock(&self.state).actor)
     }
 
@@ -177,14 +177,14 @@ impl Journal {
         let result = work();
         // A failure is part of the trace, so that a run that fails differs from one that passes.
         let failure_cause =
-            lock(&self.state).outcome.defect.as_ref().map(|defect| format!("{:?}", defect.cause));
+            lock(&self.state).outcome.failure.as_ref().map(|failure| format!("{:?}", failure.cause));
         if let Some(failure_cause) = failure_cause {
             self.add_to_trace(actor, &failure_cause);
         }
-        let hash = lock(&self.trace).hash();
+        let trace_hash = lock(&self.trace).hash();
         let mut state = lock(&self.state);
-        if state.outcome.steps.last().is_none_or(|last_step| last_step.hash != hash) {
-            state.outcome.steps.push(Step { at: self.now(), actor, hash });
+        if state.outcome.steps.last().is_none_or(|last_step| last_step.trace_hash != trace_hash) {
+            state.outcome.steps.push(Step { at: self.now(), actor, trace_hash });
         }
         result
     }
@@ -197,8 +197,8 @@ impl Journal {
     }
 
     /// Runs destructors whose panics count, but whose events do not.
-    pub(super) fn run_quietly(&self, work: impl FnOnce()) {
-        self.run_in_mode(Mode::Quiet, work);
+    pub(super) fn run_as_exiting(&self, work: impl FnOnce()) {
+        self.run_in_mode(Mode::Exiting, work);
     }
 
     fn run_in_mode(&self, mode: Mode, work: impl FnOnce()) {
@@ -207,14 +207,14 @@ impl Journal {
         lock(&self.state).mode = previous_mode;
     }
 
-    /// Checks whether the running code is inside [`run_quietly`](Self::run_quietly).
-    pub(super) fn is_quiet(&self) -> bool {
-        lock(&self.state).mode == Mode::Quiet
+    /// Checks whether the running code is inside [`run_as_exiting`](Self::run_as_exiting).
+    pub(super) fn is_exiting(&self) -> bool {
+        lock(&self.state).mode == Mode::Exiting
     }
 
     /// Records that the running process has crashed, and ends its step. The tasks that are ready may still be polled once.
-    pub(super) fn interrupt(&self, lane: Lane, text: &str) {
-        self.event(lane, Kind::End, text);
+    pub(super) fn interrupt_step(&self, lane: Lane, text: &str) {
+        self.record_event(lane, Kind::End, text);
         let mut state = lock(&self.state);
         state.mode = Mode::Interrupted;
         if let Some(waker) = state.step_waker.take() {
@@ -235,7 +235,7 @@ impl Journal {
     /// Unwinds the calling task, without a panic message, if its process has crashed in this step.
     ///
     /// Does nothing if the task is already unwinding, because a second panic would abort the test.
-    pub(super) fn stop_if_interrupted(&self) {
+    pub(super) fn unwind_if_interrupted(&self) {
         if self.is_interrupted() && !std::thread::panicking() {
             std::panic::resume_unwind(Box::new("the process has crashed"));
         }
@@ -250,18 +250,18 @@ impl Journal {
     }
 
     /// Adds an event of a process to the trace, the timeline and the log.
-    pub(super) fn event(&self, lane: Lane, kind: Kind, text: &str) {
-        self.draw(|picture, at| picture.event(at, lane, kind, text.to_owned()));
+    pub(super) fn record_event(&self, lane: Lane, kind: Kind, text: &str) {
+        self.update_timeline(|timeline, at| timeline.event(at, lane, kind, text.to_owned()));
         self.add_to_trace(lane, text);
         self.log_event(lane, text.to_owned());
     }
 
-    /// Adds a `tracing` event of the application like [`event`](Self::event).
+    /// Adds a `tracing` event of the application like [`record_event`](Self::record_event).
     ///
     /// `prefix` has the level and the spans of the event. It goes into the timeline and the log, but not into the trace.
     pub(super) fn record_application_event(&self, lane: Lane, prefix: &str, text: &str) {
         let line = format!("{prefix}{text}");
-        self.draw(|picture, at| picture.event(at, lane, Kind::Output, line.clone()));
+        self.update_timeline(|timeline, at| timeline.event(at, lane, Kind::Output, line.clone()));
         self.add_to_trace(lane, text);
         self.update_tally(|tally| tally.record_situations(text));
         self.log_event(lane, line);
@@ -269,22 +269,22 @@ impl Journal {
 
     /// Adds a `tracing` event of a node to the timeline, and to the log as a detail.
     pub(super) fn record_node_event(&self, lane: Lane, text: &str) {
-        self.draw(|picture, at| picture.event(at, lane, Kind::Output, text.to_owned()));
+        self.update_timeline(|timeline, at| timeline.event(at, lane, Kind::Output, text.to_owned()));
         self.update_tally(|tally| tally.record_situations(text));
         self.log_detail(lane, text.to_owned());
     }
 
     /// Adds a frequent event to the trace and the timeline, and to the log as a detail.
     pub(super) fn record_detail(&self, lane: Lane, text: &str) {
-        self.draw(|picture, at| picture.event(at, lane, Kind::Output, text.to_owned()));
+        self.update_timeline(|timeline, at| timeline.event(at, lane, Kind::Output, text.to_owned()));
         self.add_to_trace(lane, text);
         self.log_detail(lane, text.to_owned());
     }
 
     /// Adds something to the timeline only. `draw` gets the time in nanoseconds.
-    pub(super) fn draw(&self, draw: impl FnOnce(&mut Picture, u64)) {
+    pub(super) fn update_timeline(&self, draw: impl FnOnce(&mut Picture, u64)) {
         let at = self.now() * MILLISECOND;
-        draw(&mut lock(&self.picture), at);
+        draw(&mut lock(&self.timeline), at);
     }
 
     /// Adds an event to the trace only.
@@ -310,7 +310,7 @@ impl Journal {
 
     fn push_line(&self, line: Line) -> Option<usize> {
         let outcome = &mut lock(&self.state).outcome;
-        if outcome.defect.is_some() {
+        if outcome.failure.is_some() {
             return None;
         }
         Some(outcome.log.push(line))
@@ -323,10 +323,10 @@ impl Journal {
     /// Completes the tally of a run that has ended. A tally sums up seeds, so this one counts as one seed.
     pub(super) fn complete_tally(&self, effects: &Effects) {
         let now = self.now();
-        let Outcome { faults, tally, .. } = &mut lock(&self.state).outcome;
-        tally.seeds = 1;
+        let Outcome { started_faults, tally, .. } = &mut lock(&self.state).outcome;
+        tally.seed_count = 1;
         tally.simulated_ms = now;
-        for window in faults {
+        for window in started_faults {
             tally.faults += 1;
             if effects.had(window.id) {
                 tally.effective_faults += 1;
@@ -339,7 +339,7 @@ impl Journal {
     pub(super) fn record_fault(&self, window: &Window, begins: bool) {
         let fault = self.with_plan(|plan| plan.describe(&window.fault));
         self.log_event(Lane::World, format!("{}: {fault}", if begins { "begins" } else { "ends" }));
-        let faults = &mut lock(&self.state).outcome.faults;
+        let faults = &mut lock(&self.state).outcome.started_faults;
         if begins {
             faults.push(Window { begins: self.now(), ends: OPEN_ENDED, ..window.clone() });
         } else if let Some(active_window) =
@@ -378,43 +378,43 @@ impl Journal {
         let mut state = lock(&self.state);
         // The code of a crashed process cannot fail the run, but it can still hang it.
         if state.mode != Mode::Interrupted || cause == Cause::Watchdog {
-            state.outcome.defect.get_or_insert(Defect { at: self.now(), cause, text, backtrace });
+            state.outcome.failure.get_or_insert(RunFailure { at: self.now(), cause, text, backtrace });
         }
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        lock(&self.state).outcome.defect.is_some()
+        lock(&self.state).outcome.failure.is_some()
     }
 
     /// Ends the run, and returns its outcome unless another thread already has.
-    pub(super) fn conclude(&self) -> Option<Outcome> {
-        let mut picture = core::mem::replace(&mut *lock(&self.picture), placeholder_picture());
+    pub(super) fn take_outcome(&self) -> Option<Outcome> {
+        let mut timeline = core::mem::replace(&mut *lock(&self.timeline), placeholder_timeline());
         let mut state = lock(&self.state);
-        if state.has_concluded {
+        if state.is_outcome_taken {
             return None;
         }
-        state.has_concluded = true;
+        state.is_outcome_taken = true;
         // Destructors can still use the journal. They write to a placeholder, whose seed and number of hosts do not matter.
         let placeholder_outcome = Outcome::new(Plan::empty(0, 0));
         let outcome = core::mem::replace(&mut state.outcome, placeholder_outcome);
-        if let Some(defect) = &outcome.defect {
+        if let Some(failure) = &outcome.failure {
             // The page marks the last event as the violation.
-            picture.event(self.now() * MILLISECOND, state.actor, Kind::Outcome, defect.text.clone());
+            timeline.event(self.now() * MILLISECOND, state.actor, Kind::Outcome, failure.text.clone());
         }
-        Some(Outcome { picture, ended_at: self.now(), ..outcome })
+        Some(Outcome { timeline, ended_at: self.now(), ..outcome })
     }
 }
 
 impl Outcome {
     fn new(plan: Plan) -> Outcome {
         Outcome {
-            defect: None,
+            failure: None,
             steps: Vec::new(),
-            picture: placeholder_picture(),
+            timeline: placeholder_timeline(),
             log: Log::default(),
             tally: Tally::default(),
             plan,
-            faults: Vec::new(),
+            started_faults: Vec::new(),
             ended_at: 0,
         }
     }
@@ -424,17 +424,17 @@ impl Outcome {
     }
 
     /// Returns the hash of the trace after the last step, or 0 if there was no step.
-    pub(super) fn hash(&self) -> u64 {
-        self.steps.last().map_or(0, |step| step.hash)
+    pub(super) fn trace_hash(&self) -> u64 {
+        self.steps.last().map_or(0, |step| step.trace_hash)
     }
 
     pub(super) fn cause(&self) -> Option<&Cause> {
-        self.defect.as_ref().map(|defect| &defect.cause)
+        self.failure.as_ref().map(|failure| &failure.cause)
     }
 }
 
 /// Returns an empty picture that keeps only one event, to stand in for the real one.
-fn placeholder_picture() -> Picture {
+fn placeholder_timeline() -> Picture {
     Picture::new(1)
 }
 
@@ -459,6 +459,6 @@ pub(super) fn host_of(lane: Lane) -> u64 {
 }
 
 /// Returns the lane of the program on a host.
-pub(super) fn lane_of(host: u64) -> Lane {
+pub(super) fn program_lane(host: u64) -> Lane {
     if host == TEST_HOST { Lane::Test } else { Lane::Application(host) }
 }

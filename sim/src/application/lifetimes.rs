@@ -12,10 +12,10 @@ const FAILED_START_VARIATION_MS: u64 = 5000;
 #[derive(Default)]
 pub(super) struct Lifetimes {
     /// Number of errors that no fault explains.
-    error_count: u64,
+    unexplained_error_count: u64,
     /// The least and the greatest age at such an error.
-    error_age_min: u64,
-    error_age_max: u64,
+    unexplained_error_age_min: u64,
+    unexplained_error_age_max: u64,
     /// The greatest age at an error after a fault.
     error_after_fault_age_max: u64,
     /// The greatest age at a kill, or at the first fault of a process that has then returned an error.
@@ -39,24 +39,25 @@ impl Lifetimes {
             self.interruption_age_max = self.interruption_age_max.max(age_at_first_fault);
             return;
         }
-        self.error_age_min = if self.error_count == 0 { age } else { self.error_age_min.min(age) };
-        self.error_age_max = self.error_age_max.max(age);
-        self.error_count += 1;
+        self.unexplained_error_age_min =
+            if self.unexplained_error_count == 0 { age } else { self.unexplained_error_age_min.min(age) };
+        self.unexplained_error_age_max = self.unexplained_error_age_max.max(age);
+        self.unexplained_error_count += 1;
     }
 
     /// Checks whether the program has failed at each start. `age` is that of the running process.
     pub(super) fn has_never_started(&self, age: u64) -> bool {
         // An error at this age or later comes too late to be a failed start.
-        let failed_start_age_limit = if self.error_count == 1 {
+        let failed_start_age_limit = if self.unexplained_error_count == 1 {
             FAILED_START_AGE_MAX_MS
         } else {
-            2 * self.error_age_min + FAILED_START_VARIATION_MS
+            2 * self.unexplained_error_age_min + FAILED_START_VARIATION_MS
         };
         let has_failed_late =
-            self.error_age_max.max(self.error_after_fault_age_max) >= failed_start_age_limit;
-        let has_outlived_all_errors = self.interruption_age_max.max(age) > self.error_age_max;
+            self.unexplained_error_age_max.max(self.error_after_fault_age_max) >= failed_start_age_limit;
+        let has_outlived_all_errors = self.interruption_age_max.max(age) > self.unexplained_error_age_max;
         let has_run = self.has_succeeded || has_failed_late || has_outlived_all_errors;
-        self.error_count > 0 && !has_run
+        self.unexplained_error_count > 0 && !has_run
     }
 }
 

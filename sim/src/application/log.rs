@@ -9,7 +9,7 @@ use crate::kit::report::Lane;
 const LINES_MAX: usize = 200_000;
 /// Number of events that a failure prints, and the characters of each.
 const LAST_EVENTS_MAX: usize = 12;
-const LAST_EVENT_LENGTH_MAX: usize = 200;
+const LAST_EVENT_CHARS_MAX: usize = 200;
 /// Number of consecutive calls of one resource among the last events. More would hide the events that explain them.
 const CONSECUTIVE_CALLS_MAX: usize = 3;
 
@@ -48,18 +48,18 @@ impl Log {
         }
     }
 
-    /// Returns the latest events of the application and of the faults. `label` names a lane.
-    pub(super) fn last_events(&self, label: impl Fn(Lane) -> String) -> Vec<String> {
+    /// Returns the latest events of the application and of the faults. `lane_label` names a lane.
+    pub(super) fn last_events(&self, lane_label: impl Fn(Lane) -> String) -> Vec<String> {
         let mut events = Vec::new();
         let mut previous_lane = Lane::World;
-        let mut consecutive_calls = 0;
+        let mut consecutive_call_count = 0;
         for line in self.lines.iter().rev().filter(|line| !line.is_detail) {
             let is_same_resource = line.lane == previous_lane && matches!(previous_lane, Lane::Resource(_));
-            consecutive_calls = if is_same_resource { consecutive_calls + 1 } else { 1 };
+            consecutive_call_count = if is_same_resource { consecutive_call_count + 1 } else { 1 };
             previous_lane = line.lane;
-            if consecutive_calls <= CONSECUTIVE_CALLS_MAX {
-                events.push(line.format(&label, LAST_EVENT_LENGTH_MAX));
-            } else if consecutive_calls == CONSECUTIVE_CALLS_MAX + 1 {
+            if consecutive_call_count <= CONSECUTIVE_CALLS_MAX {
+                events.push(line.format(&lane_label, LAST_EVENT_CHARS_MAX));
+            } else if consecutive_call_count == CONSECUTIVE_CALLS_MAX + 1 {
                 events.push("  ...".to_owned());
             }
             if events.len() == LAST_EVENTS_MAX {
@@ -70,14 +70,14 @@ impl Log {
         events
     }
 
-    /// Returns all lines. `label` names a lane.
-    pub(super) fn to_text(&self, label: impl Fn(Lane) -> String) -> String {
+    /// Returns all lines. `lane_label` names a lane.
+    pub(super) fn to_text(&self, lane_label: impl Fn(Lane) -> String) -> String {
         let mut text = String::new();
         if self.dropped_count > 0 {
             let _ = writeln!(text, "{} earlier lines are left out", self.dropped_count);
         }
         for line in &self.lines {
-            let _ = writeln!(text, "{}", line.format(&label, usize::MAX));
+            let _ = writeln!(text, "{}", line.format(&lane_label, usize::MAX));
         }
         text
     }
@@ -85,10 +85,10 @@ impl Log {
 
 impl Line {
     /// Escapes control characters, so that a text of the application stays one line and cannot steer a terminal.
-    fn format(&self, label: impl Fn(Lane) -> String, length_max: usize) -> String {
-        let mut text = format!("{:>10}  {:<9} ", seconds(self.at), label(self.lane));
+    fn format(&self, lane_label: impl Fn(Lane) -> String, chars_max: usize) -> String {
+        let mut text = format!("{:>10}  {:<9} ", format_seconds(self.at), lane_label(self.lane));
         let mut characters = self.text.chars();
-        for character in characters.by_ref().take(length_max) {
+        for character in characters.by_ref().take(chars_max) {
             if character.is_control() {
                 text.extend(character.escape_default());
             } else {
@@ -103,6 +103,6 @@ impl Line {
 }
 
 /// Formats milliseconds as seconds.
-pub(super) fn seconds(millis: u64) -> String {
+pub(super) fn format_seconds(millis: u64) -> String {
     format!("{}.{:03} s", millis / 1000, millis % 1000)
 }

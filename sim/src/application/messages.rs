@@ -11,7 +11,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::journal::{Cause, Journal, host_of};
-use super::log::seconds;
+use super::log::format_seconds;
 use crate::cluster::world::hosts::site::Site;
 use crate::kit::faults::{Fate, Host};
 use crate::kit::report::Lane;
@@ -21,13 +21,13 @@ use crate::kit::runtime::event_queue::Queue;
 use crate::kit::runtime::panics::caught;
 
 /// Interval between two attempts to send a message. It is TCP's shortest retransmission timeout on Linux.
-const RETRANSMIT_INTERVAL: u64 = 200;
+const RETRANSMIT_INTERVAL_MS: u64 = 200;
 /// Longest interval, if the sender backs off.
-const RETRANSMIT_INTERVAL_MAX: u64 = 3200;
+const RETRANSMIT_INTERVAL_MAX_MS: u64 = 3200;
 /// Longest time for which the call of a resource is sent again.
-const CALL_RETRANSMIT_TIME_MAX: u64 = 30_000;
+const CALL_RETRANSMIT_FOR_MAX_MS: u64 = 30_000;
 /// Length of a message in bytes, for the faults that depend on it.
-const MESSAGE_BYTES: usize = 100;
+const NOMINAL_MESSAGE_BYTES: usize = 100;
 
 /// The messages in flight in one run.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ struct State {
     /// For each host, the number of the last message before the end of its latest process.
     last_message_before_exit: SortedMap<u64, u64>,
     /// For each host, the number of the last message that has certainly left its process.
-    last_released_message: SortedMap<u64, u64>,
+    last_flushed_message: SortedMap<u64, u64>,
     is_backoff_enabled: bool,
     /// Decides for how long the call of a resource is retransmitted.
     rng: Stream,
@@ -94,7 +94,7 @@ struct Message {
     id: MessageId,
     stage: Stage,
     /// Time until the next attempt, if the network drops it.
-    retransmit_interval: u64,
+    retransmit_interval_ms: u64,
     /// Time after which it is not sent again.
     expires_at: u64,
     /// Text for its arrival in the timeline.
@@ -120,7 +120,7 @@ impl Messages {
             queue: Queue::default(),
             last_message_number: 0,
             last_message_before_exit: SortedMap::new(),
-            last_released_message: SortedMap::new(),
+            last_flushed_message: SortedMap::new(),
             is_backoff_enabled: false,
             rng: site.seed.stream("calls", 0),
         };
@@ -129,7 +129,7 @@ impl Messages {
 
     /// Sends the call of a resource, or its answer.
     pub(super) fn send_call(&self, from: Lane, to: Lane, text: String, payload: Box<dyn Payload>) {
-        let retransmit_for_ms = lock(&self.state).rng.below(CALL_RETRANSMIT_TIME_MAX);
+        let retransmit_for_ms = lock(&self.state).rng.below(CALL_RETRANSMIT_FOR_MAX_MS);
         self.send(Envelope { from, to, is_from_process: true, retransmit_for_ms, text }, payload);
     }
 
@@ -140,15 +140,15 @@ impl Messages {
         state.last_message_number += 1;
         let id = MessageId { number: state.last_message_number, from, to };
         self.journal.add_to_trace(from, &text);
-        let arrival_text = format!("{text}, sent at {}", seconds(now));
-        self.journal.draw(|picture, at| picture.sends(at, id, text));
+        let arrival_text = format!("{text}, sent at {}", format_seconds(now));
+        self.journal.update_timeline(|timeline, at| timeline.sends(at, id, text));
         let stage = if is_from_process { Stage::InProcess } else { Stage::Queued };
         state.queue.push(
             now,
             Message {
                 id,
                 stage,
-                retransmit_interval: RETRANSMIT_INTERVAL,
+                retransmit_interval_ms: RETRANSMIT_INTERVAL_MS,
                 expires_at: now + retransmit_for_ms,
                 text: arrival_text,
                 payload,
@@ -159,16 +159,14 @@ impl Messages {
     /// Sends and delivers the messages that are due, until the run fails.
     ///
     /// Returns the paused hosts that hold a message back.
-    pub(super) fn advance(&self, now: u64, host_state: impl Fn(u64) -> HostState) -> BTreeSet<u64> {
+    pub(super) fn process_due(&self, now: u64, host_state: impl Fn(u64) -> HostState) -> BTreeSet<u64> {
         let mut hosts_with_held_messages = BTreeSet::new();
         while !self.journal.has_failed()
             && let Some(message) = self.pop_due(now)
         {
             let sender = host_of(message.id.from);
             match message.stage {
-                Stage::InProcess if self.is_released(sender, message.id.number) => {
-                    self.transmit(now, message)
-                }
+                Stage::InProcess if self.is_flushed(sender, message.id.number) => self.transmit(now, message),
                 Stage::InProcess if self.was_sent_by_ended_process(sender, message.id.number) => {
                     self.give_up(message)
                 }
@@ -193,14 +191,14 @@ impl Messages {
     ///
     /// A retry then often overtakes its first attempt. Backoff is enabled only during random faults, because a test that ends a
     /// scripted fault must know by when the dropped messages arrive.
-    pub(super) fn set_backoff(&self, is_enabled: bool) {
+    pub(super) fn set_backoff_enabled(&self, is_enabled: bool) {
         let mut state = lock(&self.state);
         state.is_backoff_enabled = is_enabled;
         if is_enabled {
             return;
         }
         // Messages that have already backed off are sent again within the normal interval.
-        let latest_due_at = self.journal.now() + RETRANSMIT_INTERVAL;
+        let latest_due_at = self.journal.now() + RETRANSMIT_INTERVAL_MS;
         let mut old_queue = core::mem::take(&mut state.queue);
         while let Some((due_at, message)) = old_queue.pop() {
             let due_at =
@@ -210,10 +208,10 @@ impl Messages {
     }
 
     /// Passes all messages of a process to the operating system, because the process has got past the code that sends them.
-    pub(super) fn release(&self, host: u64) {
+    pub(super) fn flush(&self, host: u64) {
         let mut state = lock(&self.state);
         let last_number = state.last_message_number;
-        state.last_released_message.insert(host, last_number);
+        state.last_flushed_message.insert(host, last_number);
     }
 
     /// Discards the messages that have not left a process, which has ended.
@@ -229,10 +227,10 @@ impl Messages {
         drop(messages);
     }
 
-    /// Checks whether [`release`](Self::release) has passed a message to the operating system.
-    fn is_released(&self, host: u64, message_number: u64) -> bool {
+    /// Checks whether [`flush`](Self::flush) has passed a message to the operating system.
+    fn is_flushed(&self, host: u64, message_number: u64) -> bool {
         lock(&self.state)
-            .last_released_message
+            .last_flushed_message
             .get(&host)
             .is_some_and(|last_number| message_number <= *last_number)
     }
@@ -264,14 +262,14 @@ impl Messages {
         let from = Host(host_of(message.id.from));
         let to = Host(host_of(message.id.to));
         let effects = Arc::clone(&lock(&self.site.node_faults).effects);
-        let fate = lock(&self.site.network_faults).fate(
+        let delivery = lock(&self.site.network_faults).fate(
             from,
             to,
-            MESSAGE_BYTES,
+            NOMINAL_MESSAGE_BYTES,
             now * MILLISECOND,
             &mut lock(&effects),
         );
-        match fate {
+        match delivery {
             Fate::Delivered { delay: delay_micros, .. } => {
                 self.schedule(
                     now + delay_micros.div_ceil(1000),
@@ -286,12 +284,13 @@ impl Messages {
         if now < message.expires_at {
             // Every second message backs off.
             let is_backing_off = lock(&self.state).is_backoff_enabled && message.id.number.is_multiple_of(2);
-            let delay_ms = if is_backing_off { message.retransmit_interval } else { RETRANSMIT_INTERVAL };
-            let next_interval =
-                if is_backing_off { RETRANSMIT_INTERVAL_MAX.min(2 * delay_ms) } else { delay_ms };
+            let delay_ms =
+                if is_backing_off { message.retransmit_interval_ms } else { RETRANSMIT_INTERVAL_MS };
+            let next_interval_ms =
+                if is_backing_off { RETRANSMIT_INTERVAL_MAX_MS.min(2 * delay_ms) } else { delay_ms };
             self.schedule(
                 now + delay_ms,
-                Message { stage: Stage::Dropped, retransmit_interval: next_interval, ..message },
+                Message { stage: Stage::Dropped, retransmit_interval_ms: next_interval_ms, ..message },
             );
         } else {
             self.give_up(message);
@@ -305,7 +304,7 @@ impl Messages {
     fn deliver(&self, message: Message) {
         let Message { id, text, payload, .. } = message;
         self.journal.step(id.to, || {
-            self.journal.draw(|picture, at| picture.arrives(at, id, text));
+            self.journal.update_timeline(|timeline, at| timeline.arrives(at, id, text));
             if let Err(panic_message) = caught(|| payload.arrive()) {
                 // The panic hook has reported this already, unless it was `resume_unwind`.
                 let actor_name = self.journal.name_of(id.to);

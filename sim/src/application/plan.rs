@@ -22,7 +22,7 @@ pub(super) const OPEN_ENDED: u64 = u64::MAX;
 
 /// The faults that stop a process or cut it off. Most bugs of applications need one, so most faults are of these kinds.
 /// A kind that is listed several times is drawn more often.
-pub(super) const PROCESS_KINDS: [FaultKind; 11] = {
+pub(super) const PRIMARY_KINDS: [FaultKind; 11] = {
     use FaultKind::{Isolation, Pause, PowerLoss, Restart, RollingRestart, Unreachable};
     [
         Isolation,
@@ -205,7 +205,7 @@ impl Plan {
 fn describe_invalid_fault(window: &Window, host_count: u64) -> Option<String> {
     let Window { id, begins, ends, fault } = window;
     let kind = fault.kind();
-    if !PROCESS_KINDS.contains(&kind) && !SECONDARY_KINDS.contains(&kind) {
+    if !PRIMARY_KINDS.contains(&kind) && !SECONDARY_KINDS.contains(&kind) {
         return Some(format!("is of the kind {kind}, which is not simulated for applications"));
     }
     if let Some(host) = fault.nodes().into_iter().find(|host| !(1..=host_count).contains(host)) {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::context::Context;
 use super::journal::host_of;
-use super::log::seconds;
+use super::log::format_seconds;
 use crate::kit::report::{Lane, brief};
 
 /// Time for which a call waits for its answer.
@@ -91,7 +91,7 @@ impl<T: Send + 'static> Resource<T> {
 
     /// Changes the model at once. A program can use this to record for the test what it has seen.
     pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
-        self.0.context.journal.stop_if_interrupted();
+        self.0.context.journal.unwind_if_interrupted();
         let result = change(&mut lock(&self.0.model));
         self.0.change_notify.notify_waiters();
         result
@@ -105,7 +105,7 @@ impl<T: Send + 'static> Resource<T> {
         let location = Location::caller();
         async move {
             let journal = &self.0.context.journal;
-            let is_called_by_test = journal.actor() == Some(Lane::Test);
+            let is_called_by_test = journal.live_actor() == Some(Lane::Test);
             let _wait_guard = is_called_by_test.then(|| journal.track_wait(location));
             loop {
                 let next_change = self.0.change_notify.notified();
@@ -129,14 +129,14 @@ impl<T: Send + 'static> Resource<T> {
         let Context { journal, messages, .. } = &**context;
         let (sender, receiver) = oneshot::channel();
         // A process that has crashed sends nothing.
-        let Some(caller) = journal.actor() else { return receiver };
-        context.kernel(host_of(caller)).record_call(journal.now());
+        let Some(caller) = journal.live_actor() else { return receiver };
+        context.kernel(host_of(caller)).record_resource_call(journal.now());
         journal.update_tally(|tally| tally.calls += 1);
         let lane = Lane::Resource(name);
         let arrival_text = format!(
             "call from {} at {location}, sent at {}",
             journal.name_of(caller),
-            seconds(journal.now())
+            format_seconds(journal.now())
         );
         let resource = self.clone();
         let run_on_model = move || {

@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 
 use super::events::collect_events;
-use super::hooks::catch_panics;
+use super::hooks::route_panics_to;
 use super::journal::{Cause, Journal, Outcome};
 use super::plan::Plan;
 use super::scheduler::{Scheduler, Test};
@@ -39,7 +39,7 @@ pub(super) struct Runner {
 impl Runner {
     /// Runs a seed, and draws its random faults.
     pub(super) fn run_seed(&self, seed: u64) -> Outcome {
-        self.run(Plan::empty(seed, self.settings.hosts), FaultSource::Generator, NO_TIME_LIMIT)
+        self.run(Plan::empty(seed, self.settings.node_count), FaultSource::Generator, NO_TIME_LIMIT)
     }
 
     /// Runs a seed with the random faults of a plan. The run passes if it reaches the time `until_ms`, in milliseconds.
@@ -56,7 +56,7 @@ impl Runner {
             return first_run;
         }
         let second_run = run_again();
-        if first_run.defect.is_some() && second_run.defect.is_none() { first_run } else { second_run }
+        if first_run.failure.is_some() && second_run.failure.is_none() { first_run } else { second_run }
     }
 
     fn run(&self, plan: Plan, fault_source: FaultSource, until_ms: u64) -> Outcome {
@@ -69,7 +69,7 @@ impl Runner {
         let test = Arc::clone(&self.test);
         let thread_journal = Arc::clone(&journal);
         let thread_main = move || {
-            catch_panics(&thread_journal);
+            route_panics_to(&thread_journal);
             let _events = collect_events();
             let mut scheduler = None;
             // `Scheduler::new` panics if the configuration is invalid.
@@ -82,7 +82,7 @@ impl Runner {
             if let Err(text) = caught(run_scheduler) {
                 thread_journal.fail(Cause::UNLOCATED_PANIC, format!("a panic:\n{text}"));
             }
-            if let Some(outcome) = thread_journal.conclude() {
+            if let Some(outcome) = thread_journal.take_outcome() {
                 let _ = outcome_sender.send(outcome);
             }
             if let Some(scheduler) = scheduler {
@@ -115,7 +115,7 @@ fn run_watchdog(journal: &Journal, outcome_receiver: &Receiver<Outcome>, timeout
         return outcome;
     }
     let actor_name = journal
-        .actor()
+        .live_actor()
         .map_or_else(|| "a destructor".to_owned(), |actor| format!("a task of {}", journal.name_of(actor)));
     let text = format!(
         "{actor_name} has kept simulated time from advancing for {timeout:?} of real time.\n\
@@ -126,7 +126,7 @@ fn run_watchdog(journal: &Journal, outcome_receiver: &Receiver<Outcome>, timeout
     );
     journal.fail(Cause::Watchdog, text);
     journal
-        .conclude()
+        .take_outcome()
         .or_else(|| outcome_receiver.recv().ok())
         .expect("one of the two threads concludes the run")
 }

@@ -9,7 +9,7 @@ use rivven_cluster::rng::Seed;
 use super::chaos::Chaos;
 use super::context::Context;
 use super::journal::{Cause, Journal, TEST_HOST};
-use super::log::seconds;
+use super::log::format_seconds;
 use super::messages::HostState;
 use super::plan::FIRST_SCRIPTED_ID;
 use super::process::{Exit, Main, Process};
@@ -65,7 +65,7 @@ impl Scheduler {
         let context = Arc::new(Context::new(site, Arc::clone(&journal), settings.install_system));
         context.enter();
         let new_supervisor = |host| Supervisor::new(&context, host, Some(settings.config(root_seed, host)));
-        let supervisors = (1..=settings.hosts).map(new_supervisor).collect();
+        let supervisors = (1..=settings.node_count).map(new_supervisor).collect();
         let world = World::new(
             Arc::clone(&context),
             Chaos::new(Arc::clone(&context), generates_faults, settings.fault_time_max_ms()),
@@ -154,7 +154,7 @@ impl Scheduler {
     fn deliver_messages(&self, now: u64) -> BTreeSet<u64> {
         // The models of the resources see the clock of the test.
         let _guard = self.test.enter();
-        self.context.messages.advance(now, |host| {
+        self.context.messages.process_due(now, |host| {
             let Controls { schedule, running_hosts, .. } = &*self.world.controls.borrow();
             if schedule.is_powered_off(host) && !running_hosts.contains(&host) {
                 HostState::PoweredOff
@@ -308,12 +308,12 @@ impl Scheduler {
         let mut lines = vec![if misses_deadline {
             format!(
                 "the test has not ended within its deadline of {}, not counting its random faults.",
-                seconds(self.deadline_ms)
+                format_seconds(self.deadline_ms)
             )
         } else {
             format!(
                 "the test has not ended after {} of random faults, which is ten times its deadline.",
-                seconds(self.fault_time_max_ms)
+                format_seconds(self.fault_time_max_ms)
             )
         }];
         lines.extend(self.journal.wait_locations().iter().map(|location| format!("It waits at {location}.")));

@@ -27,7 +27,7 @@ pub(super) type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
 #[derive(Clone)]
 pub(super) struct Settings {
     /// Number of the hosts that can have a node.
-    pub(super) hosts: u64,
+    pub(super) node_count: u64,
     pub(super) configure: Vec<Configure>,
     /// Simulated time in which the test must end, without the time of its random faults.
     pub(super) deadline: Duration,
@@ -55,7 +55,7 @@ impl Settings {
     ///
     /// If the test has made it invalid.
     pub(super) fn config(&self, seed: Seed, host: u64) -> Config {
-        let addresses = Vec::from_iter((1..=self.hosts).map(|host| Names::default().own(host).name()));
+        let addresses = Vec::from_iter((1..=self.node_count).map(|host| Names::default().own(host).name()));
         let default_config = initial_config(seed, host, &addresses);
         let mut config = default_config.clone();
         for configure in &self.configure {
@@ -75,7 +75,7 @@ impl Settings {
 
     /// Returns the latencies of the hardware, and the timing that the checkers can rely on.
     pub(super) fn shape(&self, seed: Seed) -> Shape {
-        let timings = Vec::from_iter((1..=self.hosts).map(|host| self.config(seed, host).timing));
+        let timings = Vec::from_iter((1..=self.node_count).map(|host| self.config(seed, host).timing));
         let election_min = timings.iter().map(|timing| timing.election_timeout.start).min();
         let election_max = timings.iter().map(|timing| timing.election_timeout.end).max();
         let heartbeat = timings.iter().map(|timing| timing.heartbeat_interval).min();
@@ -83,7 +83,7 @@ impl Settings {
             election_min: millis(election_min.unwrap_or_default()),
             election_max: millis(election_max.unwrap_or_default()),
             heartbeat: millis(heartbeat.unwrap_or_default()).max(1),
-            ..shape_of(self.hosts)
+            ..shape_of(self.node_count)
         }
     }
 }

@@ -72,7 +72,7 @@ impl Simulation {
     pub fn new(hosts: u64) -> Simulation {
         assert!(hosts <= NODES_MAX_LARGE, "a simulation has at most {NODES_MAX_LARGE} hosts, not {hosts}");
         let settings = Settings {
-            hosts,
+            node_count: hosts,
             configure: Vec::new(),
             deadline: Duration::from_secs(120),
             watchdog: Duration::from_secs(30),
@@ -152,7 +152,7 @@ impl Simulation {
     /// If the text is no plan for this number of hosts.
     #[track_caller]
     pub fn replay(self, plan: &str) -> Simulation {
-        match Plan::parse(plan, self.settings.hosts) {
+        match Plan::parse(plan, self.settings.node_count) {
             Ok(plan) => Simulation { plan: Some(plan), ..self },
             Err(error) => panic!("the plan cannot be replayed: {error}"),
         }
@@ -213,7 +213,7 @@ impl Simulation {
         }
         if let Some((path, text)) = selected_plan() {
             // A test may have several simulations, and the plan belongs to one of them.
-            let mismatch = match Plan::parse(&text, runner.settings.hosts) {
+            let mismatch = match Plan::parse(&text, runner.settings.node_count) {
                 Ok(plan) => match replay(&runner, &plan, &FaultOrigin::File(path.clone()), invocation)? {
                     Some(summary) => return Ok(summary),
                     None => "the run has ended before the first fault".to_owned(),
@@ -237,7 +237,7 @@ impl Simulation {
         let seeds = seeds_from_environment.unwrap_or(self.seeds.clone());
         // With fewer seeds than the test asks for, a situation may be missed by chance.
         let has_enough_seeds = seeds.end - seeds.start >= self.seeds.end - self.seeds.start;
-        let first_plan = Plan::empty(seeds.start, runner.settings.hosts);
+        let first_plan = Plan::empty(seeds.start, runner.settings.node_count);
         let on_pass = |outcome: &Outcome| {
             if is_single_seed_selected {
                 save_log(outcome, &format!("seed-{}", outcome.plan.seed), invocation);
@@ -280,12 +280,12 @@ fn replay(
     let first_run = run();
     let outcome = runner.after_warm_up(first_run, run);
     let has_reached_a_fault =
-        plan.faults.is_empty() || outcome.faults.iter().any(|window| window.id < FIRST_SCRIPTED_ID);
+        plan.faults.is_empty() || outcome.started_faults.iter().any(|window| window.id < FIRST_SCRIPTED_ID);
     let has_no_real_failure = matches!(outcome.cause(), None | Some(Cause::NeverStarted));
     if !has_reached_a_fault && has_no_real_failure {
         return Ok(None);
     }
-    if outcome.defect.is_some() {
+    if outcome.failure.is_some() {
         return Err(Failure::new(&Explanation::without_reruns(outcome), origin, invocation));
     }
     if matches!(origin, FaultOrigin::File(_)) {
@@ -307,17 +307,17 @@ fn sweep(
     let summary = Mutex::new(Summary::new(&runner.settings.situations));
     each_seed(seeds, UNSHARDED, processors(), |seed| {
         let mut outcome = runner.run_seed(seed);
-        if seed == first_seed && outcome.defect.is_none() {
+        if seed == first_seed && outcome.failure.is_none() {
             outcome = runner.after_warm_up(outcome, || runner.run_seed(seed));
         }
         // The first seed runs once more, to check that the application is deterministic.
-        if seed == first_seed && outcome.defect.is_none() {
+        if seed == first_seed && outcome.failure.is_none() {
             let second_run = runner.run_seed(seed);
             lock(&summary).nondeterminism =
                 difference::describe(&outcome, &second_run, runner.settings.has_seeded_std());
             outcome = second_run;
         }
-        if outcome.defect.is_some() {
+        if outcome.failure.is_some() {
             lock(&failed_runs).push(outcome);
             // Start no further seeds.
             return false;
@@ -340,7 +340,7 @@ fn save_log(outcome: &Outcome, name: &str, invocation: &Invocation) {
 impl fmt::Debug for Simulation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Simulation")
-            .field("hosts", &self.settings.hosts)
+            .field("hosts", &self.settings.node_count)
             .field("seeds", &self.seeds)
             .finish_non_exhaustive()
     }

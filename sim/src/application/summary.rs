@@ -24,7 +24,7 @@ impl Summary {
     /// Adds a run. The order of the runs does not matter.
     pub(super) fn add(&mut self, outcome: &Outcome) {
         self.tally.add(&outcome.tally);
-        self.trace_hash ^= xxh3_64_with_seed(&outcome.hash().to_le_bytes(), outcome.plan.seed);
+        self.trace_hash ^= xxh3_64_with_seed(&outcome.trace_hash().to_le_bytes(), outcome.plan.seed);
     }
 
     /// Describes where two runs of the first seed have differed, if they have.
@@ -47,14 +47,19 @@ impl Summary {
             .situations
             .iter()
             .find(|candidate| candidate.text == situation)
-            .map(|candidate| candidate.seeds)
+            .map(|candidate| candidate.seed_count)
     }
 }
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tally = &self.tally;
-        write!(f, "{} passed, {} s simulated", pluralize(tally.seeds, "seed"), tally.simulated_ms / 1000)?;
+        write!(
+            f,
+            "{} passed, {} s simulated",
+            pluralize(tally.seed_count, "seed"),
+            tally.simulated_ms / 1000
+        )?;
         if tally.faults == 0 {
             f.write_str("; no faults")?;
         } else {
@@ -77,7 +82,7 @@ impl fmt::Display for Summary {
             write!(f, "; {}", pluralize(tally.file_changes, "file change"))?;
         }
         for situation in &tally.situations {
-            write!(f, "; {:?} in {}", situation.text, pluralize(situation.seeds, "seed"))?;
+            write!(f, "; {:?} in {}", situation.text, pluralize(situation.seed_count, "seed"))?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::host::Host;
 use super::journal::{Cause, Journal};
 use super::kernel::{CrashTrigger, Kernel};
 use super::lifetimes::Lifetimes;
-use super::log::seconds;
+use super::log::format_seconds;
 use super::process::{Exit, Process};
 use super::settings::ip_address;
 use super::world::{Program, RESTART_DELAY_MS};
@@ -99,7 +99,7 @@ impl Supervisor {
             return;
         }
         self.process_count += 1;
-        self.journal.event(self.lane(), Kind::Start, "the process starts");
+        self.journal.record_event(self.lane(), Kind::Start, "the process starts");
         if self.process_count > 1 {
             self.journal.update_tally(|tally| tally.restarts += 1);
         }
@@ -138,7 +138,7 @@ impl Supervisor {
             // A blocking task may unwind until its process has been dropped.
             return self.journal.end_interruption();
         }
-        self.kernel.settle();
+        self.kernel.complete_disk_operations();
         match exit {
             Some(Exit::Success) => {
                 self.lifetimes.record_success();
@@ -171,7 +171,7 @@ impl Supervisor {
         running.age_at_first_fault_ms.get_or_insert(running.age_ms);
         if !running.is_paused {
             running.is_paused = true;
-            self.journal.event(self.lane(), Kind::Input, "the pause takes effect");
+            self.journal.record_event(self.lane(), Kind::Input, "the pause takes effect");
             lock(&self.context.site.node_faults).count_effect(self.kernel.id, FaultKind::Pause);
         }
     }
@@ -185,9 +185,13 @@ impl Supervisor {
         }
         running.steps_since_sigterm = Some(0);
         if running.host.send_sigterm() {
-            self.journal.event(lane, Kind::Input, "SIGTERM");
+            self.journal.record_event(lane, Kind::Input, "SIGTERM");
         } else {
-            self.journal.event(lane, Kind::End, "SIGTERM kills the process, which has no handler for it");
+            self.journal.record_event(
+                lane,
+                Kind::End,
+                "SIGTERM kills the process, which has no handler for it",
+            );
             self.kill(Cut::Killed);
             self.delay_restart(now);
         }
@@ -203,10 +207,14 @@ impl Supervisor {
         let mut rng = self.context.site.seed.stream("crash", window.id);
         let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due_at;
         if can_wait && rng.chance(3, 4) {
-            let awaits_replacement = rng.chance(2, 3);
+            let awaits_structural_change = rng.chance(2, 3);
             // The first changes are listed twice, so that they are interrupted most often.
             let changes_to_skip = *pick(&mut rng, &[0, 0, 1, 1, 2, 3, 4]);
-            self.kernel.set_crash_trigger(Some(CrashTrigger { cut, awaits_replacement, changes_to_skip }));
+            self.kernel.set_crash_trigger(Some(CrashTrigger {
+                cut,
+                awaits_structural_change,
+                changes_to_skip,
+            }));
         } else {
             self.complete_crash();
         }
@@ -224,7 +232,7 @@ impl Supervisor {
         let Some(PendingCrash { window, cut, .. }) = self.pending_crash.take() else { return };
         self.kernel.set_crash_trigger(None);
         if self.is_running() {
-            self.journal.event(self.lane(), Kind::End, "the process crashes");
+            self.journal.record_event(self.lane(), Kind::End, "the process crashes");
             lock(&lock(&self.context.site.node_faults).effects).count(window.id, window.fault.kind());
         }
         self.kill(cut);
@@ -255,7 +263,7 @@ impl Supervisor {
                     self.kernel.id
                 ));
             } else if let Some(at) = self.kernel.idle_since(self.journal.now()) {
-                let at = seconds(at);
+                let at = format_seconds(at);
                 lines.push(format!(
                     "Since {at}, {host_name} has made no `Resource::call`, and no write with `net` or `fs`."
                 ));
@@ -264,7 +272,7 @@ impl Supervisor {
             lines.push(format!("The process of {host_name} is down."));
         }
         if let Some(ExitError { at, error }) = &self.last_error {
-            let at = seconds(*at);
+            let at = format_seconds(*at);
             lines.push(format!(
                 "In {} processes of {host_name}, the last error was at {at}: {error}",
                 self.process_count
@@ -283,13 +291,13 @@ impl Supervisor {
     }
 
     fn finish_exited_process(&mut self, now: u64, text: &str) {
-        self.journal.event(self.lane(), Kind::End, text);
+        self.journal.record_event(self.lane(), Kind::End, text);
         let journal = Arc::clone(&self.journal);
         // Unlike after a crash, everything that the process has sent leaves the host.
-        self.context.messages.release(self.kernel.id);
+        self.context.messages.flush(self.kernel.id);
         // The destructors of its tasks can still flush their files.
-        journal.step(self.lane(), || journal.run_quietly(|| self.drop_process(Cut::Killed)));
-        self.kernel.settle();
+        journal.step(self.lane(), || journal.run_as_exiting(|| self.drop_process(Cut::Killed)));
+        self.kernel.complete_disk_operations();
         self.cut_disk(Cut::Killed);
         self.delay_restart(now);
     }

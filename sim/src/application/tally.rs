@@ -3,7 +3,7 @@
 /// Counts what has happened in one or more runs. Times are in milliseconds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally {
-    pub(super) seeds: u64,
+    pub(super) seed_count: u64,
     pub(super) simulated_ms: u64,
     pub(super) faults: u64,
     /// Number of faults that have dropped, delayed, ended or failed something.
@@ -25,27 +25,28 @@ pub(super) struct Situation {
     /// Part of an event that shows it.
     pub(super) text: String,
     /// Number of seeds that have reached it.
-    pub(super) seeds: u64,
+    pub(super) seed_count: u64,
 }
 
 impl Tally {
     /// Creates the tally of no run, which looks for the events with these texts.
     pub(super) fn new(situations: &[String]) -> Tally {
-        let situations = situations.iter().map(|text| Situation { text: text.clone(), seeds: 0 }).collect();
+        let situations =
+            situations.iter().map(|text| Situation { text: text.clone(), seed_count: 0 }).collect();
         Tally { situations, ..Tally::default() }
     }
 
     /// Records the situations that an event of this run shows.
     pub(super) fn record_situations(&mut self, event_text: &str) {
         for situation in &mut self.situations {
-            if situation.seeds == 0 && event_text.contains(&situation.text) {
-                situation.seeds = 1;
+            if situation.seed_count == 0 && event_text.contains(&situation.text) {
+                situation.seed_count = 1;
             }
         }
     }
 
     pub(super) fn add(&mut self, other: &Tally) {
-        self.seeds += other.seeds;
+        self.seed_count += other.seed_count;
         self.simulated_ms += other.simulated_ms;
         self.faults += other.faults;
         self.effective_faults += other.effective_faults;
@@ -56,7 +57,7 @@ impl Tally {
         self.connections += other.connections;
         self.file_changes += other.file_changes;
         for (situation, other) in self.situations.iter_mut().zip(&other.situations) {
-            situation.seeds += other.seeds;
+            situation.seed_count += other.seed_count;
         }
     }
 }

@@ -329,19 +329,19 @@ fn boxed_program(program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'st
 /// Ends a call of [`World::random_faults`] when it is dropped.
 struct RandomFaultsGuard<'a> {
     world: &'a World,
-    period_number: u64,
+    period_id: u64,
 }
 
 impl RandomFaultsGuard<'_> {
     fn begin(world: &World, length_ms: u64) -> RandomFaultsGuard<'_> {
         let Controls { chaos, schedule, .. } = &mut *world.controls.borrow_mut();
-        RandomFaultsGuard { world, period_number: chaos.begin(length_ms, schedule) }
+        RandomFaultsGuard { world, period_id: chaos.begin_period(length_ms, schedule) }
     }
 }
 
 impl Drop for RandomFaultsGuard<'_> {
     fn drop(&mut self) {
         let Controls { chaos, schedule, .. } = &mut *self.world.controls.borrow_mut();
-        chaos.end(self.period_number, schedule);
+        chaos.end_period(self.period_id, schedule);
     }
 }

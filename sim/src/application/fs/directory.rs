@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rivven_cluster::driver::Folder as _;
 
-use super::volume::{Change, FileType, Metadata, Volume, absolute_name, error};
+use super::volume::{ChangeKind, FileType, Metadata, Volume, normalize_path, path_error};
 
 /// The entries of a directory, in the order of their names.
 #[derive(Debug)]
@@ -50,36 +50,36 @@ impl DirEntry {
 
 /// Lists a directory.
 pub fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
-    let name = absolute_name(path.as_ref())?;
-    let descendants = Volume::current()?.descendants(&name)?;
-    let relative_names = descendants.iter().map(|descendant| descendant[name.len()..].trim_matches('/'));
-    let entries = relative_names
-        .filter(|relative_name| !relative_name.contains('/'))
+    let directory = normalize_path(path.as_ref())?;
+    let descendants = Volume::current()?.descendants(&directory)?;
+    let relative_paths = descendants.iter().map(|descendant| descendant[directory.len()..].trim_matches('/'));
+    let entries = relative_paths
+        .filter(|relative_path| !relative_path.contains('/'))
         .map(|child| DirEntry(path.as_ref().join(child)));
     Ok(ReadDir(Vec::from_iter(entries).into_iter()))
 }
 
 /// Returns the kind and the length of a file or directory.
 pub fn metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
-    Volume::current()?.metadata(&absolute_name(path.as_ref())?)
+    Volume::current()?.metadata(&normalize_path(path.as_ref())?)
 }
 
 /// Checks whether a file or directory exists. `Path::exists` would ask the real file system.
 pub fn exists(path: impl AsRef<Path>) -> io::Result<bool> {
-    Ok(Volume::current()?.lookup(&absolute_name(path.as_ref())?)?.is_some())
+    Ok(Volume::current()?.lookup(&normalize_path(path.as_ref())?)?.is_some())
 }
 
 /// Creates a directory, whose parent must exist.
 pub fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
-    create_directory_entry(&Volume::current()?, &absolute_name(path.as_ref())?)
+    create_directory_entry(&Volume::current()?, &normalize_path(path.as_ref())?)
 }
 
 /// Creates a directory and its ancestors, unless they exist.
 pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    let name = absolute_name(&Path::new("/").join(path))?;
-    for prefix_end in name.match_indices('/').map(|(index, _)| index).chain([name.len()]) {
-        let ancestor = &name[..prefix_end];
+    let path = normalize_path(&Path::new("/").join(path))?;
+    for prefix_end in path.match_indices('/').map(|(index, _)| index).chain([path.len()]) {
+        let ancestor = &path[..prefix_end];
         let is_directory = volume.lookup(ancestor)?.is_some_and(|existing| existing.is_dir());
         if !is_directory {
             create_directory_entry(&volume, ancestor)?;
@@ -91,27 +91,27 @@ pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
 /// Removes a file. It stays readable where it is open.
 pub fn remove_file(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    let name = absolute_name(path.as_ref())?;
-    if volume.metadata(&name)?.is_dir() {
-        return Err(error(ErrorKind::IsADirectory, &name));
+    let path = normalize_path(path.as_ref())?;
+    if volume.metadata(&path)?.is_dir() {
+        return Err(path_error(ErrorKind::IsADirectory, &path));
     }
-    remove_entry(&volume, &name)
+    remove_entry(&volume, &path)
 }
 
 /// Removes an empty directory.
 pub fn remove_dir(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    let name = absolute_name(path.as_ref())?;
-    if !volume.descendants(&name)?.is_empty() {
-        return Err(error(ErrorKind::DirectoryNotEmpty, &name));
+    let path = normalize_path(path.as_ref())?;
+    if !volume.descendants(&path)?.is_empty() {
+        return Err(path_error(ErrorKind::DirectoryNotEmpty, &path));
     }
-    remove_entry(&volume, &format!("{name}/"))
+    remove_entry(&volume, &format!("{path}/"))
 }
 
 /// Removes a directory and everything in it, one entry after the other.
 pub fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    for descendant in volume.descendants(&absolute_name(path.as_ref())?)?.iter().rev() {
+    for descendant in volume.descendants(&normalize_path(path.as_ref())?)?.iter().rev() {
         remove_entry(&volume, descendant)?;
     }
     remove_dir(path)
@@ -120,8 +120,8 @@ pub fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
 /// Renames a file or directory atomically. It replaces a file, or an empty directory, of the new name.
 pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    let from = absolute_name(from.as_ref())?;
-    let to = absolute_name(to.as_ref())?;
+    let from = normalize_path(from.as_ref())?;
+    let to = normalize_path(to.as_ref())?;
     let is_directory = volume.metadata(&from)?.is_dir();
     volume.check_parent(&to)?;
     if from == to {
@@ -129,17 +129,17 @@ pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     }
     let moves_into_itself = to.starts_with(&format!("{from}/"));
     if moves_into_itself {
-        return Err(error(ErrorKind::InvalidInput, &to));
+        return Err(path_error(ErrorKind::InvalidInput, &to));
     }
     if let Some(existing_target) = volume.lookup(&to)? {
         if existing_target.is_dir() && !is_directory {
-            return Err(error(ErrorKind::IsADirectory, &to));
+            return Err(path_error(ErrorKind::IsADirectory, &to));
         }
         if is_directory && !volume.descendants(&to)?.is_empty() {
-            return Err(error(ErrorKind::DirectoryNotEmpty, &to));
+            return Err(path_error(ErrorKind::DirectoryNotEmpty, &to));
         }
     }
-    volume.change(Change::Replacement, &format!("renames {from} to {to}"), |folder| {
+    volume.apply_change(ChangeKind::Structural, &format!("renames {from} to {to}"), |folder| {
         if is_directory {
             folder.rename_prefix(&format!("{from}/"), &format!("{to}/"))
         } else {
@@ -148,18 +148,18 @@ pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     })
 }
 
-fn create_directory_entry(volume: &Volume, name: &str) -> io::Result<()> {
-    if volume.lookup(name)?.is_some() {
-        return Err(error(ErrorKind::AlreadyExists, name));
+fn create_directory_entry(volume: &Volume, path: &str) -> io::Result<()> {
+    if volume.lookup(path)?.is_some() {
+        return Err(path_error(ErrorKind::AlreadyExists, path));
     }
-    volume.check_parent(name)?;
-    let name = format!("{name}/");
-    volume.change(Change::Replacement, &format!("creates {name}"), |folder| {
-        folder.create(&name)?;
+    volume.check_parent(path)?;
+    let path = format!("{path}/");
+    volume.apply_change(ChangeKind::Structural, &format!("creates {path}"), |folder| {
+        folder.create(&path)?;
         Ok(())
     })
 }
 
-fn remove_entry(volume: &Volume, name: &str) -> io::Result<()> {
-    volume.change(Change::Replacement, &format!("removes {name}"), |folder| folder.remove(name))
+fn remove_entry(volume: &Volume, path: &str) -> io::Result<()> {
+    volume.apply_change(ChangeKind::Structural, &format!("removes {path}"), |folder| folder.remove(path))
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use rivven_cluster::driver::{FileBytes as _, Folder as _};
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
 
-use super::volume::{Change, Metadata, Volume, absolute_name, error};
+use super::volume::{ChangeKind, Metadata, Volume, normalize_path, path_error};
 use crate::cluster::storage::folder::SimFile;
 
 /// Maximum length of a file, which is kept in memory, in bytes.
@@ -20,8 +20,8 @@ pub struct File(Arc<Handle>);
 
 struct Handle {
     volume: Volume,
-    /// The name under which it was opened.
-    name: String,
+    /// The normalized path under which the file was opened.
+    path: String,
     /// `None` for a directory.
     file: Option<Mutex<SimFile>>,
     options: OpenOptions,
@@ -68,37 +68,37 @@ impl OpenOptions {
 
     /// Opens a file, or a directory for its sync.
     pub fn open(&self, path: impl AsRef<Path>) -> io::Result<File> {
-        self.open_named(absolute_name(path.as_ref())?)
+        self.open_normalized(normalize_path(path.as_ref())?)
     }
 
-    fn open_named(&self, name: String) -> io::Result<File> {
+    fn open_normalized(&self, path: String) -> io::Result<File> {
         let volume = Volume::current()?;
         let may_create = self.create || self.create_new;
         if !self.is_valid() {
             return Err(io::Error::new(
                 ErrorKind::InvalidInput,
-                format!("{name}: {self:?} do not fit together"),
+                format!("{path}: {self:?} do not fit together"),
             ));
         }
-        let existing_metadata = volume.lookup(&name)?;
+        let existing_metadata = volume.lookup(&path)?;
         let file = match &existing_metadata {
-            Some(_) if self.create_new => return Err(error(ErrorKind::AlreadyExists, &name)),
-            Some(existing_metadata) if existing_metadata.is_file() => Some(volume.folder.open(&name)?),
-            Some(_) if self.is_writable() => return Err(error(ErrorKind::IsADirectory, &name)),
+            Some(_) if self.create_new => return Err(path_error(ErrorKind::AlreadyExists, &path)),
+            Some(existing_metadata) if existing_metadata.is_file() => Some(volume.folder.open(&path)?),
+            Some(_) if self.is_writable() => return Err(path_error(ErrorKind::IsADirectory, &path)),
             // A directory is opened only to be synced, and has no content.
             Some(_) => None,
             None if may_create => {
-                volume.check_parent(&name)?;
-                volume.change(Change::Replacement, &format!("creates {name}"), |folder| {
-                    folder.create(&name)?;
+                volume.check_parent(&path)?;
+                volume.apply_change(ChangeKind::Structural, &format!("creates {path}"), |folder| {
+                    folder.create(&path)?;
                     Ok(())
                 })?;
-                Some(volume.folder.open(&name)?)
+                Some(volume.folder.open(&path)?)
             }
-            None => return Err(error(ErrorKind::NotFound, &name)),
+            None => return Err(path_error(ErrorKind::NotFound, &path)),
         };
         let file = file.map(|file| Mutex::new(file.keep_after_unlink()));
-        let handle = Handle { volume, name, file, options: self.clone(), position: Mutex::new(0) };
+        let handle = Handle { volume, path, file, options: self.clone(), position: Mutex::new(0) };
         let opened_file = File(Arc::new(handle));
         if self.truncate && existing_metadata.is_some() {
             opened_file.set_len(0)?;
@@ -144,10 +144,13 @@ impl File {
 
     /// Makes the content of a file durable, but not its name. For a directory, makes the names durable.
     pub fn sync_all(&self) -> io::Result<()> {
-        let Handle { volume, name, file, .. } = &*self.0;
+        let Handle { volume, path, file, .. } = &*self.0;
         match file {
-            Some(file) => volume.change(Change::Update, &format!("syncs {name}"), |_| lock(file).sync()),
-            None => volume.change(Change::Update, &format!("syncs {name}/"), |folder| folder.sync()),
+            Some(file) => {
+                volume.apply_change(ChangeKind::WriteOrSync, &format!("syncs {path}"), |_| lock(file).sync())
+            }
+            None => volume
+                .apply_change(ChangeKind::WriteOrSync, &format!("syncs {path}/"), |folder| folder.sync()),
         }
     }
 
@@ -159,8 +162,8 @@ impl File {
     /// Truncates the file, or extends it with zeros.
     pub fn set_len(&self, length: u64) -> io::Result<()> {
         let file = self.writable_file(length)?;
-        let description = format!("sets the length of {} to {length}", self.0.name);
-        self.0.volume.change(Change::Replacement, &description, |_| lock(file).set_length(length))
+        let description = format!("sets the length of {} to {length}", self.0.path);
+        self.0.volume.apply_change(ChangeKind::Structural, &description, |_| lock(file).set_length(length))
     }
 
     /// Returns the kind and the length of the file.
@@ -180,16 +183,16 @@ impl File {
     /// Returns the length of this file. To the destructors of a process that has crashed, it is empty.
     fn length_of(&self, file: &Mutex<SimFile>) -> io::Result<u64> {
         match lock(file).length() {
-            Err(_) if self.0.volume.has_crashed() => Ok(0),
+            Err(_) if self.0.volume.has_caller_crashed() => Ok(0),
             length => length,
         }
     }
 
     /// Returns the file for an `access`, which is "reading" or "writing". Fails for a directory, or unless the access `is_permitted`.
     fn regular_file(&self, is_permitted: bool, access: &str) -> io::Result<&Mutex<SimFile>> {
-        let file = self.0.file.as_ref().ok_or_else(|| error(ErrorKind::IsADirectory, &self.0.name))?;
+        let file = self.0.file.as_ref().ok_or_else(|| path_error(ErrorKind::IsADirectory, &self.0.path))?;
         if !is_permitted {
-            return Err(io::Error::other(format!("{} is not open for {access}", self.0.name)));
+            return Err(io::Error::other(format!("{} is not open for {access}", self.0.path)));
         }
         Ok(file)
     }
@@ -197,7 +200,7 @@ impl File {
     /// Returns the file for a change that extends it to `length` at most.
     fn writable_file(&self, length: u64) -> io::Result<&Mutex<SimFile>> {
         if length > FILE_BYTES_MAX {
-            return Err(error(ErrorKind::FileTooLarge, &self.0.name));
+            return Err(path_error(ErrorKind::FileTooLarge, &self.0.path));
         }
         self.regular_file(self.0.options.is_writable(), "writing")
     }
@@ -218,8 +221,10 @@ impl FileExt for File {
         let offset = if self.0.options.append { self.metadata()?.len() } else { offset };
         let file = self.writable_file(offset.saturating_add(to_u64(bytes.len())))?;
         if !bytes.is_empty() {
-            let description = format!("writes {} bytes to {} at {offset}", bytes.len(), self.0.name);
-            self.0.volume.change(Change::Update, &description, |_| lock(file).write(offset, bytes))?;
+            let description = format!("writes {} bytes to {} at {offset}", bytes.len(), self.0.path);
+            self.0
+                .volume
+                .apply_change(ChangeKind::WriteOrSync, &description, |_| lock(file).write(offset, bytes))?;
         }
         Ok(bytes.len())
     }
@@ -255,7 +260,7 @@ impl Seek for &File {
             SeekFrom::End(distance) => self.metadata()?.len().checked_add_signed(distance),
             SeekFrom::Current(distance) => position.checked_add_signed(distance),
         };
-        *position = new_position.ok_or_else(|| error(ErrorKind::InvalidInput, &self.0.name))?;
+        *position = new_position.ok_or_else(|| path_error(ErrorKind::InvalidInput, &self.0.path))?;
         Ok(*position)
     }
 }
@@ -284,7 +289,7 @@ impl Seek for File {
 
 impl fmt::Debug for File {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("File").field("path", &self.0.name).finish_non_exhaustive()
+        f.debug_struct("File").field("path", &self.0.path).finish_non_exhaustive()
     }
 }
 

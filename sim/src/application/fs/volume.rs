@@ -10,7 +10,7 @@ use rivven_cluster::driver::{FileBytes as _, Folder as _};
 use rivven_cluster::primitives::lock;
 
 use crate::application::context::Context;
-use crate::application::journal::{TEST_HOST, lane_of};
+use crate::application::journal::{TEST_HOST, program_lane};
 use crate::application::kernel::Kernel;
 use crate::cluster::storage::folder::SimFolder;
 
@@ -26,11 +26,11 @@ pub(super) struct Volume {
 
 /// What a change does to a file.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum Change {
+pub(super) enum ChangeKind {
     /// It writes or syncs.
-    Update,
+    WriteOrSync,
     /// It creates, truncates, renames or removes.
-    Replacement,
+    Structural,
 }
 
 /// The kind of a file.
@@ -95,81 +95,81 @@ impl Volume {
             let text = "the test has no disk; use files in the program of a host";
             return Err(io::Error::new(ErrorKind::Unsupported, text));
         }
-        let is_scratch = context.journal.actor().is_none();
-        let folder = if is_scratch { kernel.scratch_files() } else { kernel.device().files() };
+        let is_scratch = context.journal.live_actor().is_none();
+        let folder = if is_scratch { kernel.scratch_folder() } else { kernel.device().files() };
         Ok(Volume { context, kernel, folder, is_scratch })
     }
 
     /// Checks whether the code that is running belongs to a process that has crashed.
-    pub(super) fn has_crashed(&self) -> bool {
-        self.context.journal.actor().is_none()
+    pub(super) fn has_caller_crashed(&self) -> bool {
+        self.context.journal.live_actor().is_none()
     }
 
-    /// Describes the file or directory with a [name](absolute_name), if there is one.
-    pub(super) fn lookup(&self, name: &str) -> io::Result<Option<Metadata>> {
-        let is_root = name.is_empty();
-        if is_root || self.folder.has(&format!("{name}/")) {
+    /// Describes the file or directory with a [name](normalize_path), if there is one.
+    pub(super) fn lookup(&self, path: &str) -> io::Result<Option<Metadata>> {
+        let is_root = path.is_empty();
+        if is_root || self.folder.has(&format!("{path}/")) {
             return Ok(Some(Metadata { length: None }));
         }
-        if !self.folder.has(name) {
+        if !self.folder.has(path) {
             return Ok(None);
         }
-        Ok(Some(Metadata { length: Some(self.folder.open(name)?.length()?) }))
+        Ok(Some(Metadata { length: Some(self.folder.open(path)?.length()?) }))
     }
 
     /// Describes a file or directory that must exist.
-    pub(super) fn metadata(&self, name: &str) -> io::Result<Metadata> {
-        self.lookup(name)?.ok_or_else(|| error(ErrorKind::NotFound, name))
+    pub(super) fn metadata(&self, path: &str) -> io::Result<Metadata> {
+        self.lookup(path)?.ok_or_else(|| path_error(ErrorKind::NotFound, path))
     }
 
-    pub(super) fn check_directory(&self, name: &str) -> io::Result<()> {
-        if self.metadata(name)?.is_dir() { Ok(()) } else { Err(error(ErrorKind::NotADirectory, name)) }
+    pub(super) fn check_directory(&self, path: &str) -> io::Result<()> {
+        if self.metadata(path)?.is_dir() { Ok(()) } else { Err(path_error(ErrorKind::NotADirectory, path)) }
     }
 
-    pub(super) fn check_parent(&self, name: &str) -> io::Result<()> {
-        self.check_directory(name.rsplit_once('/').map_or("", |(parent, _)| parent))
+    pub(super) fn check_parent(&self, path: &str) -> io::Result<()> {
+        self.check_directory(path.rsplit_once('/').map_or("", |(parent, _)| parent))
     }
 
     /// Returns the names in the folder of everything below a directory, in ascending order.
-    pub(super) fn descendants(&self, name: &str) -> io::Result<Vec<String>> {
-        self.check_directory(name)?;
-        let prefix = format!("{name}/");
-        let mut names = self.folder.list()?;
-        names.retain(|candidate| candidate.starts_with(&prefix) && *candidate != prefix);
-        Ok(names)
+    pub(super) fn descendants(&self, path: &str) -> io::Result<Vec<String>> {
+        self.check_directory(path)?;
+        let prefix = format!("{path}/");
+        let mut paths = self.folder.list()?;
+        paths.retain(|candidate| candidate.starts_with(&prefix) && *candidate != prefix);
+        Ok(paths)
     }
 
     /// Makes one change, which `description` describes. If the process crashes during it, this does not return.
-    pub(super) fn change(
+    pub(super) fn apply_change(
         &self,
-        kind: Change,
+        kind: ChangeKind,
         description: &str,
         operation: impl FnOnce(&SimFolder) -> io::Result<()>,
     ) -> io::Result<()> {
         let Volume { context, kernel, folder, is_scratch } = self;
         let journal = &context.journal;
-        journal.stop_if_interrupted();
+        journal.unwind_if_interrupted();
         // The caller is a destructor that a crashed process would not have run, so the real disk must not change. The change still
         // seems to succeed, because an error could make the destructor panic while it unwinds.
-        if self.has_crashed() {
+        if self.has_caller_crashed() {
             return if *is_scratch { operation(folder) } else { Ok(()) };
         }
         // The order of destructors at an exit does not follow from the seed, so their changes are not recorded.
-        if journal.is_quiet() {
+        if journal.is_exiting() {
             return operation(folder);
         }
         kernel.record_activity(journal.now());
         journal.update_tally(|tally| tally.file_changes += 1);
-        let lane = lane_of(kernel.id);
-        if let Some(cut) = kernel.record_file_change(kind == Change::Replacement) {
+        let lane = program_lane(kernel.id);
+        if let Some(cut) = kernel.record_file_change(kind == ChangeKind::Structural) {
             // The process crashes during this change. Earlier operations are complete, and the crash decides how much of this one is.
-            kernel.settle();
+            kernel.complete_disk_operations();
             let _ = operation(folder);
-            context.messages.release(kernel.id);
+            context.messages.flush(kernel.id);
             context.connections.end_process(kernel.id, cut);
             context.site.network.datagrams.mute();
-            journal.interrupt(lane, &format!("the crash interrupts this: {description}"));
-            journal.stop_if_interrupted();
+            journal.interrupt_step(lane, &format!("the crash interrupts this: {description}"));
+            journal.unwind_if_interrupted();
             return Ok(());
         }
         let result = operation(folder);
@@ -185,26 +185,27 @@ impl Volume {
 }
 
 /// Returns the absolute form of a path, without a slash at its end. That of the root is empty.
-pub(super) fn absolute_name(path: &Path) -> io::Result<String> {
+pub(super) fn normalize_path(path: &Path) -> io::Result<String> {
     if path.as_os_str().is_empty() {
         return Err(io::Error::new(ErrorKind::NotFound, "the path is empty"));
     }
-    let mut name = String::new();
+    let mut normalized = String::new();
     for component in path.components() {
         match component {
             Component::Normal(part) => {
                 let text = format!("{} is not UTF-8, which a simulated path must be", path.display());
-                name.push('/');
-                name.push_str(part.to_str().ok_or_else(|| io::Error::new(ErrorKind::InvalidFilename, text))?);
+                normalized.push('/');
+                normalized
+                    .push_str(part.to_str().ok_or_else(|| io::Error::new(ErrorKind::InvalidFilename, text))?);
             }
-            Component::ParentDir => name.truncate(name.rfind('/').unwrap_or(0)),
+            Component::ParentDir => normalized.truncate(normalized.rfind('/').unwrap_or(0)),
             Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
         }
     }
-    Ok(name)
+    Ok(normalized)
 }
 
 /// Returns an error about the file with this name.
-pub(super) fn error(kind: ErrorKind, name: &str) -> io::Error {
-    io::Error::new(kind, format!("{}: {kind}", if name.is_empty() { "/" } else { name }))
+pub(super) fn path_error(kind: ErrorKind, path: &str) -> io::Error {
+    io::Error::new(kind, format!("{}: {kind}", if path.is_empty() { "/" } else { path }))
 }

@@ -31,7 +31,7 @@ pub(super) fn resolve(address: &impl ToSocketAddrs) -> io::Result<SocketAddr> {
 }
 
 /// Checks that a host can bind a socket to an address.
-pub(super) fn check_local(context: &Context, host: u64, address: SocketAddr) -> io::Result<()> {
+pub(super) fn check_bindable(context: &Context, host: u64, address: SocketAddr) -> io::Result<()> {
     if context.host_at(host, address.ip()) == Some(host) {
         return Ok(());
     }
@@ -43,9 +43,9 @@ impl Resolve for str {
     fn resolve(&self) -> io::Result<SocketAddr> {
         let invalid_address =
             || io::Error::new(ErrorKind::InvalidInput, format!("{self:?} is not of the form host:port"));
-        let (host, port) = self.rsplit_once(':').ok_or_else(invalid_address)?;
+        let (host_name, port) = self.rsplit_once(':').ok_or_else(invalid_address)?;
         let port: u16 = port.parse().map_err(|_| invalid_address())?;
-        (host, port).resolve()
+        (host_name, port).resolve()
     }
 }
 
@@ -58,8 +58,8 @@ impl Resolve for String {
 impl Resolve for (&str, u16) {
     fn resolve(&self) -> io::Result<SocketAddr> {
         let (context, _) = Context::current()?;
-        let (host, port) = *self;
-        Ok(SocketAddr::new(context.resolve(host)?, port))
+        let (host_name, port) = *self;
+        Ok(SocketAddr::new(context.resolve(host_name)?, port))
     }
 }
 

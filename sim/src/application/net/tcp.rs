@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::address::{ToSocketAddrs, check_local, resolve};
+use super::address::{ToSocketAddrs, check_bindable, resolve};
 use crate::application::connections::{Endpoint, SocketId};
 use crate::application::context::Context;
 
@@ -30,7 +30,7 @@ impl TcpListener {
     pub async fn bind<A: ToSocketAddrs>(address: A) -> io::Result<TcpListener> {
         let address = resolve(&address)?;
         let (context, kernel) = Context::current()?;
-        check_local(&context, kernel.id, address)?;
+        check_bindable(&context, kernel.id, address)?;
         let (id, address) = context.connections.listen(kernel.id, address)?;
         Ok(TcpListener { context, id, address })
     }
@@ -46,9 +46,9 @@ impl TcpListener {
 
     /// Polls for a connection, like [`accept`](Self::accept).
     pub fn poll_accept(&self, cx: &mut task::Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
-        self.context.journal.stop_if_interrupted();
+        self.context.journal.unwind_if_interrupted();
         let endpoint = task::ready!(self.context.connections.poll_accept(self.id, cx))?;
-        Poll::Ready(Ok((TcpStream { context: Arc::clone(&self.context), endpoint }, endpoint.peer)))
+        Poll::Ready(Ok((TcpStream { context: Arc::clone(&self.context), endpoint }, endpoint.peer_address)))
     }
 
     /// Returns the address to which it is bound. This never fails.
@@ -82,16 +82,16 @@ impl TcpStream {
     ///
     /// Fails if there is no such host, if nothing listens on the port, or after 127 s without an answer.
     pub async fn connect<A: ToSocketAddrs>(address: A) -> io::Result<TcpStream> {
-        let peer = resolve(&address)?;
+        let peer_address = resolve(&address)?;
         let (context, kernel) = Context::current()?;
-        let target_host = context.host_at(kernel.id, peer.ip()).ok_or_else(|| {
+        let peer_host = context.host_at(kernel.id, peer_address.ip()).ok_or_else(|| {
             io::Error::new(
                 ErrorKind::HostUnreachable,
-                format!("no simulated host has the address {}", peer.ip()),
+                format!("no simulated host has the address {}", peer_address.ip()),
             )
         })?;
         let stream =
-            TcpStream { endpoint: context.connections.connect(kernel.id, target_host, peer), context };
+            TcpStream { endpoint: context.connections.connect(kernel.id, peer_host, peer_address), context };
         poll_fn(|cx| stream.context.connections.poll_connected(stream.endpoint.id, cx)).await?;
         stream.context.journal.update_tally(|tally| tally.connections += 1);
         Ok(stream)
@@ -99,12 +99,12 @@ impl TcpStream {
 
     /// Returns the address of this end. This never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.endpoint.local)
+        Ok(self.endpoint.local_address)
     }
 
     /// Returns the address of the other end. This never fails.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.endpoint.peer)
+        Ok(self.endpoint.peer_address)
     }
 
     /// Does nothing, because a simulated stream never delays a write.
@@ -119,13 +119,13 @@ impl TcpStream {
         (OwnedReadHalf(Arc::clone(&stream)), OwnedWriteHalf(stream))
     }
 
-    fn receive(&self, cx: &task::Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.context.journal.stop_if_interrupted();
+    fn poll_receive(&self, cx: &task::Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.context.journal.unwind_if_interrupted();
         self.context.connections.poll_read(self.endpoint.id, cx, buffer)
     }
 
-    fn send(&self, cx: &task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.context.journal.stop_if_interrupted();
+    fn poll_send(&self, cx: &task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.context.journal.unwind_if_interrupted();
         self.context.kernel(self.endpoint.id.host).record_activity(self.context.journal.now());
         self.context.connections.poll_write(self.endpoint.id, cx, bytes)
     }
@@ -143,8 +143,11 @@ impl Drop for TcpStream {
 
 impl fmt::Debug for TcpStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Endpoint { local, peer, .. } = &self.endpoint;
-        f.debug_struct("TcpStream").field("local", local).field("peer", peer).finish_non_exhaustive()
+        let Endpoint { local_address, peer_address, .. } = &self.endpoint;
+        f.debug_struct("TcpStream")
+            .field("local", local_address)
+            .field("peer", peer_address)
+            .finish_non_exhaustive()
     }
 }
 
@@ -154,13 +157,13 @@ impl AsyncRead for TcpStream {
         cx: &mut task::Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.receive(cx, buffer)
+        self.poll_receive(cx, buffer)
     }
 }
 
 impl AsyncWrite for TcpStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.send(cx, bytes)
+        self.poll_send(cx, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
@@ -183,7 +186,7 @@ impl AsyncRead for OwnedReadHalf {
         cx: &mut task::Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.0.receive(cx, buffer)
+        self.0.poll_receive(cx, buffer)
     }
 }
 
@@ -193,7 +196,7 @@ pub struct OwnedWriteHalf(Arc<TcpStream>);
 
 impl AsyncWrite for OwnedWriteHalf {
     fn poll_write(self: Pin<&mut Self>, cx: &mut task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.0.send(cx, bytes)
+        self.0.poll_send(cx, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {

@@ -10,7 +10,7 @@ use quinn::AsyncUdpSocket as _;
 use quinn::udp::{RecvMeta, Transmit};
 use rivven_cluster::primitives::lock;
 
-use super::address::{ToSocketAddrs, check_local, resolve};
+use super::address::{ToSocketAddrs, check_bindable, resolve};
 use crate::application::context::Context;
 use crate::application::settings::ip_address;
 use crate::kit::quic::socket::SimSocket;
@@ -41,7 +41,7 @@ impl UdpSocket {
         let mut address = resolve(&address)?;
         let (context, kernel) = Context::current()?;
         let host = kernel.id;
-        check_local(&context, host, address)?;
+        check_bindable(&context, host, address)?;
         let socket =
             SimSocket::bind(ip_address(host), address.port(), context.site.network.datagrams.clone())?;
         address.set_port(socket.local_addr()?.port());
@@ -103,7 +103,7 @@ impl UdpSocket {
             let text = format!("a datagram has at most {DATAGRAM_BYTES_MAX} bytes, not {}", datagram.len());
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
-        self.context.journal.stop_if_interrupted();
+        self.context.journal.unwind_if_interrupted();
         let now = self.context.journal.now();
         self.context.kernel(self.host).record_activity(now);
         if self.context.host_at(self.host, target.ip()) == Some(self.host) {
