@@ -22,7 +22,7 @@ use super::kernel::DiskOperation;
 pub struct File(fs::File);
 
 impl File {
-    /// Opens a file for reading, or a directory for its sync.
+    /// Opens a file for reading, or a directory so that it can be synced.
     pub async fn open(path: impl AsRef<Path>) -> io::Result<File> {
         OpenOptions::new().read(true).open(path).await
     }
@@ -76,7 +76,7 @@ impl File {
         self.0.metadata()
     }
 
-    /// Returns another handle with the same position.
+    /// Returns another handle, which shares the position with this one.
     pub async fn try_clone(&self) -> io::Result<File> {
         self.0.try_clone().map(File)
     }
@@ -127,6 +127,7 @@ impl AsyncSeek for File {
 #[derive(Clone, Debug, Default)]
 pub struct OpenOptions(fs::OpenOptions);
 
+/// Defines methods that forward to the setters of [`fs::OpenOptions`].
 macro_rules! setters {
     ($($name:ident),*) => {$(
         #[doc = concat!("See [`fs::OpenOptions::", stringify!($name), "`].")]
@@ -146,7 +147,7 @@ impl OpenOptions {
 
     setters!(read, write, append, truncate, create, create_new);
 
-    /// Opens a file, or a directory for its sync.
+    /// Opens a file, or a directory so that it can be synced.
     pub async fn open(&self, path: impl AsRef<Path>) -> io::Result<File> {
         wait_for_disk(DiskOperation::Other).await?;
         self.0.open(path).map(File)
@@ -199,32 +200,35 @@ pub async fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
     fs::read_dir(path).map(ReadDir)
 }
 
-/// Defines functions that wait for the disk, and then call their synchronous counterparts.
+/// Defines async functions that wait for the disk, and then call their counterparts in [`fs`].
+///
+/// Each line has the form `name => counterpart(argument: T) -> Output`. The argument gets the type `impl AsRef<T>`.
 macro_rules! delayed_functions {
-    ($($name:ident = $sync_name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
-        #[doc = concat!("See [`fs::", stringify!($sync_name), "()`].")]
+    ($($name:ident => $counterpart:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        #[doc = concat!("See [`fs::", stringify!($counterpart), "()`].")]
         pub async fn $name($($argument: impl AsRef<$type>),*) -> io::Result<$result> {
             wait_for_disk(DiskOperation::Other).await?;
-            fs::$sync_name($($argument),*)
+            fs::$counterpart($($argument),*)
         }
     )*};
 }
 
 delayed_functions! {
-    copy = copy(from: Path, to: Path) -> u64;
-    create_dir = create_dir(path: Path) -> ();
-    create_dir_all = create_dir_all(path: Path) -> ();
-    metadata = metadata(path: Path) -> Metadata;
-    read = read(path: Path) -> Vec<u8>;
-    read_to_string = read_to_string(path: Path) -> String;
-    remove_dir = remove_dir(path: Path) -> ();
-    remove_dir_all = remove_dir_all(path: Path) -> ();
-    remove_file = remove_file(path: Path) -> ();
-    rename = rename(from: Path, to: Path) -> ();
-    try_exists = exists(path: Path) -> bool;
-    write = write(path: Path, contents: [u8]) -> ();
+    copy => copy(from: Path, to: Path) -> u64;
+    create_dir => create_dir(path: Path) -> ();
+    create_dir_all => create_dir_all(path: Path) -> ();
+    metadata => metadata(path: Path) -> Metadata;
+    read => read(path: Path) -> Vec<u8>;
+    read_to_string => read_to_string(path: Path) -> String;
+    remove_dir => remove_dir(path: Path) -> ();
+    remove_dir_all => remove_dir_all(path: Path) -> ();
+    remove_file => remove_file(path: Path) -> ();
+    rename => rename(from: Path, to: Path) -> ();
+    try_exists => exists(path: Path) -> bool;
+    write => write(path: Path, contents: [u8]) -> ();
 }
 
+/// Sleeps for the simulated latency of an operation on the disk of the calling host.
 async fn wait_for_disk(operation: DiskOperation) -> io::Result<()> {
     let (context, kernel) = Context::current()?;
     sleep(kernel.random_latency(&context.site, operation)).await;

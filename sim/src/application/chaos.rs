@@ -1,4 +1,7 @@
 //! [`Chaos`]: maps the calls of [`World::random_faults`](super::World::random_faults) to consecutive periods of the plan.
+//!
+//! There are two clocks, both in milliseconds. *Run time* is the simulated time since the start of the run. *Plan time* counts
+//! only the periods, and is the time of the faults in the [plan](super::plan). A [`Window`] is a fault with its start and end.
 
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -13,7 +16,7 @@ use super::schedule::Schedule;
 use crate::kit::faults::Window;
 use crate::kit::report::Lane;
 
-/// Time in milliseconds after which one call draws no more faults: a week.
+/// Time in milliseconds after which a period draws no more faults: a week.
 const PERIOD_MAX_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The random faults of a run. Each call of `random_faults` is one [`Period`].
@@ -23,23 +26,23 @@ pub(super) struct Chaos {
     generates_faults: bool,
     /// Limit of the time with random faults in one run, in milliseconds.
     fault_time_max_ms: u64,
-    /// Time in the plan at which the next call begins.
+    /// Plan time at which the next period begins.
     next_period_begins_at: u64,
-    /// Number of calls so far, which is also the number of the latest period.
+    /// Periods are numbered from 1.
     last_period_id: u64,
     active_periods: Vec<Period>,
 }
 
-/// A call of `random_faults` that is in progress. Times are in milliseconds.
+/// A call of `random_faults` that is in progress.
 struct Period {
     id: u64,
-    /// Time of the run at which it has begun.
+    /// Run time at which the period began.
     started_at: u64,
-    /// The times of the plan that it covers.
+    /// The plan time that the period covers.
     plan_range: Range<u64>,
     /// `None` if the faults come from a given plan.
     generator: Option<FaultGenerator>,
-    /// IDs of its faults.
+    /// IDs of the faults that the period has scheduled.
     fault_ids: BTreeSet<u64>,
 }
 
@@ -55,16 +58,16 @@ impl Chaos {
         }
     }
 
-    /// Returns the time of the run at which the last call in progress ends, if there is one.
+    /// Returns the run time by which all active periods have ended, or `None` if no period is active.
     pub(super) fn last_period_ends_at(&self) -> Option<u64> {
         self.active_periods.iter().map(|period| period.to_run_time(period.plan_range.end)).max()
     }
 
-    /// Begins a call for the next `length_ms` milliseconds of the plan, and returns its number.
+    /// Begins a period that covers the next `length_ms` milliseconds of the plan, and returns its ID.
     pub(super) fn begin_period(&mut self, length_ms: u64, schedule: &mut Schedule) -> u64 {
         let Context { site, journal, limits, .. } = &*self.context;
-        let plan_range = self.next_period_begins_at
-            ..self.next_period_begins_at + length_ms.min(self.fault_time_max_ms).min(PERIOD_MAX_MS);
+        let length_ms = length_ms.min(self.fault_time_max_ms).min(PERIOD_MAX_MS);
+        let plan_range = self.next_period_begins_at..self.next_period_begins_at + length_ms;
         self.next_period_begins_at = plan_range.end;
         self.last_period_id += 1;
         let generator = self
@@ -79,6 +82,7 @@ impl Chaos {
         };
         let is_first_period = self.last_period_id == 1;
         let has_nodes = site.shape.nodes > 0;
+        // A plan may limit the number of changes that the nodes keep for watches. The limit applies while a period is active.
         let history_limit = journal.with_plan(|plan| {
             match &mut period.generator {
                 Some(generator) if is_first_period && has_nodes => {
@@ -93,7 +97,6 @@ impl Chaos {
         if let Some(text) = journal.with_plan(|plan| plan.describe_history()) {
             journal.log_event(Lane::World, format!("begins: {text}"));
         }
-        // Lower the history for watches while the faults last, if the plan says so.
         let history_knob = history_limit.map(|change_count| (Knob::HistoryChanges, change_count));
         lock(limits).change(Knobs::from_iter(history_knob));
         self.context.messages.set_backoff_enabled(true);
@@ -101,7 +104,7 @@ impl Chaos {
         self.last_period_id
     }
 
-    /// Draws the faults that begin at `now`.
+    /// Draws and schedules the faults that begin at the run time `now`, and shortens those that a takeover ends.
     pub(super) fn generate_due_faults(&mut self, now: u64, schedule: &mut Schedule) {
         let context = &self.context;
         for period in &mut self.active_periods {
@@ -129,7 +132,8 @@ impl Chaos {
             let shortened =
                 context.journal.with_plan(|plan| generator.shorten_at_takeover(plan_time, &targets, plan));
             if let Some(ShortenedFault { window_ids, ends_at }) = shortened {
-                schedule.end(now + (ends_at - plan_time), |window| window_ids.contains(&window.id));
+                let remaining_ms = ends_at - plan_time;
+                schedule.end(now + remaining_ms, |window| window_ids.contains(&window.id));
             }
             let new_faults = context.journal.with_plan(|plan| {
                 let first_new_index = plan.faults.len();
@@ -140,12 +144,13 @@ impl Chaos {
         }
     }
 
-    /// Ends a call and its faults.
+    /// Ends a period and its faults.
     pub(super) fn end_period(&mut self, period_id: u64, schedule: &mut Schedule) {
         for period in self.active_periods.extract_if(.., |period| period.id == period_id) {
             schedule.end(self.context.journal.now(), |window| period.fault_ids.contains(&window.id));
         }
         if self.active_periods.is_empty() {
+            // Restore the default limit of the history.
             lock(&self.context.limits).change(Knobs::default());
             self.context.messages.set_backoff_enabled(false);
         }
@@ -165,7 +170,7 @@ impl Period {
         }
     }
 
-    /// Converts a time of the plan into one of the run.
+    /// Converts plan time into run time. A time after the period becomes the end of the period.
     fn to_run_time(&self, plan_time: u64) -> u64 {
         self.started_at + plan_time.min(self.plan_range.end) - self.plan_range.start
     }

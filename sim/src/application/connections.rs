@@ -1,13 +1,13 @@
 //! The TCP connections and listeners of all hosts in one run.
 //!
 //! This models what a program can observe of Linux, not its packets. Each segment is a [message](super::messages), which is sent
-//! again until it arrives. The receiver puts segments back in order. There are no acknowledgements: a reader opens the window of
-//! its peer directly.
+//! again until it arrives. The receiver puts segments back in order. There are no acknowledgements: a read frees space in the
+//! peer's send window at once.
 //!
 //! | Event | The peer sees |
 //! |---|---|
 //! | a socket is dropped, or its process ends | the end of the stream, or a reset if there was unread data |
-//! | data reaches such a socket | a reset |
+//! | data reaches a closed socket | a reset |
 //! | a host loses power | nothing; after the restart, its next segment causes a reset |
 //! | a segment is lost for 15 minutes | nothing; the sender times out |
 
@@ -70,7 +70,7 @@ struct SocketTable {
     listeners: SortedMap<SocketId, Listener>,
     sockets: SortedMap<SocketId, Socket>,
     last_socket_number: u64,
-    /// For each host, the number of the last socket before its latest power loss.
+    /// By host: the value of `last_socket_number` when that host last lost power.
     last_socket_before_power_loss: SortedMap<u64, u64>,
     /// The ephemeral port that was allocated last, on any host.
     last_ephemeral_port: u16,
@@ -88,13 +88,13 @@ struct Listener {
 
 #[derive(Default)]
 struct Socket {
-    /// `None` until the connection is established.
+    /// The socket at the other end. `None` until the connection is established.
     peer_id: Option<SocketId>,
-    /// Number of segments that it has sent.
+    /// Sequence number of the next segment to send. Unlike in TCP, it counts segments and not bytes.
     next_send_sequence: u64,
-    /// Bytes that it has sent, and that its peer has not read.
+    /// The used part of the send window: bytes that were sent, and that the peer has not read.
     bytes_unread_by_peer: usize,
-    /// Number of segments that it has received in order.
+    /// Sequence number of the next segment to process.
     next_receive_sequence: u64,
     /// Segments that have overtaken others, by sequence number.
     out_of_order: SortedMap<u64, Segment>,
@@ -110,7 +110,7 @@ struct Socket {
 }
 
 enum Segment {
-    /// TCP's SYN-ACK: the listener has put the connection into its backlog.
+    /// The listener has put the connection into its backlog.
     SynAck,
     Data(Bytes),
     Fin,
@@ -125,7 +125,7 @@ struct Packet {
 }
 
 enum PacketKind {
-    /// TCP's SYN.
+    /// A request to connect.
     Syn {
         /// The host that has the address `destination`.
         host: u64,
@@ -137,7 +137,8 @@ enum PacketKind {
         sequence: u64,
         segment: Segment,
     },
-    /// A reset outside of the sequence of segments: the socket or the listener that `to` has addressed does not exist.
+    /// A reset that takes effect on arrival, even if segments are missing. It refuses a SYN, answers a segment for a socket that
+    /// does not exist, or replaces a FIN that can no longer be processed.
     UnsequencedReset {
         to: SocketId,
     },
@@ -182,12 +183,12 @@ impl Connections {
         Poll::Pending
     }
 
-    /// Begins to connect `host` to an address of the host `peer_host`.
+    /// Creates a socket on `host`, and sends a SYN to `peer_host`, which has the address `peer_address`.
     pub(super) fn connect(&self, host: u64, peer_host: u64, peer_address: SocketAddr) -> Endpoint {
         let mut table = lock(&self.table);
         let id = table.allocate_id(host);
-        let ip = if peer_address.ip().is_loopback() { peer_address.ip() } else { ip_address(host) };
-        let local_address = SocketAddr::new(ip, table.allocate_port(host));
+        let local_ip = if peer_address.ip().is_loopback() { peer_address.ip() } else { ip_address(host) };
+        let local_address = SocketAddr::new(local_ip, table.allocate_port(host));
         table.sockets.insert(id, Socket::default());
         self.send(id, PacketKind::Syn { host: peer_host, source: local_address, destination: peer_address });
         Endpoint { id, local_address, peer_address }
@@ -231,9 +232,11 @@ impl Connections {
             bytes_read += chunk.len();
             socket.receive_buffer.pop_front_if(|front_chunk| front_chunk.is_empty());
         }
-        if let Some(peer) = socket.peer_id.and_then(|peer| table.sockets.get_mut(&peer)) {
-            peer.bytes_unread_by_peer -= bytes_read;
-            wake(&mut peer.write_waker);
+        if let Some(peer_id) = socket.peer_id
+            && let Some(peer_socket) = table.sockets.get_mut(&peer_id)
+        {
+            peer_socket.bytes_unread_by_peer -= bytes_read;
+            wake(&mut peer_socket.write_waker);
         }
         Poll::Ready(Ok(()))
     }
@@ -252,7 +255,8 @@ impl Connections {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         }
         let length = bytes.len().min(WINDOW_BYTES - socket.bytes_unread_by_peer);
-        if length == 0 && !bytes.is_empty() {
+        let is_window_full = length == 0 && !bytes.is_empty();
+        if is_window_full {
             socket.write_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
@@ -264,7 +268,7 @@ impl Connections {
         Poll::Ready(Ok(length))
     }
 
-    /// Ends the stream that a socket sends.
+    /// Shuts down the write half of a socket, by sending a FIN.
     pub(super) fn shut_down(&self, id: SocketId) {
         if let Ok(socket) = lock(&self.table).live_socket_mut(id) {
             self.send_fin(id, socket);
@@ -276,10 +280,10 @@ impl Connections {
         self.close_in_table(&mut lock(&self.table), id);
     }
 
-    /// Ends all sockets of a host.
+    /// Closes the sockets and listeners of a host whose process has ended.
     ///
-    /// If only the process ends, this closes them in the order of their creation, because tokio drops tasks in an order that
-    /// no seed controls. After a power loss, they vanish without sending anything.
+    /// If only the process ends ([`Cut::Killed`]), this closes them in the order of their creation, because tokio drops tasks in
+    /// an order that no seed controls. Every other `cut` is a power loss, after which they vanish without sending anything.
     pub(super) fn end_process(&self, host: u64, cut: Cut) {
         let mut table = lock(&self.table);
         if cut == Cut::Killed {
@@ -295,6 +299,7 @@ impl Connections {
         }
     }
 
+    /// Like [`close`](Self::close), for a caller that has locked the table.
     fn close_in_table(&self, table: &mut SocketTable, id: SocketId) {
         if let Some(listener) = table.listeners.remove(&id) {
             for endpoint in listener.backlog {
@@ -332,6 +337,7 @@ impl Connections {
         }
     }
 
+    /// Fails a socket with `error`, and sends a reset to its peer, unless the socket has already failed.
     fn abort(&self, id: SocketId, socket: &mut Socket, error: ErrorKind) {
         if socket.error.is_none() {
             socket.fail(error);
@@ -352,6 +358,7 @@ impl Connections {
                 (to.host, SEND_TIMEOUT_MS)
             }
         };
+        // The operating system sends everything except SYNs and data, even while the process is paused.
         let is_from_process =
             matches!(kind, PacketKind::Syn { .. } | PacketKind::Segment { segment: Segment::Data(_), .. });
         let text = kind.describe();
@@ -370,7 +377,10 @@ impl Connections {
         let id = table.allocate_id(host);
         let listener = match table.listener_at(host, destination.port()) {
             Some(listener) if listener.is_bound_to_interface_of(destination) => listener,
-            Some(_) | None => return self.send(id, PacketKind::UnsequencedReset { to: from }),
+            Some(_) | None => {
+                self.send(id, PacketKind::UnsequencedReset { to: from });
+                return;
+            }
         };
         listener.backlog.push_back(Endpoint { id, local_address: destination, peer_address: source });
         for waker in listener.wakers.drain(..) {
@@ -385,6 +395,7 @@ impl Connections {
         let mut table = lock(&self.table);
         let sender_exists = table.sockets.contains_key(&from);
         let Some(socket) = table.sockets.get_mut(&to) else {
+            // The receiver no longer exists, so its host answers with a reset.
             if sender_exists && !matches!(segment, Segment::Reset) {
                 self.send(to, PacketKind::UnsequencedReset { to: from });
             }
@@ -433,7 +444,7 @@ impl Payload for Packet {
         match self.kind {
             PacketKind::Syn { .. } => !table.sockets.contains_key(&self.from),
             PacketKind::Segment { .. } => table.predates_power_loss(self.from),
-            // Retransmitting a refusal does no harm: the peer's next segment would cause another one anyway.
+            // Retransmitting this reset does no harm: the peer's next segment would cause another one anyway.
             PacketKind::UnsequencedReset { .. } => false,
         }
     }
@@ -475,6 +486,7 @@ impl SocketTable {
         SocketId { host, number: self.last_socket_number }
     }
 
+    /// Returns the next ephemeral port on which `host` has no listener.
     fn allocate_port(&mut self, host: u64) -> u16 {
         loop {
             let next_port = self.last_ephemeral_port + 1;
@@ -502,7 +514,7 @@ impl SocketTable {
         }
     }
 
-    /// Checks whether the host of a socket has lost power since its creation.
+    /// Checks whether the host of a socket has lost power since the socket was created.
     fn predates_power_loss(&self, id: SocketId) -> bool {
         self.last_socket_before_power_loss
             .get(&id.host)
@@ -511,7 +523,8 @@ impl SocketTable {
 }
 
 impl Listener {
-    /// Checks whether the listener is bound to all interfaces, or to that of `destination`: the loopback or the network.
+    /// Checks whether the listener is bound to all interfaces, or to the interface of `destination`. A host has two: loopback
+    /// and network.
     fn is_bound_to_interface_of(&self, destination: SocketAddr) -> bool {
         let ip = self.address.ip();
         ip.is_unspecified() || ip.is_loopback() == destination.ip().is_loopback()

@@ -19,13 +19,12 @@ use super::hooks::route_panics_to;
 use super::journal::Journal;
 use super::kernel::Kernel;
 use super::messages::Messages;
-use super::settings::{ANY_PORT, ISSUER, ip_address};
+use super::settings::{ANY_PORT, ISSUER, advertised_address, ip_address};
 use super::system::{InstallSystem, System};
 use crate::cluster::app::LimitsByIndex;
 use crate::cluster::world::hosts::pause::PauseGate;
 use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::identities;
-use crate::cluster::world::names::Names;
 use crate::kit::faults::Host;
 
 thread_local! {
@@ -33,22 +32,22 @@ thread_local! {
 }
 
 pub(super) struct Context {
-    /// The seed, the network, the active faults and the checkers, as in the turmoil world.
+    /// What all hosts share: the seed, the network, the active faults and the checkers.
     pub(super) site: Site,
     pub(super) journal: Arc<Journal>,
     pub(super) messages: Messages,
     pub(super) connections: Connections,
-    /// Limits of all state machines that the random faults lower, such as the history for watches.
+    /// The limits of the state machines, by log index. During random faults, the history for watches may have a lower limit.
     pub(super) limits: Arc<Mutex<LimitsByIndex>>,
     /// Compares the state machines of the nodes, to detect divergence.
     pub(super) replicas: Replicas,
-    /// The hosts by number. Host 0 runs the test.
+    /// The kernel of each host, indexed by the ID of the host. Host 0 runs the test.
     kernels: Mutex<Vec<Arc<Kernel>>>,
-    /// Number of clients and gossip members so far. Each has its own random numbers.
+    /// Number of QUIC endpoints that clients and gossip members have opened. Each derives its seed from this counter.
     endpoint_count: AtomicU64,
     /// The clocks and the entropy for the crate `rivven-seeded-std`.
     system: System,
-    /// `None` unless the test uses that crate.
+    /// Makes the standard library use `system` on the calling thread. `None` unless the test uses `rivven-seeded-std`.
     install_system: Option<InstallSystem>,
 }
 
@@ -75,7 +74,7 @@ impl Context {
         context
     }
 
-    /// Makes the present thread part of this run, for the rest of its life.
+    /// Attaches the current thread to this run, until the thread ends.
     pub(super) fn enter(self: &Arc<Context>) {
         route_panics_to(&self.journal);
         CURRENT.set(Some(Arc::clone(self)));
@@ -84,7 +83,9 @@ impl Context {
         }
     }
 
-    /// Returns the run of the present thread, and the host whose code is running.
+    /// Returns the context of the current thread, and the kernel of the host whose code is running.
+    ///
+    /// Unwinds instead if the calling process has just crashed.
     pub(super) fn current() -> io::Result<(Arc<Context>, Arc<Kernel>)> {
         let Ok(Some(context)) = CURRENT.try_with(|current| current.borrow().clone()) else {
             let text = "simulated sockets and files exist only in the tasks of a `Simulation`, and in `spawn_blocking`";
@@ -95,7 +96,7 @@ impl Context {
         Ok((context, kernel))
     }
 
-    /// Adds a host, and returns its number.
+    /// Adds a host, and returns its ID.
     pub(super) fn add_host(&self, name: String) -> u64 {
         let mut kernels = lock(&self.kernels);
         let id = to_u64(kernels.len());
@@ -104,7 +105,7 @@ impl Context {
         id
     }
 
-    /// Returns the number of hosts, without that of the test.
+    /// Returns the number of hosts, not counting host 0, which runs the test.
     pub(super) fn host_count(&self) -> u64 {
         to_u64(lock(&self.kernels).len()) - 1
     }
@@ -143,14 +144,17 @@ impl Context {
         })
     }
 
-    /// Opens the socket of a QUIC endpoint on a host. Port 0 selects a free port.
+    /// Binds a UDP socket on a host, and returns it with everything else that a QUIC endpoint needs. Port 0 selects a free port.
     pub(super) fn open_environment(self: &Arc<Context>, host: u64, port: u16) -> io::Result<Environment> {
-        let seed = self.site.seed.child("client", self.endpoint_count.fetch_add(1, Ordering::Relaxed) + 1);
-        let environment = self.site.network.environment(Host(host), port, seed, PauseGate::default())?;
+        let endpoint_number = self.endpoint_count.fetch_add(1, Ordering::Relaxed) + 1;
+        let seed = self.site.seed.child("client", endpoint_number);
+        // The scheduler pauses a process by not running it, so this gate stays open.
+        let pause_gate = PauseGate::default();
+        let environment = self.site.network.environment(Host(host), port, seed, pause_gate)?;
         Ok(Environment { resolver: Arc::new(HostResolver(Arc::clone(self))), ..environment })
     }
 
-    /// Opens a client of the cluster on the host whose code is running.
+    /// Opens a client of the cluster on the host whose code is running. It authenticates as `caller`.
     #[track_caller]
     pub(super) fn open_client(self: &Arc<Context>, caller: Caller) -> Client {
         let node_count = self.site.shape.nodes;
@@ -160,7 +164,7 @@ impl Context {
         );
         let host = self.journal.current_host();
         let environment = self.open_environment(host, ANY_PORT).expect("a host has a free port");
-        let addresses = (1..=node_count).map(|node| Names::default().own(node).name()).collect();
+        let addresses = (1..=node_count).map(advertised_address).collect();
         let config = ClientConfig { addresses, timeout: Duration::from_secs(10) };
         Client::open(&environment, &credentials(caller), config).expect("the credentials are valid")
     }
@@ -169,7 +173,7 @@ impl Context {
 /// Returns the credentials of a caller.
 ///
 /// Credentials are cached, so only the first run issues them. Issuing creates `HashMap`s, which changes the hash keys of all later
-/// maps on the same thread. It happens on another thread, so that the first run does not differ from the others.
+/// maps on the same thread. So issuing runs on another thread, and the first run does not differ from the others.
 pub(super) fn credentials(caller: Caller) -> Credentials {
     std::thread::scope(|scope| scope.spawn(|| identities::credentials(caller, ISSUER)).join())
         .expect("the simulator's authority issues any certificate")

@@ -14,11 +14,11 @@ const TOKIO_ADVICE: &str = "\
     This build does not seed tokio, so a `select!` without `biased;` and a `watch` channel with several receivers are causes, too.\n\
     To seed it, set `rustflags = [\"--cfg\", \"tokio_unstable\"]` under `[build]` in .cargo/config.toml.";
 
-/// Describes the first difference between two runs, with its host, its time and the likely causes.
+/// Describes the first difference between two runs, with its host, its time and the likely causes. `None` if they are equal.
 pub(super) fn describe(run_a: &Outcome, run_b: &Outcome, has_seeded_std: bool) -> Option<String> {
     let common_step_count =
         run_a.steps.iter().zip(&run_b.steps).take_while(|(left, right)| left == right).count();
-    // If one run has a step that the other one lacks, that is the earlier of the two.
+    // Take the step that follows the common prefix in each run. The runs diverge at the earlier of these two steps.
     let diverging_step = [run_a, run_b]
         .into_iter()
         .filter_map(|run| run.steps.get(common_step_count))
@@ -32,9 +32,9 @@ pub(super) fn describe(run_a: &Outcome, run_b: &Outcome, has_seeded_std: bool) -
         ));
         lines.extend(describe_events(run_a, run_b, diverging_step.at));
     } else if run_a.cause() != run_b.cause() || run_a.ended_at != run_b.ended_at {
-        let at = format_seconds(run_a.ended_at.min(run_b.ended_at));
+        let earlier_end = format_seconds(run_a.ended_at.min(run_b.ended_at));
         lines.push(format!(
-            "Two runs have the same events, but only one of them ends or fails in this way at {at}."
+            "Two runs have the same events, but only one of them ends or fails in this way at {earlier_end}."
         ));
     } else {
         return None;

@@ -14,7 +14,7 @@ use tracing_core::span::Current;
 use super::hooks::current_journal;
 use crate::kit::report::Lane;
 
-/// ID of a span that is created while its thread ends.
+/// ID of the spans that are created after [`SPANS`] has been destroyed, while the thread ends.
 const UNTRACKED_SPAN_ID: u64 = u64::MAX;
 
 thread_local! {
@@ -23,8 +23,8 @@ thread_local! {
 
 /// Sends the `tracing` events of this thread to its journal, until the result is dropped.
 pub(super) fn collect_events() -> DefaultGuard {
-    // The second dispatcher is never used, but must exist. While there is only one, `tracing` permanently disables a call site if a
-    // thread without a dispatcher gets there first. That thread may belong to any other test.
+    // The second dispatcher is never used, but must exist. With a single dispatcher, `tracing` permanently disables a call
+    // site that is first reached by a thread without a dispatcher, such as the thread of another test.
     static DISPATCHERS: LazyLock<[Dispatch; 2]> =
         LazyLock::new(|| [Dispatch::new(Collector), Dispatch::new(Collector)]);
     dispatcher::set_default(&DISPATCHERS[0])
@@ -34,8 +34,9 @@ pub(super) fn collect_events() -> DefaultGuard {
 #[derive(Eq, PartialEq)]
 enum EventSource {
     Application,
-    /// A crate that the application has from a registry, such as an HTTP server.
+    /// A dependency of the application from a Cargo registry, such as an HTTP server.
     Library,
+    /// The crate `rivven_cluster`.
     Node,
     /// The simulator, or a crate that the node uses, such as quinn.
     Infrastructure,
@@ -43,7 +44,9 @@ enum EventSource {
 
 impl EventSource {
     fn of(metadata: &Metadata<'_>) -> EventSource {
-        match metadata.module_path().unwrap_or(metadata.target()).split("::").next() {
+        let module_path = metadata.module_path().unwrap_or(metadata.target());
+        let crate_name = module_path.split("::").next();
+        match crate_name {
             Some("rivven_cluster") => EventSource::Node,
             Some("rivven_sim" | "quinn" | "quinn_proto" | "quinn_udp" | "rustls" | "tokio") => {
                 EventSource::Infrastructure
@@ -58,23 +61,32 @@ impl EventSource {
 struct Spans {
     last_id: u64,
     open_by_id: SortedMap<u64, Span>,
-    /// The spans that the running code has entered, from the outermost one.
+    /// IDs of the spans that the running code has entered, outermost first.
     entered: Vec<u64>,
 }
 
 struct Span {
     metadata: &'static Metadata<'static>,
-    /// The description of its ancestors, when it was created.
+    /// The span's ancestors, as they were formatted when it was created.
     ancestors: String,
+    /// The formatted fields, each with a leading space.
     fields: String,
+    /// Number of handles to the span. It closes when the last one is dropped.
     handle_count: usize,
 }
 
 impl Spans {
-    /// Describes a span and its ancestors: the current span if `is_contextual`, and otherwise the one with this `id`.
-    fn describe(&self, id: Option<&span::Id>, is_contextual: bool) -> String {
-        let id = if is_contextual { self.entered.last().copied() } else { id.map(span::Id::into_u64) };
-        let Some(Span { metadata, ancestors, fields, .. }) = id.and_then(|id| self.open_by_id.get(&id))
+    /// Formats the parent of an event or span, with its ancestors, as in `outer{a=1}: inner: `.
+    ///
+    /// As in `tracing`, the parent is the current span if `is_contextual`, and otherwise `explicit_parent`.
+    fn format_parent(&self, explicit_parent: Option<&span::Id>, is_contextual: bool) -> String {
+        let parent_id = if is_contextual {
+            self.entered.last().copied()
+        } else {
+            explicit_parent.map(span::Id::into_u64)
+        };
+        let Some(Span { metadata, ancestors, fields, .. }) =
+            parent_id.and_then(|id| self.open_by_id.get(&id))
         else {
             return String::new();
         };
@@ -86,12 +98,12 @@ impl Spans {
     }
 }
 
-/// Uses the spans of this thread, unless it is ending.
+/// Calls `work` with the spans of this thread. Returns `None` if the thread is ending and has already destroyed them.
 fn with_spans<T>(work: impl FnOnce(&mut Spans) -> T) -> Option<T> {
     SPANS.try_with(|spans| work(&mut spans.borrow_mut())).ok()
 }
 
-/// A subscriber for the application from level DEBUG on, and for its libraries and the node from INFO on.
+/// A subscriber that records the application at level DEBUG and above, and its libraries and the node at INFO and above.
 struct Collector;
 
 impl Subscriber for Collector {
@@ -110,6 +122,7 @@ impl Subscriber for Collector {
 
     fn event(&self, event: &Event<'_>) {
         let Some(journal) = current_journal() else { return };
+        // Events of a process that has crashed or is exiting are not recorded.
         let Some(actor) = journal.live_actor() else { return };
         if journal.is_exiting() {
             return;
@@ -119,10 +132,12 @@ impl Subscriber for Collector {
         let event_text = format!("{}{}", formatter.message, formatter.fields);
         let level = event.metadata().level();
         if EventSource::of(event.metadata()) == EventSource::Node {
+            // A node runs in the process of the application, but has its own lane in the timeline.
             let lane = if let Lane::Application(host) = actor { Lane::Node(host) } else { actor };
-            return journal.record_node_event(lane, &format!("{level:<5} {}", event_text.trim_start()));
+            journal.record_node_event(lane, &format!("{level:<5} {}", event_text.trim_start()));
+            return;
         }
-        let span_prefix = with_spans(|spans| spans.describe(event.parent(), event.is_contextual()));
+        let span_prefix = with_spans(|spans| spans.format_parent(event.parent(), event.is_contextual()));
         journal.record_application_event(
             actor,
             &format!("{level:<5} {}", span_prefix.unwrap_or_default()),
@@ -134,7 +149,7 @@ impl Subscriber for Collector {
         let mut formatter = FieldFormatter::default();
         span.record(&mut formatter);
         let id = with_spans(|spans| {
-            let ancestors = spans.describe(span.parent(), span.is_contextual());
+            let ancestors = spans.format_parent(span.parent(), span.is_contextual());
             spans.last_id += 1;
             spans.open_by_id.insert(
                 spans.last_id,
@@ -187,15 +202,20 @@ impl Subscriber for Collector {
     }
 
     fn try_close(&self, id: span::Id) -> bool {
-        let closed_span = with_spans(|spans| {
-            let span = spans.open_by_id.get_mut(&id.into_u64())?;
+        let is_closed = with_spans(|spans| {
+            let Some(span) = spans.open_by_id.get_mut(&id.into_u64()) else { return false };
             span.handle_count -= 1;
-            if span.handle_count == 0 { spans.open_by_id.remove(&id.into_u64()) } else { None }
+            if span.handle_count > 0 {
+                return false;
+            }
+            spans.open_by_id.remove(&id.into_u64());
+            true
         });
-        closed_span.flatten().is_some()
+        is_closed.unwrap_or(false)
     }
 }
 
+/// Formats the message of an event or span, and its other fields as ` name=value`.
 #[derive(Default)]
 struct FieldFormatter {
     message: String,

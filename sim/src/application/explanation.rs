@@ -16,11 +16,11 @@ pub(super) const DETERMINISM_RUNS: u64 = 10;
 const ATTEMPTS_PER_PLAN: u64 = 3;
 /// Simulated time that shrinking may take, in milliseconds. Real time would make its result depend on the machine.
 const SHRINKING_BUDGET_MS: u64 = 1_000_000;
-/// Factor by which shrinking may take longer without nodes, which cost most of the real time.
+/// Multiplies the budget of a simulation without nodes. It runs much faster, because nodes cost most of the real time.
 const SHRINKING_FACTOR_WITHOUT_NODES: u64 = 5;
 /// Time for which a smaller plan may run beyond the original failure, in milliseconds.
 const RUN_TIME_MARGIN_MS: u64 = 5000;
-/// Limits of the number of plans that shrinking tries.
+/// Bounds on the number of plans that shrinking may try, whatever the budget.
 const PLANS_MIN: u64 = 8;
 const PLANS_MAX: u64 = 100;
 
@@ -33,6 +33,7 @@ pub(super) struct Explanation {
 }
 
 pub(super) struct Nondeterminism {
+    /// Describes where two runs of the seed first differ.
     pub(super) difference: String,
     /// Number of runs among [`DETERMINISM_RUNS`] that have failed in the same way.
     pub(super) failure_count: u64,
@@ -46,7 +47,7 @@ impl Explanation {
 
     /// Explains the failure of a seed.
     pub(super) fn of_seed(runner: &Runner, original: Outcome) -> Explanation {
-        // Each further run would leave another thread that spins.
+        // The thread of a run that hangs cannot be stopped, so each rerun would leak another one.
         if original.cause() == Some(&Cause::Watchdog) {
             return Explanation::without_reruns(original);
         }
@@ -54,6 +55,7 @@ impl Explanation {
         let original = runner.after_warm_up(original, || runner.run_seed(seed));
         let nondeterminism = detect_nondeterminism(runner, &original);
         let shrunk = match &nondeterminism {
+            // One run of each plan is enough.
             None => shrink(runner, &original, 1),
             // A failure that never repeats cannot be shrunk.
             Some(Nondeterminism { failure_count: 1, .. }) => None,
@@ -63,6 +65,7 @@ impl Explanation {
     }
 }
 
+/// Runs the seed again. If the two runs differ, measures how often the failure repeats.
 fn detect_nondeterminism(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
     let second_run = runner.run_seed(original.plan.seed);
     let difference = difference::describe(original, &second_run, runner.settings.has_seeded_std())?;
@@ -78,39 +81,46 @@ fn detect_nondeterminism(runner: &Runner, original: &Outcome) -> Option<Nondeter
     Some(Nondeterminism { difference, failure_count })
 }
 
-/// Returns the run of the smallest plan that fails like `original` in one of `attempts` runs.
-fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome> {
-    if original.plan.faults.is_empty() && original.plan.history.is_none() {
+/// Returns the run of the smallest plan that fails like `original`. Each plan is run up to `attempts_per_plan` times.
+fn shrink(runner: &Runner, original: &Outcome, attempts_per_plan: u64) -> Option<Outcome> {
+    let has_nothing_to_remove = original.plan.faults.is_empty() && original.plan.history.is_none();
+    if has_nothing_to_remove {
         return None;
     }
     let smallest_failing_run = RefCell::new(None);
     let until_ms = original.ended_at + RUN_TIME_MARGIN_MS;
-    // The shrinker needs no description of a failure, only the time after which faults no longer matter.
+    // If a plan reproduces the failure, this returns the plan time after which faults no longer matter.
     let reproduce = |plan: &Plan| {
         if *plan == original.plan {
-            return Some(((), last_fault_start(original)));
+            return Some(last_fault_start(original));
         }
-        let outcome = (0..attempts)
-            .map(|_| runner.run_plan(plan, until_ms))
-            .find(|run| run.cause() == original.cause())?;
-        let last_fault_at = last_fault_start(&outcome);
-        smallest_failing_run.replace(Some(outcome));
-        Some(((), last_fault_at))
+        for _ in 0..attempts_per_plan {
+            let run = runner.run_plan(plan, until_ms);
+            if run.cause() == original.cause() {
+                let last_fault_at = last_fault_start(&run);
+                smallest_failing_run.replace(Some(run));
+                return Some(last_fault_at);
+            }
+        }
+        None
     };
     let budget_ms = if runner.settings.node_count == 0 {
         SHRINKING_FACTOR_WITHOUT_NODES * SHRINKING_BUDGET_MS
     } else {
         SHRINKING_BUDGET_MS
     };
-    let affordable_plan_count = budget_ms / attempts / until_ms;
+    let affordable_plan_count = budget_ms / attempts_per_plan / until_ms;
     let plans_max = affordable_plan_count.clamp(PLANS_MIN, PLANS_MAX);
-    shrink_any(&original.plan, (), plans_max, &reproduce);
+    // The shrinker can carry a description of the violation. It is `()` here, because the whole run is kept instead.
+    shrink_any(&original.plan, (), plans_max, &|plan: &Plan| {
+        reproduce(plan).map(|last_fault_at| ((), last_fault_at))
+    });
     smallest_failing_run.take()
 }
 
-/// Returns the time in the plan at which the last fault of a run has begun.
+/// Returns the plan time at which the last random fault of a run began, or zero if none did.
 fn last_fault_start(outcome: &Outcome) -> Duration {
-    let has_begun = |planned: &&Window| outcome.started_faults.iter().any(|window| window.id == planned.id);
+    let has_begun = |planned: &&Window| outcome.started_faults.iter().any(|started| started.id == planned.id);
     let starts_ms = outcome.plan.faults.iter().filter(has_begun).map(|window| window.begins);
     Duration::from_millis(starts_ms.max().unwrap_or_default())
 }

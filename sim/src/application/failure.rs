@@ -21,19 +21,20 @@ pub struct Failure {
     trace_hash: u64,
     /// The shrunk plan, as JSON.
     plan_json: String,
-    timeline: Option<PathBuf>,
-    log: Option<PathBuf>,
+    timeline_path: Option<PathBuf>,
+    log_path: Option<PathBuf>,
     /// The complete explanation.
     text: String,
 }
 
 /// Where the faults of a run have come from.
 pub(super) enum FaultOrigin {
+    /// They were drawn from the seed.
     Seed,
-    /// The file that the environment names.
+    /// The plan in the file that [`PLAN_VARIABLE`] names.
     File(PathBuf),
-    /// [`Simulation::replay`](super::Simulation::replay).
-    Code,
+    /// The plan that the test has passed to [`Simulation::replay`](super::Simulation::replay).
+    Embedded,
 }
 
 impl Failure {
@@ -74,22 +75,22 @@ impl Failure {
                 (format!("seed-{seed}"), format!("{SEED_VARIABLE}={seed} {}", invocation.command))
             }
             FaultOrigin::File(path) => (format!("seed-{seed}-replay"), command_with_plan(path)),
-            FaultOrigin::Code => (format!("seed-{seed}-replay"), invocation.command.clone()),
+            FaultOrigin::Embedded => (format!("seed-{seed}-replay"), invocation.command.clone()),
         };
         let plan_json = shown_run.plan.to_text();
         let trace_hash = original.trace_hash();
         let mut footer_lines = vec![format!("Repeat:     {repeat_command}")];
         if matches!(origin, FaultOrigin::Seed) {
             let plan_file = invocation.save(&format!("{file_stem}.json"), &plan_json);
-            footer_lines.push(format!(
-                "Run once:   {}",
-                plan_file.map_or_else(|error| error.to_string(), |path| command_with_plan(&path))
-            ));
+            let command_or_error = match plan_file {
+                Ok(path) => command_with_plan(&path),
+                Err(error) => error.to_string(),
+            };
+            footer_lines.push(format!("Run once:   {command_or_error}"));
         }
-        let timeline_file = invocation.save(
-            &format!("{file_stem}.html"),
-            &html(&shown_run.timeline, &caption(shown_run, invocation, repeat_command)),
-        );
+        let timeline_html =
+            html(&shown_run.timeline, &timeline_caption(shown_run, invocation, repeat_command));
+        let timeline_file = invocation.save(&format!("{file_stem}.html"), &timeline_html);
         let log_file = invocation.save(&format!("{file_stem}.log"), &shown_run.log_text());
         footer_lines.push(format!("Timeline:   {}", describe_file(&timeline_file)));
         footer_lines.push(format!("Log:        {}", describe_file(&log_file)));
@@ -99,15 +100,16 @@ impl Failure {
             seed,
             trace_hash,
             plan_json,
-            timeline: timeline_file.ok(),
-            log: log_file.ok(),
+            timeline_path: timeline_file.ok(),
+            log_path: log_file.ok(),
             text: sections.join("\n\n"),
         }
     }
 
     /// Explains that no seed has reached some situations. Returns `None` if all were reached.
     ///
-    /// `plan` is the empty plan of the first seed, which the failure names.
+    /// A situation is a text that some `tracing` event must contain. No single seed is at fault, so the failure reports the first
+    /// one, whose empty plan is `plan`.
     pub(super) fn of_unreached_situations(summary: &Summary, plan: &Plan) -> Option<Failure> {
         let unreached_situations =
             summary.tally.situations.iter().filter(|situation| situation.seed_count == 0);
@@ -126,8 +128,8 @@ impl Failure {
             seed: plan.seed,
             trace_hash,
             plan_json: plan.to_text(),
-            timeline: None,
-            log: None,
+            timeline_path: None,
+            log_path: None,
             text,
         })
     }
@@ -153,13 +155,13 @@ impl Failure {
     /// Returns the path of the HTML timeline, unless it could not be written.
     #[must_use]
     pub fn timeline(&self) -> Option<&Path> {
-        self.timeline.as_deref()
+        self.timeline_path.as_deref()
     }
 
     /// Returns the path of the text log, unless it could not be written.
     #[must_use]
     pub fn log(&self) -> Option<&Path> {
-        self.log.as_deref()
+        self.log_path.as_deref()
     }
 }
 
@@ -169,7 +171,7 @@ impl fmt::Display for Failure {
     }
 }
 
-// `unwrap` and a test that returns an error print `Debug`.
+// `Debug` prints the explanation too, because `unwrap` and libtest use it to print an error.
 impl fmt::Debug for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -188,13 +190,18 @@ fn describe_failure(failure: &RunFailure) -> String {
 
 /// Returns the path of a file, or why it could not be written.
 pub(super) fn describe_file(saved: &io::Result<PathBuf>) -> String {
-    saved.as_ref().map_or_else(ToString::to_string, |path| path.display().to_string())
+    match saved {
+        Ok(path) => path.display().to_string(),
+        Err(error) => error.to_string(),
+    }
 }
 
 fn describe_fault(plan: &Plan, window: &Window) -> String {
-    let ends = if window.ends == OPEN_ENDED { "the end".to_owned() } else { format_seconds(window.ends) };
-    let origin = if window.id >= FIRST_SCRIPTED_ID { " (scripted)" } else { "" };
-    format!("{:>10} to {ends:>9}  {}{origin}", format_seconds(window.begins), plan.describe(&window.fault))
+    let start = format_seconds(window.begins);
+    let end = if window.ends == OPEN_ENDED { "the end".to_owned() } else { format_seconds(window.ends) };
+    let is_scripted = window.id >= FIRST_SCRIPTED_ID;
+    let suffix = if is_scripted { " (scripted)" } else { "" };
+    format!("{start:>10} to {end:>9}  {}{suffix}", plan.describe(&window.fault))
 }
 
 fn format_section(title: &str, lines: impl Iterator<Item = String>) -> String {
@@ -202,9 +209,10 @@ fn format_section(title: &str, lines: impl Iterator<Item = String>) -> String {
     if lines.is_empty() { format!("{title}: none") } else { format!("{title}:\n{}", lines.join("\n")) }
 }
 
-fn caption(outcome: &Outcome, invocation: &Invocation, command: String) -> Caption {
+/// Returns the heading of the HTML timeline. `command` repeats the run.
+fn timeline_caption(outcome: &Outcome, invocation: &Invocation, command: String) -> Caption {
     let failure = failure_of(outcome);
-    let rule = match &failure.cause {
+    let cause_label = match &failure.cause {
         Cause::Rule(rule) => rule.to_string(),
         Cause::Panic(_) => "panic".to_owned(),
         Cause::Error => "error".to_owned(),
@@ -222,6 +230,6 @@ fn caption(outcome: &Outcome, invocation: &Invocation, command: String) -> Capti
             format_seconds(outcome.ended_at),
             outcome.started_faults.len()
         )],
-        verdict: Some(Verdict { rule, text: failure.text.clone() }),
+        verdict: Some(Verdict { rule: cause_label, text: failure.text.clone() }),
     }
 }

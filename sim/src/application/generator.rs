@@ -6,18 +6,20 @@
 //! ```
 //!
 //! Short faults find races and bugs of recovery. Long ones outlast timeouts, so that a lease expires and another host takes over.
-//! Each seed draws one minimum length for its long faults, and places them so that they fit into the period. The two kinds take turns: after
-//! a crash, a lock stays with the dead process for its TTL, so constant short faults would leave no holder to pause.
+//! Each seed draws one minimum length for its long faults, and places them so that they fit into the period of the call. Long and
+//! short faults mostly alternate: after a crash, a lock stays with the dead process for its TTL, so constant short faults would
+//! leave no holder to pause.
 //!
 //! Most bugs need a fault of the one host that does the work, such as the holder of a lock. So each fault is drawn when it begins,
 //! and most hit a busy host. The plan records that host, so it replays and shrinks without this module.
 //!
-//! A late request does the most harm between two requests of its successor. So half of the long faults end just after a host that
-//! was idle has begun to work.
+//! A stale request of the old holder does the most harm between two requests of the new one. So half of the long faults end just
+//! after a *takeover*: the time at which a host that was idle becomes busy.
 //!
-//! A restart also repairs: it ends a hang, and rebuilds a stale cache. So some seeds end no process, or those of only one host.
+//! A restart also repairs: it ends a hang, and rebuilds a stale cache. So some seeds terminate no process, and others only the
+//! processes of one host.
 //!
-//! Times are in milliseconds of the plan.
+//! Times are in milliseconds of plan time. The plan stores one [`Window`], with a start and an end, for each host of a fault.
 
 use core::num::NonZeroU16;
 use core::ops::Range;
@@ -31,7 +33,7 @@ use crate::kit::faults::bursts::{self, collide};
 use crate::kit::faults::{Fault, FaultKind, Window, WorldKind};
 use crate::kit::runtime::choice::pick;
 
-/// The lengths of the shortest faults.
+/// The first range of [`SHORT_LENGTHS_MS`].
 const SHORTEST_LENGTHS_MS: Range<u64> = 5..150;
 /// The lengths of short faults. Each range is equally likely.
 const SHORT_LENGTHS_MS: [Range<u64>; 4] = [SHORTEST_LENGTHS_MS, 150..2000, 2000..6000, 4000..10_000];
@@ -39,9 +41,9 @@ const SHORT_LENGTHS_MS: [Range<u64>; 4] = [SHORTEST_LENGTHS_MS, 150..2000, 2000.
 const LONG_GAPS_MS: Range<u64> = 4000..12_000;
 /// Shortest time between the starts of two short faults.
 const SHORT_INTERVAL_MIN_MS: u64 = 50;
-/// A length that outlasts a lease or a request of 10 s, and the failover after it.
+/// Time in which a lease or a request of 10 s expires, and the failover after it completes.
 const LEASE_FAILOVER_MS: u64 = 14_000;
-/// A length that outlasts the 30 s for which a producer retries.
+/// Time in which a producer, which retries for 30 s, gives up.
 const RETRY_EXHAUSTION_MS: u64 = 36_000;
 /// Time in which a cluster forms and its application begins to work.
 const STARTUP_MS: u64 = 2500;
@@ -89,11 +91,11 @@ pub(super) struct Targets {
     pub(super) has_changed_files: bool,
 }
 
-/// The hosts whose processes the faults may end.
+/// The hosts whose processes the faults may [terminate](terminates_process).
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum CrashScope {
     Nowhere,
-    /// Only one host, which is `None` until the first such fault has chosen it.
+    /// Only one host, which is `None` until the first terminating fault has chosen it.
     OneHost(Option<u64>),
     Anywhere,
 }
@@ -124,7 +126,7 @@ pub(super) struct FaultGenerator {
     short_interval_max: u64,
     /// Shortest length of a long fault.
     long_length_min: u64,
-    /// Whether short faults leave a quorum, without which no other host can take over.
+    /// Whether short faults must leave a quorum intact. Without a quorum, no other host can take over.
     must_preserve_quorum: bool,
     crash_scope: CrashScope,
     /// The active long fault, if a takeover may end it early.
@@ -141,27 +143,28 @@ pub(super) struct FaultGenerator {
 impl FaultGenerator {
     pub(super) fn new(mut rng: Stream, period: &Range<u64>) -> FaultGenerator {
         let period_length = period.end - period.start;
+        // Startup takes at most a quarter of a short period.
         let startup_ends_at = period.start + STARTUP_MS.min(period_length / 4);
         // A time at the end of the period is never reached.
         let never = period.end;
         let (next_short_fault_at, next_long_fault_at) = match rng.below(8) {
             // Only short faults.
             0 | 1 => (period.start, never),
-            // Short faults first.
+            // Short faults first, and a long fault within half a period after startup.
             2 => (period.start, startup_ends_at + rng.below(period_length / 2 + 1)),
-            // A long fault first.
+            // A long fault first, soon after startup. It schedules the first short fault.
             _ => (never, startup_ends_at + rng.below(period_length / 10 + 1)),
         };
-        let long_length_min = if rng.chance(1, 2) { LEASE_FAILOVER_MS } else { RETRY_EXHAUSTION_MS };
+        let mut long_length_min = if rng.chance(1, 2) { LEASE_FAILOVER_MS } else { RETRY_EXHAUSTION_MS };
+        let short_interval_max = *pick(&mut rng, &[500, 1500, 3000]);
+        // A long period suggests an application with long timeouts, so half of the seeds scale their long faults with it.
+        if rng.chance(1, 2) {
+            long_length_min = long_length_min.max(period_length / 4);
+        }
         FaultGenerator {
             period_end: period.end,
-            short_interval_max: *pick(&mut rng, &[500, 1500, 3000]),
-            // A long period is for an application with long timeouts.
-            long_length_min: if rng.chance(1, 2) {
-                long_length_min.max(period_length / 4)
-            } else {
-                long_length_min
-            },
+            short_interval_max,
+            long_length_min,
             must_preserve_quorum: rng.chance(2, 3),
             crash_scope: *pick(
                 &mut rng,
@@ -176,7 +179,7 @@ impl FaultGenerator {
         }
     }
 
-    /// Draws the number of changes that the history for watches holds, or `None` for the limit of production.
+    /// Draws the number of changes that a node keeps for watches, or `None` for the default limit.
     pub(super) fn random_history_limit(&mut self) -> Option<NonZeroU16> {
         *pick(&mut self.rng, &[None, None, NonZeroU16::new(2), NonZeroU16::new(8), NonZeroU16::new(32)])
     }
@@ -201,19 +204,18 @@ impl FaultGenerator {
         let previous_idle_count = idle_hosts.len();
         idle_hosts.retain(|host| !targets.busy_hosts.contains(host));
         let has_taken_over = idle_hosts.len() < previous_idle_count;
-        if !has_taken_over || now < planned_range.start + SHORTENED_LENGTH_MIN_MS {
+        let is_too_early = now < planned_range.start + SHORTENED_LENGTH_MIN_MS;
+        if !has_taken_over || is_too_early {
+            // Keep waiting.
             self.awaited_takeover = Some(AwaitedTakeover { window_ids, planned_range, idle_hosts });
             return None;
         }
-        // The first request of the successor takes a few milliseconds.
+        // Leave the host that has taken over a few milliseconds for its first request.
         let ends_at = planned_range.end.min(now + self.rng.between(1, 4));
-        for window in plan
-            .faults
-            .iter_mut()
-            .chain(&mut self.recent_windows)
-            .filter(|window| window_ids.contains(&window.id))
-        {
-            window.ends = ends_at;
+        for window in plan.faults.iter_mut().chain(&mut self.recent_windows) {
+            if window_ids.contains(&window.id) {
+                window.ends = ends_at;
+            }
         }
         self.next_short_fault_at = self.next_short_fault_at.min(ends_at);
         self.schedule_next_long_fault(ends_at);
@@ -232,8 +234,9 @@ impl FaultGenerator {
             }
             return;
         }
+        // A long fault is due. It waits for a busy host until a timeout, and only while a failover still fits into the period.
         let timeout = if self.has_seen_busy_host { BUSY_HOST_TIMEOUT_MS } else { STARTUP_MS };
-        let can_wait = now < self.next_long_fault_at + timeout && now + LEASE_FAILOVER_MS < self.period_end;
+        let can_wait = now < self.next_long_fault_at + timeout && self.has_time_for_failover(now);
         let waits_for_busy_host = targets.busy_hosts.is_empty() && can_wait;
         if !waits_for_busy_host {
             self.add_long_fault(now, targets, plan);
@@ -254,19 +257,19 @@ impl FaultGenerator {
         let kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.rng, kinds) };
         let kind = self.permitted_kind(kind);
         let first_victim = self.random_victim(kind, targets, LONG_FAULT_BUSY_EIGHTHS);
-        let only_first_victim = || consecutive_hosts(first_victim, 1, targets.host_count);
+        let voter_count = targets.voter_count();
         let victims = if self.is_confined_to_one_host(kind) {
-            only_first_victim()
+            vec![first_victim]
         } else if kind == FaultKind::DiskFills {
             // Clients do not notice one full disk, so the disks of all voters fill.
-            consecutive_hosts(first_victim, targets.voter_count(), targets.voter_count())
+            consecutive_hosts(first_victim, voter_count, voter_count)
         } else if is_outage || (!is_pause && self.rng.chance(1, 4)) {
-            let majority = targets.voter_count() / 2 + 1;
-            consecutive_hosts(first_victim, majority, targets.voter_count())
+            let majority = voter_count / 2 + 1;
+            consecutive_hosts(first_victim, majority, voter_count)
         } else {
-            only_first_victim()
+            vec![first_victim]
         };
-        let first_window_id = to_u64(plan.faults.len()) + 1;
+        let first_window_id = next_window_id(plan);
         let mut has_added_fault = false;
         for host in victims {
             let fault = if kind == FaultKind::Partition {
@@ -290,24 +293,30 @@ impl FaultGenerator {
             let idle_hosts =
                 (1..=targets.host_count).filter(|host| !targets.busy_hosts.contains(host)).collect();
             self.awaited_takeover = Some(AwaitedTakeover {
-                window_ids: first_window_id..to_u64(plan.faults.len()) + 1,
+                window_ids: first_window_id..next_window_id(plan),
                 planned_range: now..ends_at,
                 idle_hosts,
             });
         }
     }
 
+    /// Schedules the next long fault, unless too little of the period would remain for it.
     fn schedule_next_long_fault(&mut self, previous_ends_at: u64) {
         let next_at = previous_ends_at + self.rng.between(LONG_GAPS_MS.start, LONG_GAPS_MS.end);
-        self.next_long_fault_at =
-            if next_at + LEASE_FAILOVER_MS < self.period_end { next_at } else { self.period_end };
+        self.next_long_fault_at = if self.has_time_for_failover(next_at) { next_at } else { self.period_end };
+    }
+
+    /// Checks whether a fault that begins at `begins_at` can cause a failover before the period ends.
+    fn has_time_for_failover(&self, begins_at: u64) -> bool {
+        begins_at + LEASE_FAILOVER_MS < self.period_end
     }
 
     fn add_short_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
         self.next_short_fault_at = now + self.rng.between(SHORT_INTERVAL_MIN_MS, self.short_interval_max);
         let secondary_kinds = fault_sampler(targets).kinds(|kind| SECONDARY_KINDS.contains(&kind));
         let kinds = if self.rng.chance(2, 3) { &PRIMARY_KINDS[..] } else { &secondary_kinds };
-        // Few of the steps of an update are unsafe to interrupt, so files need many crashes. Brief crashes leave time for more.
+        // Only few steps of a file update are unsafe to interrupt, so a program with files needs many crashes. They get the
+        // shortest lengths, so that more of them fit into the period.
         let interrupts_file_update =
             targets.has_changed_files && self.crash_scope != CrashScope::Nowhere && self.rng.chance(1, 2);
         let kind = *pick(&mut self.rng, if interrupts_file_update { &CRASH_KINDS } else { kinds });
@@ -329,7 +338,7 @@ impl FaultGenerator {
         }
     }
 
-    /// Replaces a kind of fault that would end a process which this seed spares.
+    /// Returns `kind`, or a substitute if it would terminate a process outside of the crash scope.
     fn permitted_kind(&self, kind: FaultKind) -> FaultKind {
         match self.crash_scope {
             CrashScope::Nowhere if terminates_process(kind) => FaultKind::Isolation,
@@ -350,6 +359,7 @@ impl FaultGenerator {
         {
             return host;
         }
+        // `Unreachable` cuts a host off from the clients and resources, so it matters most to a host that calls a resource.
         let prefers_resource_caller =
             kind == FaultKind::Unreachable || (!terminates_process(kind) && self.rng.chance(1, 2));
         let host = if prefers_resource_caller && !targets.resource_callers.is_empty() {
@@ -369,6 +379,7 @@ impl FaultGenerator {
         if kind == FaultKind::RollingRestart {
             Fault::RollingRestart
         } else if kind == FaultKind::DiskFills && host > targets.node_count {
+            // `DiskFills` limits only the log of a node, and this host has no node. `FullDisk` fails every write.
             Fault::FullDisk { node: host }
         } else {
             fault_sampler(targets).draw(&mut self.rng, kind, host)
@@ -377,13 +388,9 @@ impl FaultGenerator {
 
     /// Adds a fault unless it collides with another one. Returns whether it was added.
     fn try_add(&mut self, plan: &mut Plan, time_range: Range<u64>, fault: Fault) -> bool {
-        let window = Window {
-            id: to_u64(plan.faults.len()) + 1,
-            begins: time_range.start,
-            ends: time_range.end,
-            fault,
-        };
-        // Isolations count as colliding even if they hit different hosts, but here they may overlap.
+        let window =
+            Window { id: next_window_id(plan), begins: time_range.start, ends: time_range.end, fault };
+        // `collide` rejects any two overlapping isolations, but an outage must isolate several hosts at once.
         let isolates_another_host =
             |recent: &Window| matches!(recent.fault, Fault::Isolation { .. }) && recent.fault != window.fault;
         if self.recent_windows.iter().any(|recent| collide(recent, &window) && !isolates_another_host(recent))
@@ -413,13 +420,13 @@ impl FaultGenerator {
 }
 
 impl Targets {
-    /// Returns `n` such that a majority of the hosts 1 to `n` is a quorum. These are the nodes or, without nodes, all hosts.
+    /// Returns the number of voters, which are the first hosts. Without nodes, every host counts as a voter.
     fn voter_count(&self) -> u64 {
         if self.node_count > 0 { self.node_count } else { self.host_count }
     }
 }
 
-/// Checks whether a fault ends a process, or makes most programs exit.
+/// Checks whether a fault terminates a process, or causes a disk error on which most programs exit.
 fn terminates_process(kind: FaultKind) -> bool {
     use FaultKind::{
         DiskFills, FailedSync, FullDisk, PowerLoss, ReorderedWrites, Restart, RollingRestart, TornWrites,
@@ -437,7 +444,12 @@ fn terminates_process(kind: FaultKind) -> bool {
     )
 }
 
-/// Returns an empty plan of the turmoil world. It serves only to list the possible kinds, and to draw the parameters of faults.
+/// Returns the ID of the next window that is added to the plan. IDs count from 1.
+fn next_window_id(plan: &Plan) -> u64 {
+    to_u64(plan.faults.len()) + 1
+}
+
+/// Returns an empty plan of the cluster simulator, which can list the possible kinds of faults and draw their parameters.
 fn fault_sampler(targets: &Targets) -> bursts::Plan {
     // No fault is added to this plan, so it needs no duration.
     let faults_until_ms = 0;
@@ -445,9 +457,10 @@ fn fault_sampler(targets: &Targets) -> bursts::Plan {
     bursts::Plan::new(WorldKind::Turmoil, targets.host_count, initial_voter_count, faults_until_ms)
 }
 
-/// Returns `count` hosts from `first_host` on, in a circle of the hosts 1 to `last_host`.
-fn consecutive_hosts(first_host: u64, count: u64, last_host: u64) -> impl Iterator<Item = u64> {
-    (first_host - 1..first_host - 1 + count).map(move |index| index % last_host + 1)
+/// Returns `count` hosts from `first_host` on, wrapping around from `last_host` to host 1.
+fn consecutive_hosts(first_host: u64, count: u64, last_host: u64) -> Vec<u64> {
+    let first_index = first_host - 1;
+    (first_index..first_index + count).map(|index| index % last_host + 1).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! [`Host`]: what a simulated process gets from its machine.
+//! [`Host`]: the handle through which a simulated process uses its host.
 
 use core::fmt;
 use core::time::Duration;
@@ -31,7 +31,7 @@ use crate::cluster::world::identities::node_id;
 use crate::kit::faults::{Cut, FaultKind};
 use crate::kit::report::Lane;
 
-/// The machine of one simulated process. [`World::start`](super::World::start) and [`World::host`](super::World::host) pass
+/// The host of one simulated process. [`World::start`](super::World::start) and [`World::host`](super::World::host) pass
 /// it to the program.
 #[derive(Clone)]
 pub struct Host(Arc<Shared>);
@@ -45,6 +45,7 @@ struct Shared {
     sigterm_notify: Notify,
 }
 
+/// The state of one process. A restart creates a new one.
 struct State {
     rng: Stream,
     has_sigterm_handler: bool,
@@ -125,8 +126,8 @@ impl Host {
 
     /// Starts a gossip member, where `main` would call `SwimNode::new`. Name its seeds like `node1:7946`.
     ///
-    /// The member has the ID, the address and a certificate of this host. So of `node_id`, `cluster`, `credentials` and
-    /// `bind_addr`, only the port counts.
+    /// The member has the ID, the address and a certificate of this host. So `node_id`, `cluster`, `credentials` and the
+    /// IP address in `bind_addr` are ignored.
     ///
     /// # Errors
     ///
@@ -148,7 +149,7 @@ impl Host {
 
     /// Returns the block device of this host, for the database of a [state on disk](rivven_cluster::state_machine::Stored).
     ///
-    /// With the Cargo feature `redb`, it is a backend of redb. Its named files are those of [`fs`](super::fs). Call
+    /// With the Cargo feature `redb`, it is a backend of redb. The device also holds the files of [`fs`](super::fs). Call
     /// [`evict_cache`](Device::evict_cache) where `main` would call `Stored::prepare_directory`.
     #[must_use]
     pub fn device(&self) -> Device {
@@ -197,6 +198,7 @@ impl Host {
         lock(&self.0.state).halt_reason.clone()
     }
 
+    /// Panics unless the caller is a task of this host. `action` completes the message.
     #[track_caller]
     fn assert_is_current(&self, action: &str) {
         let id = self.id();
@@ -204,6 +206,7 @@ impl Host {
         assert!(actor == Some(Lane::Application(id)), "only the tasks of host {id} can {action}");
     }
 
+    /// Launches the node, and fails the run if that returns an error which neither a fault nor the application explains.
     fn start_node(&self, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
         let Shared { context, kernel, config, state, .. } = &*self.0;
         let Kernel { id, name, hardware, .. } = &**kernel;
@@ -221,7 +224,7 @@ impl Host {
             || hardware.database_may_fail()
             || lock(&context.site.node_faults).is_on(*id, FaultKind::DiskFills);
         let start_result = self.launch_node(config, state_machine);
-        // A later crash cannot interrupt the disk operations of the start.
+        // The start is over, so a later crash must not interrupt its disk operations.
         kernel.complete_disk_operations();
         if let Err(error) = &start_result
             && !has_disk_fault
@@ -235,24 +238,25 @@ impl Host {
         start_result
     }
 
+    /// Opens the disk and the sockets of the node, and spawns it with the observers that check it.
     fn launch_node(&self, config: &Config, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
         let Shared { context, kernel, state, .. } = &*self.0;
         let Kernel { id, hardware, .. } = &**kernel;
         let site = &context.site;
-        // Here, each node has the number of its host.
+        // In this simulation, a node has the ID of its host.
         let host = *id;
         let node = *id;
-        *lock(&hardware.started) += 1;
-        let start_number = *lock(&hardware.started);
+        let start_count = &hardware.started;
+        *lock(start_count) += 1;
         // Each start of each node has its own seed, as long as a node starts fewer than 10,000 times.
-        let seed = site.seed.child("node", node * 10_000 + start_number);
-        // An earlier node of this process may have left a write in progress.
+        let seed = site.seed.child("node", node * 10_000 + *lock(start_count));
+        // An earlier node of this process may have left a write to the log in progress. End it as a kill would.
         hardware.cut_log(Cut::Killed, seed.stream("earlier node", 0));
         let durable_state = site.open_disk(host, node, hardware).map_err(LaunchError::Storage)?;
         lock(&site.checkers).record_feature_level(node, config.limits.feature_level_max);
-        let parts = site.parts(host, hardware, config, durable_state, seed).map_err(EndpointError::from)?;
+        let node_io = site.parts(host, hardware, config, durable_state, seed).map_err(EndpointError::from)?;
         let bind_address = SocketAddr::new(ip_address(host), PORT);
-        // The node gets its open disk in `parts`.
+        // The node needs no directory, because `node_io` contains its open disk.
         let unused_data_directory = PathBuf::new();
         let builder = NodeBuilder::new(
             config.clone(),
@@ -261,12 +265,13 @@ impl Host {
             credentials(Caller::Node(config.id)),
         );
         let is_offloaded = !state_machine.runs_inline();
-        // The wrapper records the results for the checkers. The commands of an application have no tickets, which the simulator's
-        // own clients put before theirs.
+        // `Recorded` records the results for the checkers. Only the simulator's own clients prefix their commands with a ticket,
+        // which is an ID for the checkers.
         let is_recording = true;
         let state_machine = Recorded::new(state_machine, is_recording)
             .without_tickets()
             .with_limits(Arc::clone(&context.limits));
+        // An offloaded state machine runs on an executor, and `Recorded` checks that the node's task does not call it.
         state_machine.update(|condition| condition.is_offloaded = is_offloaded);
         {
             let mut state = lock(state);
@@ -276,13 +281,13 @@ impl Host {
         let checker_probe = Probe::new(host, node, site.clone(), OpaqueStateMachine);
         let divergence_observer = context.replicas.observer(config.id);
         let node_observer = NodeObserver { host: Arc::clone(&self.0) };
-        // A pair of observers is an observer.
+        // `Observer` is implemented for pairs, so three observers are nested.
         let observers = (checker_probe, (divergence_observer, node_observer));
         let open_client_socket = site.client_sockets(host, hardware, seed);
         let operator_credentials = credentials(Caller::Operator);
         RaftNode::start_simulated(
             builder,
-            with_boxed_disk(parts),
+            with_boxed_disk(node_io),
             open_client_socket,
             operator_credentials,
             tokio::spawn,
@@ -292,7 +297,8 @@ impl Host {
     }
 }
 
-/// Checks whether an application can cause this error on purpose: it has removed the node, or has started another version.
+/// Checks whether an application can cause this error on purpose: it has removed the node, or has started an
+/// incompatible state machine or an outdated binary.
 fn is_expected_start_error(error: &RaftNodeError) -> bool {
     matches!(
         error,
@@ -316,7 +322,8 @@ impl Describe for OpaqueStateMachine {}
 
 impl Inspect<BoxedMachine> for OpaqueStateMachine {}
 
-/// Tells a host when its node halts, and when it has released the disk. Fails the test if the state machine fails.
+/// Tells a host when its node halts, and when it has released the disk. Fails the test if the state machine fails,
+/// unless a fault of its database explains the failure.
 struct NodeObserver {
     host: Arc<Shared>,
 }

@@ -27,7 +27,7 @@ use crate::cluster::world::identities::credentials;
 use crate::kit::faults::Cut;
 use crate::kit::quic::Network;
 use crate::kit::quic::clock::SimWall;
-use crate::kit::quic::entropy::provider;
+use crate::kit::quic::entropy;
 use crate::kit::trace::Trace;
 
 /// The nodes of one cluster in an existing [turmoil] test.
@@ -67,15 +67,17 @@ use crate::kit::trace::Trace;
 #[derive(Clone)]
 pub struct TurmoilCluster {
     shared: Arc<Shared>,
+    /// The closures that were passed to [`configure`](Self::configure), in order.
     config_hooks: Vec<Configure>,
 }
 
 struct Shared {
     network: Network,
-    /// Provides the latencies of the disks.
+    /// Provides the root seed and the simulated disks. It has no faults, and its network is not used.
     site: Site,
+    /// In the order of their node IDs, which count from 1.
     members: Vec<Member>,
-    /// Number of sockets so far. Each has its own random numbers.
+    /// Number of sockets so far. Each derives its seed from this counter.
     socket_count: AtomicU64,
 }
 
@@ -96,6 +98,7 @@ impl TurmoilCluster {
         let names = Vec::from_iter(hosts.into_iter().map(Into::into));
         assert!(!names.is_empty(), "a cluster needs a host");
         let root_seed = Seed::new(seed);
+        // The parameters of the run, such as the store and the latencies of the disks.
         let shape = shape_of(to_u64(names.len()));
         let mut members = Vec::new();
         for name in &names {
@@ -155,23 +158,25 @@ impl TurmoilCluster {
 
     fn start_node(&self, host: &str, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
         let Shared { site, members, .. } = &*self.shared;
-        let id_and_member =
-            (1..).zip(members).find(|(_, member)| member.address.host().eq_ignore_ascii_case(host));
-        let Some((id, Member { hardware, .. })) = id_and_member else {
+        let Some(index) = members.iter().position(|member| member.address.host().eq_ignore_ascii_case(host))
+        else {
             panic!("{host:?} is not a host of {self:?}")
         };
+        let hardware = &members[index].hardware;
+        let id = to_u64(index) + 1;
         let mut config = initial_config(site.seed, id, &self.shared.addresses());
         for configure in &self.config_hooks {
             configure(&mut config);
         }
-        // The port is taken while an earlier node uses the disk.
+        // Bind the port first. That fails while an earlier node still runs, so two nodes never share the disk.
         let environment = self.shared.open_environment(host, PORT).map_err(EndpointError::from)?;
         let seed = environment.entropy;
-        // The end of the earlier process counts as a power loss.
+        // The end of the earlier process counts as a power loss, which discards all unsynced writes.
         hardware.cut(Cut::Lost, seed.stream("power loss", 0));
-        // The host and its node have the same number.
+        // The arguments are the IDs of the host and of its node, which are equal.
         let durable_state = site.open_disk(id, id, hardware).map_err(LaunchError::Storage)?;
         let storage = site.disk(id, hardware, &config, seed);
+        // `seams` is the environment of the node's main QUIC endpoint.
         let parts = Parts {
             seams: environment,
             gossip: None,
@@ -181,18 +186,18 @@ impl TurmoilCluster {
         };
         let bind_address = SocketAddr::new(turmoil::lookup(host), PORT);
         let node_credentials = credentials(Caller::Node(config.id), ISSUER);
-        // The node gets its open disk in `parts`.
+        // The node needs no directory, because `parts` contains its open disk.
         let unused_data_directory = PathBuf::new();
         let builder = NodeBuilder::new(config, bind_address, unused_data_directory, node_credentials);
         let shared = Arc::clone(&self.shared);
         let host = host.to_owned();
-        let open_socket = move |bind_address: SocketAddr| shared.open_environment(&host, bind_address.port());
+        let open_client_socket = move |address: SocketAddr| shared.open_environment(&host, address.port());
         let operator_credentials = credentials(Caller::Operator, ISSUER);
         let no_observer = ();
         RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),
-            open_socket,
+            open_client_socket,
             operator_credentials,
             tokio::spawn,
             state_machine,
@@ -212,7 +217,7 @@ impl Shared {
             socket: self.network.socket(host, port)?,
             runtime: Arc::new(quinn::TokioRuntime),
             resolver: Arc::new(TurmoilResolver),
-            crypto: provider(),
+            crypto: entropy::provider(),
             wall: Arc::new(SimWall),
             entropy: self.site.seed.child("socket", self.socket_count.fetch_add(1, Ordering::Relaxed)),
         })

@@ -1,4 +1,4 @@
-//! How the present test was started: its variables, the command that starts it again, and the directory for its files.
+//! How the current test was started: its environment variables, the command that reruns it, and the directory for its files.
 #![expect(clippy::disallowed_methods, reason = "this is where a test meets its environment")]
 
 use core::ops::Range;
@@ -7,13 +7,13 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, thread};
 
-/// Variable that replaces the seeds of a test.
+/// Environment variable that replaces the seeds of a test.
 pub(super) const SEED_VARIABLE: &str = "RIVVEN_SEED";
-/// Variable with the path of a plan to replay.
+/// Environment variable with the path of a plan to replay.
 pub(super) const PLAN_VARIABLE: &str = "RIVVEN_PLAN";
 
 pub(super) struct Invocation {
-    /// Name of the test, or of the program if this is no test.
+    /// Name of the test, or of the executable if this is no test.
     pub(super) name: String,
     /// The shell command that runs the test again.
     pub(super) command: String,
@@ -22,10 +22,10 @@ pub(super) struct Invocation {
 }
 
 impl Invocation {
-    /// Describes the present thread. `caller` is a place in the source of the test.
+    /// Describes the test that runs on the current thread. `caller` is a location in the source file of the test.
     pub(super) fn current(caller: &Location<'_>) -> Invocation {
         let executable = env::current_exe().unwrap_or_default();
-        // libtest and nextest name the thread of a test after it.
+        // libtest and nextest give a thread the name of its test. The thread "main" runs no test.
         let test_name = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
         Invocation::new(&executable, test_name, env::var("CARGO_PKG_NAME").ok(), Path::new(caller.file()))
     }
@@ -37,9 +37,11 @@ impl Invocation {
         source_file: &Path,
     ) -> Invocation {
         let executable_stem = executable.file_stem().unwrap_or_default().to_string_lossy();
-        // Cargo names a test program `TARGET-HASH`.
-        let cargo_target =
-            executable_stem.rsplit_once('-').map_or(&*executable_stem, |(cargo_target, _hash)| cargo_target);
+        // Cargo names a test executable `TARGET-HASH`.
+        let cargo_target = match executable_stem.rsplit_once('-') {
+            Some((cargo_target, _hash)) => cargo_target,
+            None => &*executable_stem,
+        };
         let profile_directory = profile_directory(executable);
         let command = match (&test_name, profile_directory, package) {
             (Some(test_name), Some(profile_directory), Some(package)) => {
@@ -60,6 +62,7 @@ impl Invocation {
             (None, ..) => shell_quote(&executable.to_string_lossy()),
         };
         let name = test_name.unwrap_or_else(|| cargo_target.to_owned());
+        // Use Cargo's `target` directory if there is one.
         let output_root = profile_directory.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
         let directory_name = name
             .replace("::", ".")
@@ -72,8 +75,8 @@ impl Invocation {
     }
 
     /// Writes a file about a run, and returns its path.
-    pub(super) fn save(&self, name: &str, text: &str) -> io::Result<PathBuf> {
-        let path = self.directory.join(name);
+    pub(super) fn save(&self, file_name: &str, text: &str) -> io::Result<PathBuf> {
+        let path = self.directory.join(file_name);
         let write_result = fs::create_dir_all(&self.directory).and_then(|()| fs::write(&path, text));
         write_result.map_err(|error| {
             io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
@@ -82,9 +85,9 @@ impl Invocation {
     }
 }
 
-/// Returns the directory `target/PROFILE` of a program that cargo has built.
+/// Returns the directory `target/PROFILE` of an executable that Cargo has built.
 ///
-/// Cargo puts a test program into `target/PROFILE/build/PACKAGE/HASH/out`, and an example into `target/PROFILE/examples`.
+/// Cargo puts a test into `target/PROFILE/build/PACKAGE/HASH/out`, and an example into `target/PROFILE/examples`.
 fn profile_directory(executable: &Path) -> Option<&Path> {
     let directory = executable.parent()?;
     if directory.ends_with("examples") {
@@ -99,33 +102,35 @@ fn profile_directory(executable: &Path) -> Option<&Path> {
     }
 }
 
-fn profile_flag(directory: &Path) -> String {
-    match &*directory.file_name().unwrap_or_default().to_string_lossy() {
+/// Returns the flag that selects a profile, with a leading space. It is empty for the default profile.
+fn profile_flag(profile_directory: &Path) -> String {
+    match &*profile_directory.file_name().unwrap_or_default().to_string_lossy() {
         "debug" => String::new(),
         "release" => " --release".to_owned(),
         profile => format!(" --profile {profile}"),
     }
 }
 
-/// Returns the flag that selects a target, if the path of its source shows its kind. Otherwise, the result is empty.
+/// Returns the flag that selects a test or example target, with a leading space. It is empty if `source_file` belongs to neither.
 ///
-/// Cargo replaces hyphens in the name of a program with underscores, so the flag takes the name from the path.
+/// Cargo replaces hyphens with underscores in `cargo_target`, so the flag takes the original name from `source_file`.
 fn target_flag(cargo_target: &str, source_file: &Path) -> String {
     let path_components =
         Vec::from_iter(source_file.with_extension("").iter().map(|name| name.to_string_lossy().into_owned()));
-    let flag = path_components.windows(2).find_map(|pair| match pair {
-        [directory, name] if directory == "tests" && name.replace('-', "_") == cargo_target => {
-            Some(format!(" --test {name}"))
+    for [directory, name] in path_components.array_windows() {
+        if name.replace('-', "_") != cargo_target {
+            continue;
         }
-        [directory, name] if directory == "examples" && name.replace('-', "_") == cargo_target => {
-            Some(format!(" --example {name}"))
+        match directory.as_str() {
+            "tests" => return format!(" --test {name}"),
+            "examples" => return format!(" --example {name}"),
+            _ => {}
         }
-        _ => None,
-    });
-    flag.unwrap_or_default()
+    }
+    String::new()
 }
 
-/// Quotes a word for a POSIX shell, if it needs that.
+/// Quotes a word for a POSIX shell, unless all of its characters are safe.
 pub(super) fn shell_quote(word: &str) -> String {
     let is_plain = word.chars().all(|character| character.is_alphanumeric() || "_-./:".contains(character));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
@@ -152,6 +157,7 @@ fn non_empty_variable(name: &str) -> Option<OsString> {
     if value.is_empty() { None } else { Some(value) }
 }
 
+/// Parses `FIRST..=LAST`, `FIRST..END` or a single seed.
 fn parse_seeds(text: &str) -> Option<Range<u64>> {
     if let Some((first, last)) = text.split_once("..=") {
         let first: u64 = first.parse().ok()?;
@@ -182,7 +188,8 @@ pub(super) fn selected_plan() -> Option<(PathBuf, String)> {
 
 /// Decodes UTF-8 or UTF-16. A plan is ASCII, so it is enough to drop the zero bytes and the byte order mark of UTF-16.
 fn decode_plan_text(mut bytes: Vec<u8>) -> String {
-    bytes.retain(|byte| ![0, 0xfe, 0xff].contains(byte));
+    const BYTE_ORDER_MARK: [u8; 2] = [0xfe, 0xff];
+    bytes.retain(|byte| *byte != 0 && !BYTE_ORDER_MARK.contains(byte));
     String::from_utf8_lossy_owned(bytes)
 }
 

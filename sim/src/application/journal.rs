@@ -1,6 +1,9 @@
 //! The record of one run: what has happened, who is running, and what has gone wrong.
 //!
-//! The watchdog reads it while the thread of the run hangs, so no lock in here is held while code of the application runs.
+//! An *actor* is the test, the program of a host, a resource or the simulator. It is identified by its [`Lane`] in the timeline.
+//! A *step* is one uninterrupted turn of an actor.
+//!
+//! The watchdog reads the journal while the thread of the run hangs, so no lock is held while application code runs.
 
 use core::panic::Location;
 use core::task::{Context, Poll, Waker};
@@ -36,10 +39,10 @@ pub(super) struct Journal {
 }
 
 struct State {
-    /// Whose code is running: the test, a program, a resource or the simulator. Each is named by its lane in the timeline.
+    /// The actor whose code is running.
     actor: Lane,
     mode: Mode,
-    /// Ends the present step if a crash interrupts it.
+    /// Woken when a crash interrupts the current step, so that the step ends.
     step_waker: Option<Waker>,
     /// Number of steps that have begun.
     step_count: u64,
@@ -68,13 +71,13 @@ enum Mode {
 pub(super) struct Outcome {
     /// `None` unless the run has failed.
     pub(super) failure: Option<RunFailure>,
-    /// The steps that have added to the trace.
+    /// The steps that have changed the hash of the trace.
     pub(super) steps: Vec<Step>,
     pub(super) timeline: Picture,
     pub(super) log: Log,
     /// Counts of what has happened, for the summary.
     pub(super) tally: Tally,
-    /// The random faults. Their times count only while the test injects random faults.
+    /// The random faults. Their times are plan time, which advances only while the test injects random faults.
     pub(super) plan: Plan,
     /// All faults that have begun, random or scripted, with times since the start of the run. The end of an active one is
     /// [`OPEN_ENDED`].
@@ -113,9 +116,9 @@ pub(super) enum Cause {
     Deadline,
     /// The program of a host has never started, or has failed at each start.
     NeverStarted,
-    /// A process has ignored SIGTERM.
+    /// A process has not exited in time after SIGTERM.
     Shutdown,
-    /// A step has not ended.
+    /// A step has not ended within the watchdog's limit of real time.
     Watchdog,
     /// The application has interfered with tokio's clock.
     Clock,
@@ -148,14 +151,21 @@ impl Journal {
         self.now.load(Ordering::Relaxed)
     }
 
+    fn now_ns(&self) -> u64 {
+        self.now() * MILLISECOND
+    }
+
     pub(super) fn set_now(&self, now: u64) {
         self.now.store(now, Ordering::Relaxed);
     }
 
-    /// Returns the lane of the code that is running, unless its process has crashed.
+    /// Returns the actor whose code is running, or `None` if its process has crashed or was killed.
     pub(super) fn live_actor(&self) -> Option<Lane> {
         let state = lock(&self.state);
-        matches!(state.mode, Mode::Normal | Mode::Exiting).then_some(state.actor)
+        match state.mode {
+            Mode::Normal | Mode::Exiting => Some(state.actor),
+            Mode::Killed | Mode::Interrupted => None,
+        }
     }
 
     /// Returns the host of the code that is running, even if its process has crashed.
@@ -183,20 +193,21 @@ impl Journal {
         }
         let trace_hash = lock(&self.trace).hash();
         let mut state = lock(&self.state);
-        if state.outcome.steps.last().is_none_or(|last_step| last_step.trace_hash != trace_hash) {
+        let previous_hash = state.outcome.steps.last().map(|step| step.trace_hash);
+        if previous_hash != Some(trace_hash) {
             state.outcome.steps.push(Step { at: self.now(), actor, trace_hash });
         }
         result
     }
 
-    /// Runs destructors of an actor whose events and panics do not count, because a process that is killed would not run them.
+    /// Runs the destructors of a killed process, and ignores their events and panics. A real process would not have run them.
     pub(super) fn run_as_killed(&self, actor: Lane, work: impl FnOnce()) {
         let previous_actor = core::mem::replace(&mut lock(&self.state).actor, actor);
         self.run_in_mode(Mode::Killed, work);
         lock(&self.state).actor = previous_actor;
     }
 
-    /// Runs destructors whose panics count, but whose events do not.
+    /// Runs the destructors of a process that has exited. Their panics fail the run, but their events are ignored.
     pub(super) fn run_as_exiting(&self, work: impl FnOnce()) {
         self.run_in_mode(Mode::Exiting, work);
     }
@@ -222,7 +233,7 @@ impl Journal {
         }
     }
 
-    /// Completes when a crash has interrupted the present step.
+    /// Completes when a crash has interrupted the current step.
     pub(super) fn poll_interrupted(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = lock(&self.state);
         if state.mode == Mode::Interrupted {
@@ -245,6 +256,7 @@ impl Journal {
         lock(&self.state).mode == Mode::Interrupted
     }
 
+    /// Resumes recording, after the crashed process has been dropped.
     pub(super) fn end_interruption(&self) {
         lock(&self.state).mode = Mode::Normal;
     }
@@ -267,7 +279,7 @@ impl Journal {
         self.log_event(lane, line);
     }
 
-    /// Adds a `tracing` event of a node to the timeline, and to the log as a detail.
+    /// Adds a `tracing` event of a node to the timeline, and to the log as a [detail](Line::is_detail).
     pub(super) fn record_node_event(&self, lane: Lane, text: &str) {
         self.update_timeline(|timeline, at| timeline.event(at, lane, Kind::Output, text.to_owned()));
         self.update_tally(|tally| tally.record_situations(text));
@@ -281,16 +293,16 @@ impl Journal {
         self.log_detail(lane, text.to_owned());
     }
 
-    /// Adds something to the timeline only. `draw` gets the time in nanoseconds.
-    pub(super) fn update_timeline(&self, draw: impl FnOnce(&mut Picture, u64)) {
-        let at = self.now() * MILLISECOND;
-        draw(&mut lock(&self.timeline), at);
+    /// Calls `update` with the timeline and the current time in nanoseconds.
+    pub(super) fn update_timeline(&self, update: impl FnOnce(&mut Picture, u64)) {
+        let now_ns = self.now_ns();
+        update(&mut lock(&self.timeline), now_ns);
     }
 
     /// Adds an event to the trace only.
     pub(super) fn add_to_trace(&self, lane: Lane, text: &str) {
-        let at = self.now() * MILLISECOND;
-        lock(&self.trace).record_text(at, format_args!("{lane} {text}"));
+        let now_ns = self.now_ns();
+        lock(&self.trace).record_text(now_ns, format_args!("{lane} {text}"));
     }
 
     /// Adds an event to the log only. Returns the number of its line, unless the run has failed.
@@ -308,6 +320,7 @@ impl Journal {
         self.push_line(Line { at: self.now(), lane, text, is_detail: true });
     }
 
+    /// Adds a line, and returns its number. The log ends at the failure of the run, so later lines are dropped.
     fn push_line(&self, line: Line) -> Option<usize> {
         let outcome = &mut lock(&self.state).outcome;
         if outcome.failure.is_some() {
@@ -320,32 +333,33 @@ impl Journal {
         update(&mut lock(&self.state).outcome.tally);
     }
 
-    /// Completes the tally of a run that has ended. A tally sums up seeds, so this one counts as one seed.
+    /// Completes the tally of a run that has ended. `effects` knows which faults have had an effect.
     pub(super) fn complete_tally(&self, effects: &Effects) {
         let now = self.now();
         let Outcome { started_faults, tally, .. } = &mut lock(&self.state).outcome;
+        // The summary adds up the tallies of all seeds.
         tally.seed_count = 1;
         tally.simulated_ms = now;
         for window in started_faults {
             tally.faults += 1;
             if effects.had(window.id) {
                 tally.effective_faults += 1;
-                tally.longest_fault_ms = tally.longest_fault_ms.max(window.ends.min(now) - window.begins);
+                // A fault that is still active counts until now.
+                let length_ms = window.ends.min(now) - window.begins;
+                tally.longest_fault_ms = tally.longest_fault_ms.max(length_ms);
             }
         }
     }
 
-    /// Records that a fault begins or ends.
-    pub(super) fn record_fault(&self, window: &Window, begins: bool) {
-        let fault = self.with_plan(|plan| plan.describe(&window.fault));
-        self.log_event(Lane::World, format!("{}: {fault}", if begins { "begins" } else { "ends" }));
-        let faults = &mut lock(&self.state).outcome.started_faults;
-        if begins {
-            faults.push(Window { begins: self.now(), ends: OPEN_ENDED, ..window.clone() });
-        } else if let Some(active_window) =
-            faults.iter_mut().rfind(|active_window| active_window.id == window.id)
-        {
-            active_window.ends = self.now();
+    /// Records the start of a fault if `is_start`, and otherwise its end.
+    pub(super) fn record_fault(&self, window: &Window, is_start: bool) {
+        let description = self.with_plan(|plan| plan.describe(&window.fault));
+        self.log_event(Lane::World, format!("{}: {description}", if is_start { "begins" } else { "ends" }));
+        let started_faults = &mut lock(&self.state).outcome.started_faults;
+        if is_start {
+            started_faults.push(Window { begins: self.now(), ends: OPEN_ENDED, ..window.clone() });
+        } else if let Some(started) = started_faults.iter_mut().rfind(|started| started.id == window.id) {
+            started.ends = self.now();
         }
     }
 
@@ -386,7 +400,7 @@ impl Journal {
         lock(&self.state).outcome.failure.is_some()
     }
 
-    /// Ends the run, and returns its outcome unless another thread already has.
+    /// Ends the run, and returns its outcome. The run's thread and the watchdog may both call this, and the second gets `None`.
     pub(super) fn take_outcome(&self) -> Option<Outcome> {
         let mut timeline = core::mem::replace(&mut *lock(&self.timeline), placeholder_timeline());
         let mut state = lock(&self.state);
@@ -398,8 +412,8 @@ impl Journal {
         let placeholder_outcome = Outcome::new(Plan::empty(0, 0));
         let outcome = core::mem::replace(&mut state.outcome, placeholder_outcome);
         if let Some(failure) = &outcome.failure {
-            // The page marks the last event as the violation.
-            timeline.event(self.now() * MILLISECOND, state.actor, Kind::Outcome, failure.text.clone());
+            // The HTML timeline highlights its last event as the failure.
+            timeline.event(self.now_ns(), state.actor, Kind::Outcome, failure.text.clone());
         }
         Some(Outcome { timeline, ended_at: self.now(), ..outcome })
     }
@@ -433,12 +447,12 @@ impl Outcome {
     }
 }
 
-/// Returns an empty picture that keeps only one event, to stand in for the real one.
+/// Returns an empty timeline with a capacity of one event, to stand in for the real one.
 fn placeholder_timeline() -> Picture {
     Picture::new(1)
 }
 
-/// Keeps a place in the list of those at which the test waits, until it is dropped.
+/// Keeps a source location in [`Journal::wait_locations`] until the guard is dropped.
 pub(super) struct WaitGuard<'a> {
     journal: &'a Journal,
     location: &'static Location<'static>,

@@ -15,8 +15,9 @@ use crate::kit::faults::Cut;
 /// Time in milliseconds for which a host counts as busy after it has sent or stored something.
 const BUSY_TIME_MS: u64 = 2000;
 
-/// Longest time of a sync, and of any other operation, on a disk without a fault.
+/// Longest time of a sync on a disk without a fault.
 const SYNC_LATENCY_MAX_MS: u64 = 4;
+/// Longest time of any other operation on a file.
 const OTHER_LATENCY_MAX_MS: u64 = 1;
 
 /// An asynchronous operation on a file, as far as its latency depends on it.
@@ -26,7 +27,9 @@ pub(super) enum DiskOperation {
     Other,
 }
 
+/// The state of a host that outlives its processes. Times are in milliseconds.
 pub(super) struct Kernel {
+    /// ID of the host.
     pub(super) id: u64,
     pub(super) name: String,
     pub(super) hardware: Hardware,
@@ -34,13 +37,13 @@ pub(super) struct Kernel {
 }
 
 struct State {
-    /// Time at which its program has last sent or stored something, in milliseconds.
+    /// Time at which the host's program last sent or stored something.
     last_active_at: Option<u64>,
-    /// Time at which it has last called a resource.
+    /// Time at which the program last called a [`Resource`](super::Resource).
     last_resource_call_at: Option<u64>,
-    /// The disk of the program, once the program has used it.
+    /// The device with the program's files and database, or `None` until the program uses it. The node's log is not on it.
     device: Option<Device>,
-    /// A copy of its files for the destructors of a process that has crashed.
+    /// A throwaway copy of the files, for the destructors of a process that has crashed.
     scratch_folder: Option<SimFolder>,
     has_changed_files: bool,
     crash_trigger: Option<CrashTrigger>,
@@ -50,10 +53,12 @@ struct State {
 /// A crash that waits for a change of a file.
 #[derive(Clone, Copy)]
 pub(super) struct CrashTrigger {
+    /// The crash mode, which decides which unsynced writes survive.
     pub(super) cut: Cut,
-    /// Whether it begins to count when a file is created, truncated, renamed or removed. Appends would hide these rare changes.
+    /// Whether the countdown starts only when a file is created, truncated, renamed or removed. Otherwise, frequent appends would
+    /// attract almost all crashes.
     pub(super) awaits_structural_change: bool,
-    /// Number of changes that pass first.
+    /// The countdown: the number of changes that complete before the one that the crash interrupts.
     pub(super) changes_to_skip: u64,
 }
 
@@ -85,29 +90,34 @@ impl Kernel {
         lock(&self.state).last_resource_call_at.is_some_and(|at| now < at + BUSY_TIME_MS)
     }
 
+    /// Checks whether the program has sent or stored something within [`BUSY_TIME_MS`].
     pub(super) fn is_busy(&self, now: u64) -> bool {
         lock(&self.state).last_active_at.is_some_and(|at| now < at + BUSY_TIME_MS)
     }
 
-    /// Returns the time at which a program that is no longer busy has last sent or stored something.
+    /// Returns the time of the program's last activity, or `None` if it is still busy or has never been active.
     pub(super) fn idle_since(&self, now: u64) -> Option<u64> {
         let last_active_at = lock(&self.state).last_active_at?;
         (now >= last_active_at + BUSY_TIME_MS).then_some(last_active_at)
     }
 
-    /// Attaches the current process to the disk of the program.
+    /// Returns a handle to the program's device, which is valid until the current process ends.
     pub(super) fn device(&self) -> Device {
-        lock(&self.state).device.get_or_insert_with(|| self.hardware.database_device()).attach()
+        let mut state = lock(&self.state);
+        let device = state.device.get_or_insert_with(|| self.hardware.database_device());
+        device.attach()
     }
 
-    /// Returns a copy of the files, which is discarded when the next process has run.
+    /// Returns a copy of the files, which lasts until the next [`complete_disk_operations`](Self::complete_disk_operations).
     pub(super) fn scratch_folder(&self) -> SimFolder {
         let files = self.device().files();
         lock(&self.state).scratch_folder.get_or_insert_with(|| files.duplicate()).clone()
     }
 
-    /// Completes all operations on the disk of the program, so that a crash no longer interrupts them. A crash can still lose unsynced data.
-    pub(super) fn settle(&self) {
+    /// Completes all operations on the program's device, so that a crash no longer interrupts them.
+    ///
+    /// This is no sync: a crash can still lose unsynced data. It also discards the scratch folder.
+    pub(super) fn complete_disk_operations(&self) {
         let mut state = lock(&self.state);
         state.scratch_folder = None;
         if let Some(device) = &state.device {
@@ -119,6 +129,7 @@ impl Kernel {
     pub(super) fn random_latency(&self, site: &Site, operation: DiskOperation) -> Duration {
         let latency_max_ms = match operation {
             DiskOperation::Sync => {
+                // This is `None` unless the host has a `SlowSync` fault.
                 let slow_sync_max_ms = lock(&site.node_faults).extra_sync_time_max(self.id);
                 slow_sync_max_ms.unwrap_or(SYNC_LATENCY_MAX_MS)
             }
@@ -135,7 +146,9 @@ impl Kernel {
         lock(&self.state).crash_trigger = crash_trigger;
     }
 
-    /// Counts a change of a file. Returns how the process ends, if it crashes during this change.
+    /// Counts a change of a file. Returns the crash mode if the process crashes during this change.
+    ///
+    /// A change `is_structural` if it creates, truncates, renames or removes a file.
     pub(super) fn record_file_change(&self, is_structural: bool) -> Option<Cut> {
         let mut state = lock(&self.state);
         state.has_changed_files = true;

@@ -1,24 +1,26 @@
-//! Tells a program that never starts from one that has run, by how its processes have ended.
+//! Detects a program that fails at each start, from the ages at which its processes have ended.
 //!
-//! The simulator cannot know when a program is up. One that cannot start returns an error after about the same time in each
-//! process that meets no fault. One that has started has a process that lasts longer, or that succeeds.
+//! The simulator cannot know when a program is up. If a program cannot start, each of its processes that meets no fault returns
+//! an error at about the same age. If it can start, some process lasts longer or exits successfully.
+//!
+//! The *age* of a process is the time for which it has run, in milliseconds. An error is *unexplained* if the process has met
+//! no fault.
 
-/// Time in milliseconds within which a single error counts as one of the start.
+/// Age below which an error counts as a failed start, if there is no second error to compare it with.
 const FAILED_START_AGE_MAX_MS: u64 = 1000;
-/// Difference in milliseconds between two starts that fail in the same way. A fault or a new cluster can delay the error.
+/// Tolerance for the ages of two starts that fail in the same way. A fault or the cluster's bootstrap can delay the error.
 const FAILED_START_VARIATION_MS: u64 = 5000;
 
 /// The ages at which the processes of one host have ended, in milliseconds.
 #[derive(Default)]
 pub(super) struct Lifetimes {
-    /// Number of errors that no fault explains.
     unexplained_error_count: u64,
-    /// The least and the greatest age at such an error.
+    /// The least and the greatest age at an unexplained error. Both are 0 until the first one.
     unexplained_error_age_min: u64,
     unexplained_error_age_max: u64,
     /// The greatest age at an error after a fault.
     error_after_fault_age_max: u64,
-    /// The greatest age at a kill, or at the first fault of a process that has then returned an error.
+    /// The greatest age that a process has reached before it was killed, or before it met a fault and then returned an error.
     interruption_age_max: u64,
     has_succeeded: bool,
 }
@@ -32,7 +34,7 @@ impl Lifetimes {
         self.interruption_age_max = self.interruption_age_max.max(age);
     }
 
-    /// Records an error. `age_at_first_fault` is the age at which the process has first met a fault.
+    /// Records that a process has returned an error. `age_at_first_fault` is `None` if it has met no fault.
     pub(super) fn record_error(&mut self, age: u64, age_at_first_fault: Option<u64>) {
         if let Some(age_at_first_fault) = age_at_first_fault {
             self.error_after_fault_age_max = self.error_after_fault_age_max.max(age);
@@ -45,19 +47,23 @@ impl Lifetimes {
         self.unexplained_error_count += 1;
     }
 
-    /// Checks whether the program has failed at each start. `age` is that of the running process.
-    pub(super) fn has_never_started(&self, age: u64) -> bool {
+    /// Checks whether the program has failed at each start. `running_process_age` is 0 if no process is running.
+    pub(super) fn has_never_started(&self, running_process_age: u64) -> bool {
+        if self.unexplained_error_count == 0 || self.has_succeeded {
+            return false;
+        }
         // An error at this age or later comes too late to be a failed start.
         let failed_start_age_limit = if self.unexplained_error_count == 1 {
             FAILED_START_AGE_MAX_MS
         } else {
+            // A failed start may take twice as long as the fastest one, plus the tolerance.
             2 * self.unexplained_error_age_min + FAILED_START_VARIATION_MS
         };
-        let has_failed_late =
-            self.unexplained_error_age_max.max(self.error_after_fault_age_max) >= failed_start_age_limit;
-        let has_outlived_all_errors = self.interruption_age_max.max(age) > self.unexplained_error_age_max;
-        let has_run = self.has_succeeded || has_failed_late || has_outlived_all_errors;
-        self.unexplained_error_count > 0 && !has_run
+        let error_age_max = self.unexplained_error_age_max.max(self.error_after_fault_age_max);
+        let has_failed_late = error_age_max >= failed_start_age_limit;
+        let age_without_error_max = self.interruption_age_max.max(running_process_age);
+        let has_outlived_unexplained_errors = age_without_error_max > self.unexplained_error_age_max;
+        !has_failed_late && !has_outlived_unexplained_errors
     }
 }
 

@@ -1,4 +1,4 @@
-//! Carries the calls of resources and the segments of TCP over the simulated network.
+//! Carries TCP segments, and the calls of a [`Resource`](super::Resource) with their answers, over the simulated network.
 //!
 //! A message that the network drops is sent again for a while, even after its sender has given up or has crashed. So it arrives
 //! at most once, but possibly much later, and after messages that were sent later. Times are in milliseconds.
@@ -26,7 +26,7 @@ const RETRANSMIT_INTERVAL_MS: u64 = 200;
 const RETRANSMIT_INTERVAL_MAX_MS: u64 = 3200;
 /// Longest time for which the call of a resource is sent again.
 const CALL_RETRANSMIT_FOR_MAX_MS: u64 = 30_000;
-/// Length of a message in bytes, for the faults that depend on it.
+/// The length that every message is assumed to have, for the faults that depend on the length.
 const NOMINAL_MESSAGE_BYTES: usize = 100;
 
 /// The messages in flight in one run.
@@ -41,9 +41,9 @@ struct State {
     /// The messages, by the time at which their next stage is due.
     queue: Queue<Message>,
     last_message_number: u64,
-    /// For each host, the number of the last message before the end of its latest process.
+    /// By host: the value of `last_message_number` when a process of that host last ended.
     last_message_before_exit: SortedMap<u64, u64>,
-    /// For each host, the number of the last message that has certainly left its process.
+    /// By host: the value of `last_message_number` at its latest [`flush`](Messages::flush).
     last_flushed_message: SortedMap<u64, u64>,
     is_backoff_enabled: bool,
     /// Decides for how long the call of a resource is retransmitted.
@@ -52,20 +52,22 @@ struct State {
 
 /// The route of a message, and its description.
 pub(super) struct Envelope {
+    /// The sender, identified by its lane in the timeline.
     pub(super) from: Lane,
     pub(super) to: Lane,
     /// Whether a process sends it, and not its operating system. Only then can a pause hold it back.
     pub(super) is_from_process: bool,
-    /// Time for which it is sent again.
+    /// Time for which the message is retransmitted if the network drops it.
     pub(super) retransmit_for_ms: u64,
     pub(super) text: String,
 }
 
 /// The content of a message.
 pub(super) trait Payload: Send {
+    /// Called when the message reaches its destination.
     fn arrive(self: Box<Self>);
 
-    /// Checks whether the sender has stopped sending it again.
+    /// Checks whether the sender has stopped retransmitting the message.
     fn is_abandoned(&self) -> bool {
         false
     }
@@ -84,7 +86,7 @@ impl<F: FnOnce() + Send> Payload for F {
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum HostState {
     Normal,
-    /// The host is paused, or will be as soon as it has a message that the pause can hold back.
+    /// The host has an active pause fault, which holds back the messages of its process.
     Paused,
     /// It has no power, so it receives nothing.
     PoweredOff,
@@ -97,15 +99,15 @@ struct Message {
     retransmit_interval_ms: u64,
     /// Time after which it is not sent again.
     expires_at: u64,
-    /// Text for its arrival in the timeline.
-    text: String,
+    /// The text that the timeline shows when the message arrives.
+    arrival_text: String,
     payload: Box<dyn Payload>,
 }
 
 #[derive(Clone, Copy)]
 enum Stage {
-    /// Its process has yet to pass it to the operating system.
-    InProcess,
+    /// The sending process has yet to pass the message to the operating system.
+    Buffered,
     /// The operating system sends it when it is due.
     Queued,
     /// The network has dropped it, and it is sent again when it is due.
@@ -142,7 +144,7 @@ impl Messages {
         self.journal.add_to_trace(from, &text);
         let arrival_text = format!("{text}, sent at {}", format_seconds(now));
         self.journal.update_timeline(|timeline, at| timeline.sends(at, id, text));
-        let stage = if is_from_process { Stage::InProcess } else { Stage::Queued };
+        let stage = if is_from_process { Stage::Buffered } else { Stage::Queued };
         state.queue.push(
             now,
             Message {
@@ -150,7 +152,7 @@ impl Messages {
                 stage,
                 retransmit_interval_ms: RETRANSMIT_INTERVAL_MS,
                 expires_at: now + retransmit_for_ms,
-                text: arrival_text,
+                arrival_text,
                 payload,
             },
         );
@@ -166,18 +168,18 @@ impl Messages {
         {
             let sender = host_of(message.id.from);
             match message.stage {
-                Stage::InProcess if self.is_flushed(sender, message.id.number) => self.transmit(now, message),
-                Stage::InProcess if self.was_sent_by_ended_process(sender, message.id.number) => {
+                Stage::Buffered if self.is_flushed(sender, message.id.number) => self.transmit(now, message),
+                Stage::Buffered if self.was_sent_by_ended_process(sender, message.id.number) => {
                     self.give_up(message)
                 }
-                Stage::InProcess if host_state(sender) == HostState::Paused => {
+                Stage::Buffered if host_state(sender) == HostState::Paused => {
                     hosts_with_held_messages.insert(sender);
                     // Try again in the next millisecond. The time of the pause does not count towards the expiry.
                     self.schedule(now + 1, Message { expires_at: message.expires_at + 1, ..message });
                 }
                 // The sender no longer retransmits this message, so it is discarded.
                 Stage::Dropped if message.payload.is_abandoned() => {}
-                Stage::InProcess | Stage::Queued | Stage::Dropped => self.transmit(now, message),
+                Stage::Buffered | Stage::Queued | Stage::Dropped => self.transmit(now, message),
                 Stage::InFlight if host_state(host_of(message.id.to)) == HostState::PoweredOff => {
                     self.retransmit(now, message);
                 }
@@ -207,21 +209,21 @@ impl Messages {
         }
     }
 
-    /// Passes all messages of a process to the operating system, because the process has got past the code that sends them.
+    /// Passes the buffered messages of a host to its operating system, so that they are sent even if the process ends now.
     pub(super) fn flush(&self, host: u64) {
         let mut state = lock(&self.state);
         let last_number = state.last_message_number;
         state.last_flushed_message.insert(host, last_number);
     }
 
-    /// Discards the messages that have not left a process, which has ended.
+    /// Records that the process of a host has ended. Its unflushed messages are discarded when they are due.
     pub(super) fn discard_unsent(&self, host: u64) {
         let mut state = lock(&self.state);
         let last_number = state.last_message_number;
         state.last_message_before_exit.insert(host, last_number);
     }
 
-    /// Drops all messages, outside of the lock. Their payloads refer to this network, which would be a reference cycle.
+    /// Drops all messages, to break the reference cycle between their payloads and `self`. They are dropped outside the lock.
     pub(super) fn clear(&self) {
         let messages = core::mem::take(&mut lock(&self.state).queue);
         drop(messages);
@@ -244,7 +246,8 @@ impl Messages {
 
     fn pop_due(&self, now: u64) -> Option<Message> {
         let queue = &mut lock(&self.state).queue;
-        if queue.next_at()? > now {
+        let next_due_at = queue.next_at()?;
+        if next_due_at > now {
             return None;
         }
         queue.pop().map(|(_, message)| message)
@@ -254,19 +257,23 @@ impl Messages {
         lock(&self.state).queue.push(due_at, message);
     }
 
+    /// Makes one attempt to send a message. The active network faults decide whether it is delayed or dropped.
     fn transmit(&self, now: u64, message: Message) {
         // No fault reaches the loopback interface.
         if message.id.from == message.id.to {
-            return self.schedule(now, Message { stage: Stage::InFlight, ..message });
+            self.schedule(now, Message { stage: Stage::InFlight, ..message });
+            return;
         }
         let from = Host(host_of(message.id.from));
         let to = Host(host_of(message.id.to));
+        // The network records here which faults have had an effect.
         let effects = Arc::clone(&lock(&self.site.node_faults).effects);
+        let now_ns = now * MILLISECOND;
         let delivery = lock(&self.site.network_faults).fate(
             from,
             to,
             NOMINAL_MESSAGE_BYTES,
-            now * MILLISECOND,
+            now_ns,
             &mut lock(&effects),
         );
         match delivery {
@@ -280,31 +287,32 @@ impl Messages {
         }
     }
 
+    /// Schedules the next attempt for a message that was lost, unless it has expired.
     fn retransmit(&self, now: u64, message: Message) {
-        if now < message.expires_at {
-            // Every second message backs off.
-            let is_backing_off = lock(&self.state).is_backoff_enabled && message.id.number.is_multiple_of(2);
-            let delay_ms =
-                if is_backing_off { message.retransmit_interval_ms } else { RETRANSMIT_INTERVAL_MS };
-            let next_interval_ms =
-                if is_backing_off { RETRANSMIT_INTERVAL_MAX_MS.min(2 * delay_ms) } else { delay_ms };
-            self.schedule(
-                now + delay_ms,
-                Message { stage: Stage::Dropped, retransmit_interval_ms: next_interval_ms, ..message },
-            );
-        } else {
+        if now >= message.expires_at {
             self.give_up(message);
+            return;
         }
+        // Every second message backs off.
+        let is_backing_off = lock(&self.state).is_backoff_enabled && message.id.number.is_multiple_of(2);
+        let delay_ms = if is_backing_off { message.retransmit_interval_ms } else { RETRANSMIT_INTERVAL_MS };
+        let next_interval_ms =
+            if is_backing_off { RETRANSMIT_INTERVAL_MAX_MS.min(2 * delay_ms) } else { delay_ms };
+        self.schedule(
+            now + delay_ms,
+            Message { stage: Stage::Dropped, retransmit_interval_ms: next_interval_ms, ..message },
+        );
     }
 
+    /// Fails a message. Its destructors belong to a sender that may have ended, so the journal ignores their events and panics.
     fn give_up(&self, message: Message) {
         self.journal.run_as_killed(message.id.from, || message.payload.fail());
     }
 
     fn deliver(&self, message: Message) {
-        let Message { id, text, payload, .. } = message;
+        let Message { id, arrival_text, payload, .. } = message;
         self.journal.step(id.to, || {
-            self.journal.update_timeline(|timeline, at| timeline.arrives(at, id, text));
+            self.journal.update_timeline(|timeline, at| timeline.arrives(at, id, arrival_text));
             if let Err(panic_message) = caught(|| payload.arrive()) {
                 // The panic hook has reported this already, unless it was `resume_unwind`.
                 let actor_name = self.journal.name_of(id.to);

@@ -3,7 +3,7 @@
 //! `docs/test/application.md` introduces this module. `docs/test/services.md` lists the faults, what fails a test, the sources of
 //! nondeterminism, and what cannot run in virtual time.
 //!
-//! | Item | Is |
+//! | Item | Purpose |
 //! |---|---|
 //! | [`Simulation`] | the settings of a test, and its seeds |
 //! | [`World`] | what the test controls in one run: the hosts and their faults |
@@ -14,29 +14,31 @@
 //!
 //! # How it works
 //!
-//! turmoil cannot pause a host, and a pause is the fault that fencing tokens exist for. So this module has a scheduler of its own,
-//! over the sockets, disks, faults and checkers of the [turmoil world](crate::world::turmoil).
+//! turmoil cannot pause a host, and fencing tokens exist to survive pauses. So this module has its own scheduler. It reuses the
+//! sockets, disks, faults and invariant checkers of the [turmoil-based cluster simulator](crate::world::turmoil).
 //!
 //! ```text
-//!   each millisecond:   calls and TCP segments ─► the test ─► faults, supervisors ─► host 1 ─► host 2 ─► …
+//!   each millisecond:   resource calls, TCP segments ─► the test ─► faults, supervisors ─► host 1 ─► host 2 ─► …
 //! ```
 //!
 //! The test and each process have a tokio runtime with a paused clock. A *step* runs the tasks of one runtime until all of them
 //! wait, and then advances its clock by a millisecond. A paused process gets no steps. A crash disconnects the disk and the network,
 //! and then drops the runtime, so no destructor has an effect outside the process.
 //!
-//! Each run has a thread of its own. The thread that has started it is the watchdog, which reports a step that does not end.
+//! Each run has a thread of its own. The thread that spawned it acts as a watchdog, and reports a step that does not end.
 //!
 //! # Why not turmoil's sockets and files
 //!
-//! Those in turmoil 0.7 work only under its scheduler. The separate crates would fit this one, but fail correct programs:
+//! The sockets and files of turmoil 0.7 work only under turmoil's scheduler. Its standalone crates would work under this module's
+//! scheduler, but they make correct programs fail:
 //!
 //! | Crate | Fails when | Lacks |
 //! |---|---|---|
 //! | turmoil-net 0.1 | one acknowledgement is lost, which times the connection out; a reader empties a full window in small reads, which blocks the writer forever | the power loss of a host |
 //! | turmoil-fs 0.1 | an open file is renamed or replaced, because a handle refers to its path | a crash between two calls; a disk that is full for a while; a failed sync that loses data |
 //!
-//! So UDP uses the socket of the nodes, TCP the retransmission of calls, and files the page cache of the segment log's disk.
+//! So this module builds on the simulator's own parts. UDP uses the same sockets as the nodes. TCP segments are retransmitted like
+//! the calls of a resource. Files use the same simulated page cache as the segment log.
 
 pub mod async_fs;
 mod chaos;

@@ -55,7 +55,7 @@ impl Settings {
     ///
     /// If the test has made it invalid.
     pub(super) fn config(&self, seed: Seed, host: u64) -> Config {
-        let addresses = Vec::from_iter((1..=self.node_count).map(|host| Names::default().own(host).name()));
+        let addresses = Vec::from_iter((1..=self.node_count).map(advertised_address));
         let default_config = initial_config(seed, host, &addresses);
         let mut config = default_config.clone();
         for configure in &self.configure {
@@ -117,6 +117,11 @@ pub(super) fn shape_of(nodes: u64) -> Shape {
         store: Store::Segments,
         ..Shape::default()
     }
+}
+
+/// Returns the host name and the port at which peers and clients reach a node.
+pub(super) fn advertised_address(node: u64) -> PeerName {
+    Names::default().own(node).name()
 }
 
 /// Returns the IP address of a host. The test and the resources are on host 0.

@@ -204,7 +204,7 @@ impl Simulation {
     fn run_test(self, test: Test, invocation: &Invocation) -> Result<Summary, Failure> {
         let runner = Runner { settings: self.settings, test };
         if let Some(plan) = self.plan {
-            let Some(summary) = replay(&runner, &plan, &FaultOrigin::Code, invocation)? else {
+            let Some(summary) = replay(&runner, &plan, &FaultOrigin::Embedded, invocation)? else {
                 panic!(
                     "the test has ended before the first fault of its plan, so the replay has checked nothing"
                 );

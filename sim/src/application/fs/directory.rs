@@ -1,4 +1,6 @@
 //! The functions that list and change directories.
+//!
+//! A [`Volume`] stores a directory as an empty file whose path ends with a slash.
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
@@ -52,11 +54,15 @@ impl DirEntry {
 pub fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
     let directory = normalize_path(path.as_ref())?;
     let descendants = Volume::current()?.descendants(&directory)?;
-    let relative_paths = descendants.iter().map(|descendant| descendant[directory.len()..].trim_matches('/'));
-    let entries = relative_paths
-        .filter(|relative_path| !relative_path.contains('/'))
-        .map(|child| DirEntry(path.as_ref().join(child)));
-    Ok(ReadDir(Vec::from_iter(entries).into_iter()))
+    let mut entries = Vec::new();
+    for descendant in &descendants {
+        let relative_path = descendant[directory.len()..].trim_matches('/');
+        let is_child = !relative_path.contains('/');
+        if is_child {
+            entries.push(DirEntry(path.as_ref().join(relative_path)));
+        }
+    }
+    Ok(ReadDir(entries.into_iter()))
 }
 
 /// Returns the kind and the length of a file or directory.
@@ -77,18 +83,20 @@ pub fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
 /// Creates a directory and its ancestors, unless they exist.
 pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
+    // As in `std`, an empty path is no error. Joining turns it into the root.
     let path = normalize_path(&Path::new("/").join(path))?;
+    // Visit each ancestor from the root down, and then the directory itself.
     for prefix_end in path.match_indices('/').map(|(index, _)| index).chain([path.len()]) {
-        let ancestor = &path[..prefix_end];
-        let is_directory = volume.lookup(ancestor)?.is_some_and(|existing| existing.is_dir());
+        let prefix = &path[..prefix_end];
+        let is_directory = volume.lookup(prefix)?.is_some_and(|existing| existing.is_dir());
         if !is_directory {
-            create_directory_entry(&volume, ancestor)?;
+            create_directory_entry(&volume, prefix)?;
         }
     }
     Ok(())
 }
 
-/// Removes a file. It stays readable where it is open.
+/// Removes a file. Handles that are already open can still read it.
 pub fn remove_file(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
     let path = normalize_path(path.as_ref())?;
@@ -111,7 +119,9 @@ pub fn remove_dir(path: impl AsRef<Path>) -> io::Result<()> {
 /// Removes a directory and everything in it, one entry after the other.
 pub fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
     let volume = Volume::current()?;
-    for descendant in volume.descendants(&normalize_path(path.as_ref())?)?.iter().rev() {
+    let descendants = volume.descendants(&normalize_path(path.as_ref())?)?;
+    // In descending order, the contents of a directory come before the directory.
+    for descendant in descendants.iter().rev() {
         remove_entry(&volume, descendant)?;
     }
     remove_dir(path)
@@ -135,6 +145,7 @@ pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
         if existing_target.is_dir() && !is_directory {
             return Err(path_error(ErrorKind::IsADirectory, &to));
         }
+        // If the target is a file, `descendants` fails with `NotADirectory`.
         if is_directory && !volume.descendants(&to)?.is_empty() {
             return Err(path_error(ErrorKind::DirectoryNotEmpty, &to));
         }
@@ -153,13 +164,16 @@ fn create_directory_entry(volume: &Volume, path: &str) -> io::Result<()> {
         return Err(path_error(ErrorKind::AlreadyExists, path));
     }
     volume.check_parent(path)?;
-    let path = format!("{path}/");
-    volume.apply_change(ChangeKind::Structural, &format!("creates {path}"), |folder| {
-        folder.create(&path)?;
+    let stored_path = format!("{path}/");
+    volume.apply_change(ChangeKind::Structural, &format!("creates {stored_path}"), |folder| {
+        folder.create(&stored_path)?;
         Ok(())
     })
 }
 
-fn remove_entry(volume: &Volume, path: &str) -> io::Result<()> {
-    volume.apply_change(ChangeKind::Structural, &format!("removes {path}"), |folder| folder.remove(path))
+/// Removes a file, or a directory if `stored_path` ends with a slash.
+fn remove_entry(volume: &Volume, stored_path: &str) -> io::Result<()> {
+    volume.apply_change(ChangeKind::Structural, &format!("removes {stored_path}"), |folder| {
+        folder.remove(stored_path)
+    })
 }

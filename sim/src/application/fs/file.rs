@@ -12,18 +12,19 @@ use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use super::volume::{ChangeKind, Metadata, Volume, normalize_path, path_error};
 use crate::cluster::storage::folder::SimFile;
 
-/// Maximum length of a file, which is kept in memory, in bytes.
+/// Maximum length of a file in bytes. There is a limit because files are kept in memory.
 const FILE_BYTES_MAX: u64 = 1 << 32;
 
 /// A simulated `std::fs::File`. It also implements `std::os::unix::fs::FileExt`.
 pub struct File(Arc<Handle>);
 
+/// An open file description, which the clones of a [`File`] share.
 struct Handle {
     volume: Volume,
     /// The normalized path under which the file was opened.
     path: String,
-    /// `None` for a directory.
-    file: Option<Mutex<SimFile>>,
+    /// The data of the file on the simulated disk. `None` for a directory.
+    contents: Option<Mutex<SimFile>>,
     options: OpenOptions,
     position: Mutex<u64>,
 }
@@ -66,7 +67,7 @@ impl OpenOptions {
         create_new: "Creates the file, and fails if it exists.",
     }
 
-    /// Opens a file, or a directory for its sync.
+    /// Opens a file, or a directory so that it can be synced.
     pub fn open(&self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open_normalized(normalize_path(path.as_ref())?)
     }
@@ -81,7 +82,7 @@ impl OpenOptions {
             ));
         }
         let existing_metadata = volume.lookup(&path)?;
-        let file = match &existing_metadata {
+        let contents = match &existing_metadata {
             Some(_) if self.create_new => return Err(path_error(ErrorKind::AlreadyExists, &path)),
             Some(existing_metadata) if existing_metadata.is_file() => Some(volume.folder.open(&path)?),
             Some(_) if self.is_writable() => return Err(path_error(ErrorKind::IsADirectory, &path)),
@@ -97,8 +98,8 @@ impl OpenOptions {
             }
             None => return Err(path_error(ErrorKind::NotFound, &path)),
         };
-        let file = file.map(|file| Mutex::new(file.keep_after_unlink()));
-        let handle = Handle { volume, path, file, options: self.clone(), position: Mutex::new(0) };
+        let contents = contents.map(|contents| Mutex::new(contents.keep_after_unlink()));
+        let handle = Handle { volume, path, contents, options: self.clone(), position: Mutex::new(0) };
         let opened_file = File(Arc::new(handle));
         if self.truncate && existing_metadata.is_some() {
             opened_file.set_len(0)?;
@@ -109,6 +110,7 @@ impl OpenOptions {
     /// Returns whether `std::fs::OpenOptions` accepts this combination.
     fn is_valid(&self) -> bool {
         if self.append {
+            // Appending conflicts with truncating, unless the file is new anyway.
             return !self.truncate || self.create_new;
         }
         let needs_write_access = self.create || self.create_new || self.truncate;
@@ -121,7 +123,7 @@ impl OpenOptions {
 }
 
 impl File {
-    /// Opens a file for reading, or a directory for its sync.
+    /// Opens a file for reading, or a directory so that it can be synced.
     pub fn open(path: impl AsRef<Path>) -> io::Result<File> {
         OpenOptions::new().read(true).open(path)
     }
@@ -144,11 +146,10 @@ impl File {
 
     /// Makes the content of a file durable, but not its name. For a directory, makes the names durable.
     pub fn sync_all(&self) -> io::Result<()> {
-        let Handle { volume, path, file, .. } = &*self.0;
-        match file {
-            Some(file) => {
-                volume.apply_change(ChangeKind::WriteOrSync, &format!("syncs {path}"), |_| lock(file).sync())
-            }
+        let Handle { volume, path, contents, .. } = &*self.0;
+        match contents {
+            Some(contents) => volume
+                .apply_change(ChangeKind::WriteOrSync, &format!("syncs {path}"), |_| lock(contents).sync()),
             None => volume
                 .apply_change(ChangeKind::WriteOrSync, &format!("syncs {path}/"), |folder| folder.sync()),
         }
@@ -161,57 +162,68 @@ impl File {
 
     /// Truncates the file, or extends it with zeros.
     pub fn set_len(&self, length: u64) -> io::Result<()> {
-        let file = self.writable_file(length)?;
+        let contents = self.writable_contents(length)?;
         let description = format!("sets the length of {} to {length}", self.0.path);
-        self.0.volume.apply_change(ChangeKind::Structural, &description, |_| lock(file).set_length(length))
+        self.0
+            .volume
+            .apply_change(ChangeKind::Structural, &description, |_| lock(contents).set_length(length))
     }
 
     /// Returns the kind and the length of the file.
     pub fn metadata(&self) -> io::Result<Metadata> {
-        let length = match &self.0.file {
-            Some(file) => Some(self.length_of(file)?),
+        let length = match &self.0.contents {
+            Some(contents) => Some(self.visible_length(contents)?),
             None => None,
         };
         Ok(Metadata { length })
     }
 
-    /// Returns another handle with the same position.
+    /// Returns another handle, which shares the position with this one.
     pub fn try_clone(&self) -> io::Result<File> {
         Ok(File(Arc::clone(&self.0)))
     }
 
-    /// Returns the length of this file. To the destructors of a process that has crashed, it is empty.
-    fn length_of(&self, file: &Mutex<SimFile>) -> io::Result<u64> {
-        match lock(file).length() {
+    /// Returns the length of this file's `contents`. The destructors of a crashed process see an empty file, and no error.
+    fn visible_length(&self, contents: &Mutex<SimFile>) -> io::Result<u64> {
+        match lock(contents).length() {
             Err(_) if self.0.volume.has_caller_crashed() => Ok(0),
             length => length,
         }
     }
 
-    /// Returns the file for an `access`, which is "reading" or "writing". Fails for a directory, or unless the access `is_permitted`.
-    fn regular_file(&self, is_permitted: bool, access: &str) -> io::Result<&Mutex<SimFile>> {
-        let file = self.0.file.as_ref().ok_or_else(|| path_error(ErrorKind::IsADirectory, &self.0.path))?;
-        if !is_permitted {
-            return Err(io::Error::other(format!("{} is not open for {access}", self.0.path)));
-        }
-        Ok(file)
+    /// Returns the contents, or fails for a directory.
+    fn contents(&self) -> io::Result<&Mutex<SimFile>> {
+        self.0.contents.as_ref().ok_or_else(|| path_error(ErrorKind::IsADirectory, &self.0.path))
     }
 
-    /// Returns the file for a change that extends it to `length` at most.
-    fn writable_file(&self, length: u64) -> io::Result<&Mutex<SimFile>> {
-        if length > FILE_BYTES_MAX {
+    fn readable_contents(&self) -> io::Result<&Mutex<SimFile>> {
+        let contents = self.contents()?;
+        if !self.0.options.read {
+            return Err(io::Error::other(format!("{} is not open for reading", self.0.path)));
+        }
+        Ok(contents)
+    }
+
+    /// Returns the contents for a change that reaches up to `end_offset` (exclusive).
+    fn writable_contents(&self, end_offset: u64) -> io::Result<&Mutex<SimFile>> {
+        if end_offset > FILE_BYTES_MAX {
             return Err(path_error(ErrorKind::FileTooLarge, &self.0.path));
         }
-        self.regular_file(self.0.options.is_writable(), "writing")
+        let contents = self.contents()?;
+        if !self.0.options.is_writable() {
+            return Err(io::Error::other(format!("{} is not open for writing", self.0.path)));
+        }
+        Ok(contents)
     }
 }
 
 impl FileExt for File {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let file = self.regular_file(self.0.options.read, "reading")?;
-        let length = buffer.len().min(to_usize(self.length_of(file)?.saturating_sub(offset)));
+        let contents = self.readable_contents()?;
+        let remaining_bytes = self.visible_length(contents)?.saturating_sub(offset);
+        let length = buffer.len().min(to_usize(remaining_bytes));
         if length > 0 {
-            lock(file).read(offset, &mut buffer[..length])?;
+            lock(contents).read(offset, &mut buffer[..length])?;
         }
         Ok(length)
     }
@@ -219,12 +231,12 @@ impl FileExt for File {
     /// As on Linux, a file that is open for appending ignores the offset.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         let offset = if self.0.options.append { self.metadata()?.len() } else { offset };
-        let file = self.writable_file(offset.saturating_add(to_u64(bytes.len())))?;
+        let contents = self.writable_contents(offset.saturating_add(to_u64(bytes.len())))?;
         if !bytes.is_empty() {
             let description = format!("writes {} bytes to {} at {offset}", bytes.len(), self.0.path);
-            self.0
-                .volume
-                .apply_change(ChangeKind::WriteOrSync, &description, |_| lock(file).write(offset, bytes))?;
+            self.0.volume.apply_change(ChangeKind::WriteOrSync, &description, |_| {
+                lock(contents).write(offset, bytes)
+            })?;
         }
         Ok(bytes.len())
     }

@@ -5,21 +5,21 @@
 //!
 //! | Fault | Effect |
 //! |---|---|
-//! | a crash | Everything that was written survives, but destructors write nothing, so a `BufWriter` is not flushed. To them, open files are empty. |
+//! | a crash | Everything that was written survives, but destructors write nothing, so a `BufWriter` is not flushed. Destructors see open files as empty. |
 //! | a power loss | Writes since the last `sync_all` of their file are lost, torn or reordered. Files and directories that were created, renamed or removed since the last `sync_all` of a directory may revert. |
 //! | a full disk | Each change fails with `StorageFull`. That includes a removal, as on a copy-on-write file system. |
 //! | a failed sync | `sync_all` fails once. As on Linux, the next one succeeds without writing the lost data. |
 //! | a slow disk | The `sync_all` of `async_fs` takes longer. The functions of this module take no simulated time. |
 //!
 //! Most random crashes wait up to 2 s for a change of a file, and interrupt it. That call does not return: its task unwinds,
-//! which poisons a `Mutex` that it holds. So keep what the test must know in a [`Resource`](super::Resource), and let
+//! which poisons a `Mutex` that it holds. So keep the state that the test checks in a [`Resource`](super::Resource), and let
 //! destructors tolerate poison: a panic during the unwinding aborts the test binary.
 //!
-//! The sync of any directory makes the names in all of them durable, as on a journaling file system.
+//! Syncing any directory makes the entries of all directories durable, as on a journaling file system.
 //!
 //! # Examples
 //!
-//! This replaces a file atomically. Without either sync, some seed loses it.
+//! This replaces a file atomically. If either sync is left out, some seed loses the file.
 //!
 //! ```
 //! use std::io::{self, Write};

@@ -1,6 +1,7 @@
 //! [`Volume`]: a tree of directories in the flat [folder](SimFolder) of a host's disk, and the crashes that interrupt its changes.
 //!
-//! The name of a file in the folder is its absolute path. A directory is an empty file whose name ends with a slash.
+//! The folder has no subdirectories, so it stores each file under its [normalized path](normalize_path). A directory is stored as
+//! an empty file whose path ends with a slash. The root is not stored, and its normalized path is `""`.
 
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path};
@@ -27,9 +28,8 @@ pub(super) struct Volume {
 /// What a change does to a file.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum ChangeKind {
-    /// It writes or syncs.
     WriteOrSync,
-    /// It creates, truncates, renames or removes.
+    /// Creates, truncates, renames or removes a file or directory.
     Structural,
 }
 
@@ -95,9 +95,9 @@ impl Volume {
             let text = "the test has no disk; use files in the program of a host";
             return Err(io::Error::new(ErrorKind::Unsupported, text));
         }
-        let is_scratch = context.journal.live_actor().is_none();
-        let folder = if is_scratch { kernel.scratch_folder() } else { kernel.device().files() };
-        Ok(Volume { context, kernel, folder, is_scratch })
+        let has_caller_crashed = context.journal.live_actor().is_none();
+        let folder = if has_caller_crashed { kernel.scratch_folder() } else { kernel.device().files() };
+        Ok(Volume { context, kernel, folder, is_scratch: has_caller_crashed })
     }
 
     /// Checks whether the code that is running belongs to a process that has crashed.
@@ -105,7 +105,7 @@ impl Volume {
         self.context.journal.live_actor().is_none()
     }
 
-    /// Describes the file or directory with a [name](normalize_path), if there is one.
+    /// Returns the metadata of a file or directory, or `None` if it does not exist.
     pub(super) fn lookup(&self, path: &str) -> io::Result<Option<Metadata>> {
         let is_root = path.is_empty();
         if is_root || self.folder.has(&format!("{path}/")) {
@@ -117,20 +117,23 @@ impl Volume {
         Ok(Some(Metadata { length: Some(self.folder.open(path)?.length()?) }))
     }
 
-    /// Describes a file or directory that must exist.
+    /// Like [`lookup`](Self::lookup), but fails with `NotFound`.
     pub(super) fn metadata(&self, path: &str) -> io::Result<Metadata> {
         self.lookup(path)?.ok_or_else(|| path_error(ErrorKind::NotFound, path))
     }
 
+    /// Fails unless `path` is a directory.
     pub(super) fn check_directory(&self, path: &str) -> io::Result<()> {
         if self.metadata(path)?.is_dir() { Ok(()) } else { Err(path_error(ErrorKind::NotADirectory, path)) }
     }
 
+    /// Fails unless the parent of `path` is a directory. The root is its own parent.
     pub(super) fn check_parent(&self, path: &str) -> io::Result<()> {
-        self.check_directory(path.rsplit_once('/').map_or("", |(parent, _)| parent))
+        let (parent, _file_name) = path.rsplit_once('/').unwrap_or_default();
+        self.check_directory(parent)
     }
 
-    /// Returns the names in the folder of everything below a directory, in ascending order.
+    /// Returns the paths of everything below a directory, in ascending order. The paths of directories end with a slash.
     pub(super) fn descendants(&self, path: &str) -> io::Result<Vec<String>> {
         self.check_directory(path)?;
         let prefix = format!("{path}/");
@@ -139,7 +142,7 @@ impl Volume {
         Ok(paths)
     }
 
-    /// Makes one change, which `description` describes. If the process crashes during it, this does not return.
+    /// Runs `operation`, and records `description` in the journal. If the process crashes during the change, this unwinds.
     pub(super) fn apply_change(
         &self,
         kind: ChangeKind,
@@ -162,14 +165,17 @@ impl Volume {
         journal.update_tally(|tally| tally.file_changes += 1);
         let lane = program_lane(kernel.id);
         if let Some(cut) = kernel.record_file_change(kind == ChangeKind::Structural) {
-            // The process crashes during this change. Earlier operations are complete, and the crash decides how much of this one is.
+            // The process crashes during this change. Earlier operations are complete, and the crash mode `cut` decides how much
+            // of this one survives.
             kernel.complete_disk_operations();
             let _ = operation(folder);
+            // Messages that the process has already sent leave the host, but its destructors must send nothing.
             context.messages.flush(kernel.id);
             context.connections.end_process(kernel.id, cut);
             context.site.network.datagrams.mute();
             journal.interrupt_step(lane, &format!("the crash interrupts this: {description}"));
             journal.unwind_if_interrupted();
+            // This is reached only if the task was already unwinding.
             return Ok(());
         }
         let result = operation(folder);
@@ -184,7 +190,7 @@ impl Volume {
     }
 }
 
-/// Returns the absolute form of a path, without a slash at its end. That of the root is empty.
+/// Returns the absolute form of a path, without `.`, `..` or a trailing slash. The root becomes `""`.
 pub(super) fn normalize_path(path: &Path) -> io::Result<String> {
     if path.as_os_str().is_empty() {
         return Err(io::Error::new(ErrorKind::NotFound, "the path is empty"));
@@ -198,14 +204,18 @@ pub(super) fn normalize_path(path: &Path) -> io::Result<String> {
                 normalized
                     .push_str(part.to_str().ok_or_else(|| io::Error::new(ErrorKind::InvalidFilename, text))?);
             }
-            Component::ParentDir => normalized.truncate(normalized.rfind('/').unwrap_or(0)),
+            Component::ParentDir => {
+                if let Some(last_slash) = normalized.rfind('/') {
+                    normalized.truncate(last_slash);
+                }
+            }
             Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
         }
     }
     Ok(normalized)
 }
 
-/// Returns an error about the file with this name.
+/// Returns an error whose message includes a normalized path.
 pub(super) fn path_error(kind: ErrorKind, path: &str) -> io::Error {
     io::Error::new(kind, format!("{}: {kind}", if path.is_empty() { "/" } else { path }))
 }

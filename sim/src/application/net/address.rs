@@ -26,6 +26,7 @@ pub async fn lookup_host<A: ToSocketAddrs>(address: A) -> io::Result<impl Iterat
     address.resolve().map(core::iter::once)
 }
 
+/// Resolves an address for the sockets, which cannot name the sealed trait.
 pub(super) fn resolve(address: &impl ToSocketAddrs) -> io::Result<SocketAddr> {
     address.resolve()
 }
@@ -57,7 +58,7 @@ impl Resolve for String {
 
 impl Resolve for (&str, u16) {
     fn resolve(&self) -> io::Result<SocketAddr> {
-        let (context, _) = Context::current()?;
+        let (context, _kernel) = Context::current()?;
         let (host_name, port) = *self;
         Ok(SocketAddr::new(context.resolve(host_name)?, port))
     }
@@ -65,11 +66,12 @@ impl Resolve for (&str, u16) {
 
 impl Resolve for (String, u16) {
     fn resolve(&self) -> io::Result<SocketAddr> {
-        (self.0.as_str(), self.1).resolve()
+        let (host_name, port) = self;
+        (host_name.as_str(), *port).resolve()
     }
 }
 
-/// No simulated host has two addresses, so the first one counts.
+/// No simulated host has two addresses, so only the first address of a slice is used.
 impl Resolve for [SocketAddr] {
     fn resolve(&self) -> io::Result<SocketAddr> {
         self.first().copied().ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, "there is no address"))
@@ -82,6 +84,7 @@ impl<T: Resolve + ?Sized> Resolve for &T {
     }
 }
 
+/// Implements `Resolve` for types that convert into a `SocketAddr` without a lookup.
 macro_rules! resolve_by_conversion {
     ($($type:ty),*) => {$(
         impl Resolve for $type {

@@ -1,13 +1,13 @@
 //! TCP and UDP between simulated hosts, with the common types and methods of `tokio::net`.
 //!
-//! A socket belongs to the host whose task opens it, and meets the faults of that host. The test can open sockets, too.
+//! A socket belongs to the host whose task opens it, and is subject to the faults of that host. The test can open sockets, too.
 //!
 //! | Name | Host | Address |
 //! |---|---|---|
 //! | `test` | the test and its resources | 10.1.0.0 |
-//! | `node1`, `node2`, … | those of [`Simulation::new`](super::Simulation::new) | 10.1.0.1, 10.1.0.2, … |
-//! | any other | those of [`World::host`](super::World::host) | the following ones |
-//! | `localhost` | the caller's | 127.0.0.1 |
+//! | `node1`, `node2`, … | the hosts that [`Simulation::new`](super::Simulation::new) creates | 10.1.0.1, 10.1.0.2, … |
+//! | any other | the hosts that [`World::host`](super::World::host) adds | the addresses after those of the nodes |
+//! | `localhost` | the host of the caller | 127.0.0.1 |
 //!
 //! TCP behaves as on Linux without keepalive. A stream delivers its bytes in order, in chunks of any size, and sends lost data again
 //! for 15 minutes, even after its process has ended. So a request can arrive long after its caller has timed out. A host that loses

@@ -1,4 +1,7 @@
 //! The simulated [`TcpListener`] and [`TcpStream`].
+//!
+//! A task can still be polled once after a simulated crash of its process. So accepting, reading and writing first call
+//! `unwind_if_interrupted`, which unwinds such a task.
 
 use core::fmt;
 use core::future::poll_fn;
@@ -90,8 +93,9 @@ impl TcpStream {
                 format!("no simulated host has the address {}", peer_address.ip()),
             )
         })?;
-        let stream =
-            TcpStream { endpoint: context.connections.connect(kernel.id, peer_host, peer_address), context };
+        let endpoint = context.connections.connect(kernel.id, peer_host, peer_address);
+        // The stream exists before the handshake, so that its destructor closes the socket if this fails or is cancelled.
+        let stream = TcpStream { context, endpoint };
         poll_fn(|cx| stream.context.connections.poll_connected(stream.endpoint.id, cx)).await?;
         stream.context.journal.update_tally(|tally| tally.connections += 1);
         Ok(stream)
@@ -126,7 +130,9 @@ impl TcpStream {
 
     fn poll_send(&self, cx: &task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.context.journal.unwind_if_interrupted();
-        self.context.kernel(self.endpoint.id.host).record_activity(self.context.journal.now());
+        // Random faults prefer hosts with recent activity.
+        let kernel = self.context.kernel(self.endpoint.id.host);
+        kernel.record_activity(self.context.journal.now());
         self.context.connections.poll_write(self.endpoint.id, cx, bytes)
     }
 
