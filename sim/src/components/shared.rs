@@ -64,9 +64,9 @@ impl<T> Deref for Shared<T> {
 
 impl<T: Clone> DerefMut for Shared<T> {
     fn deref_mut(&mut self) -> &mut T {
-        let part = Rc::make_mut(&mut self.0);
-        part.hash = Cell::new(None);
-        &mut part.value
+        let inner = Rc::make_mut(&mut self.0);
+        inner.hash = Cell::new(None);
+        &mut inner.value
     }
 }
 

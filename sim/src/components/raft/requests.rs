@@ -39,13 +39,15 @@ impl Group {
             }
             8..=12 => {
                 self.last_request_number += 1;
-                let applied = self.highest_applied_index();
-                self.members[member_index].pending_reads.insert(self.last_request_number, applied);
+                let highest_applied_index = self.highest_applied_index();
+                self.members[member_index]
+                    .pending_reads
+                    .insert(self.last_request_number, highest_applied_index);
                 self.handle(member_index, Input::ReadIndex(self.last_request_number));
             }
             13..=20 => {
                 let id = Some(self.new_proposal(member_index).id);
-                let change = self.random_likely_change(member_index);
+                let change = self.random_mostly_valid_change(member_index);
                 self.handle(member_index, Input::Change { id, change });
             }
             21 => self.handle(member_index, Input::Note(Bytes::from_static(b"note"))),
@@ -58,7 +60,7 @@ impl Group {
             _ => self.transfer_snapshot(member_index),
         }
         if self.rng.chance(1, 8) {
-            self.restore_image(member_index);
+            self.try_restore_from_image(member_index);
         }
         if self.rng.chance(3, 4) {
             self.drain(member_index);
@@ -74,7 +76,7 @@ impl Group {
     }
 
     /// Draws a change, preferably one that is valid and leaves the group at its size.
-    fn random_likely_change(&mut self, member_index: usize) -> Change {
+    fn random_mostly_valid_change(&mut self, member_index: usize) -> Change {
         loop {
             let change = random_change(&mut self.rng, to_u64(self.members.len()));
             let is_valid = self.members[member_index].raft.check_change(&change).is_ok();
@@ -92,17 +94,21 @@ impl Group {
         if member.pending_writes.iter().any(|write| write.snapshot.is_some()) {
             return;
         }
-        let at = member.raft.applied_position();
+        let applied_position = member.raft.applied_position();
         let membership = member.raft.membership().clone();
-        member.disk.snapshot = Snapshot { at, membership: membership.clone(), state: Bytes::new() };
-        member.disk.entries.retain(|entry| entry.at.index > at.index);
-        let retained_entries = self.rng.below(3);
-        self.handle(member_index, Input::Compact { at, membership, retained: retained_entries });
+        member.disk.snapshot =
+            Snapshot { at: applied_position, membership: membership.clone(), state: Bytes::new() };
+        member.disk.entries.retain(|entry| entry.at.index > applied_position.index);
+        let retained_entry_count = self.rng.below(3);
+        self.handle(
+            member_index,
+            Input::Compact { at: applied_position, membership, retained: retained_entry_count },
+        );
     }
 
     /// Ends the transfer of a snapshot that a member has requested.
-    fn transfer_snapshot(&mut self, member_index: usize) {
-        let sender = &mut self.members[member_index];
+    fn transfer_snapshot(&mut self, sender_index: usize) {
+        let sender = &mut self.members[sender_index];
         let Some(to) = sender.snapshot_recipients.pop_first() else { return };
         let from = sender.id;
         let term = sender.raft.standing().term;
@@ -114,16 +120,16 @@ impl Group {
             receiver.applied_index = snapshot.at.index;
             receiver.unapplied_entries.clear();
             self.handle(member_index_of(to), Input::Install { from, term, snapshot });
-            self.restore_image(member_index_of(to));
+            self.try_restore_from_image(member_index_of(to));
             self.drain(member_index_of(to));
             self.marks.add(Mark::Installed, 1);
         }
         let has_arrived = matches!(admission, Ok(()) | Err(Refusal::SnapshotBehind));
-        self.handle(member_index, Input::SnapshotSent { to, arrived: has_arrived });
+        self.handle(sender_index, Input::SnapshotSent { to, arrived: has_arrived });
     }
 
     /// Replaces a machine by a copy that is restored from its image, the state that a flight recording begins with.
-    fn restore_image(&mut self, member_index: usize) {
+    fn try_restore_from_image(&mut self, member_index: usize) {
         let member = &mut self.members[member_index];
         let Some(image) = member.raft.image() else { return };
         if self.has_forged || !member.unapplied_entries.is_empty() {
@@ -140,11 +146,11 @@ impl Group {
     /// Ends the faults, and waits until every member has applied a new entry.
     pub(super) fn heal(&mut self) {
         self.isolated_member_index = None;
-        let now = self.members.iter().map(|member| member.now).max().expect("a group has members");
+        let latest_time = self.members.iter().map(|member| member.now).max().expect("a group has members");
         for member in &mut self.members {
             member.is_stalled = false;
-            member.now = now;
-            member.raft.handle_timeout(now);
+            member.now = latest_time;
+            member.raft.handle_timeout(latest_time);
         }
         let applied_before_healing = self.highest_applied_index();
         for round in 0..HEALING_ROUNDS_MAX {

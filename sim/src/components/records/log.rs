@@ -24,12 +24,12 @@ pub(super) struct Log {
     /// Next sequence number of each producer that has written since the log last lost records.
     pub(super) next_sequences: SortedMap<ProducerId, u64>,
     /// The lowest timestamp that was ever appended at each offset. A batch may inherit the timestamp of a later batch.
-    timestamps: SortedMap<Offset, WallSeconds>,
+    lowest_timestamps: SortedMap<Offset, WallSeconds>,
 }
 
 impl Log {
-    pub(super) fn apply(&mut self, now: Instant, change: &What) {
-        match change {
+    pub(super) fn apply(&mut self, now: Instant, operation: &What) {
+        match operation {
             What::Append(batch) => return self.append(now, batch),
             What::Committed(_) => return,
             What::Truncate(end) => {
@@ -56,11 +56,10 @@ impl Log {
         assert!(records::is_sound(&batch.records), "{batch:?} is damaged");
         self.end = batch.end();
         self.batches.push_back((batch.clone(), now));
-        let lowest_timestamp = self.timestamps.entry(batch.first).or_insert(batch.time);
+        let lowest_timestamp = self.lowest_timestamps.entry(batch.first).or_insert(batch.time);
         *lowest_timestamp = batch.time.min(*lowest_timestamp);
-        if let Some(producer_sequence) = batch.stamp {
-            self.next_sequences
-                .insert(producer_sequence.producer, producer_sequence.sequence + u64::from(batch.count));
+        if let Some(stamp) = batch.stamp {
+            self.next_sequences.insert(stamp.producer, stamp.sequence + u64::from(batch.count));
         }
     }
 
@@ -72,19 +71,21 @@ impl Log {
     }
 
     /// Returns the batch with the record at an offset.
-    pub(super) fn at(&self, offset: Offset) -> Option<&Batch> {
+    pub(super) fn batch_at(&self, offset: Offset) -> Option<&Batch> {
         let position = self.batches.partition_point(|(batch, _)| batch.end() <= offset);
         let (batch, _) = self.batches.get(position)?;
         (batch.first <= offset).then_some(batch)
     }
 
-    /// Checks that retention may delete the batches before `start`, if no clock has shown more than `wall_clock_max`.
-    pub(super) fn assert_expired(&self, start: Offset, now: Instant, wall_clock_max: WallSeconds) {
+    /// Checks that retention may delete the batches before `new_start`, if no clock has shown more than `wall_clock_max`.
+    pub(super) fn assert_expired(&self, new_start: Offset, now: Instant, wall_clock_max: WallSeconds) {
         let retention = Duration::from_secs(RETENTION_SECONDS.into());
-        for (batch, appended_at) in self.batches.iter().take_while(|(batch, _)| batch.first < start) {
-            let looks_old =
-                self.timestamps.range(batch.first..).any(|(_, time)| time.plus(retention) < wall_clock_max);
-            let minimum_age = if looks_old { RETRY_WINDOW } else { retention };
+        for (batch, appended_at) in self.batches.iter().take_while(|(batch, _)| batch.first < new_start) {
+            let may_have_old_timestamp = self
+                .lowest_timestamps
+                .range(batch.first..)
+                .any(|(_, time)| time.plus(retention) < wall_clock_max);
+            let minimum_age = if may_have_old_timestamp { RETRY_WINDOW } else { retention };
             assert!(*appended_at + minimum_age <= now, "{batch:?} has expired early");
         }
     }

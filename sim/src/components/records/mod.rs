@@ -40,7 +40,7 @@ use crate::kit::runtime::panics::caught;
 
 const NODE_UNDER_TEST: NodeId = NodeId::new(1).expect("it is not zero");
 const PEER: NodeId = NodeId::new(2).expect("it is not zero");
-const STEPS: usize = 600;
+const STEP_COUNT: usize = 600;
 /// The correct wall-clock time at the start of a run.
 const WALL_START_SECONDS: u32 = 1_000_000;
 
@@ -102,7 +102,7 @@ struct World {
 struct PendingWrite {
     changes: Vec<Change>,
     /// The notifications for the replicas when the write completes.
-    marks: Marks,
+    checkpoints: Marks,
     /// The log that is durable once the write completes.
     log: Log,
 }
@@ -152,13 +152,13 @@ impl World {
 
     fn run(&mut self) {
         self.register(PEER);
-        self.begin_node_epoch();
+        self.register_running_process();
         self.create_topic();
         // A busy node handles many inputs before it gets to a partition.
-        let steps_per_settling = self.pick(&[1, 2, 30]);
-        for _ in 0..STEPS {
+        let mean_steps_between_settles = self.pick(&[1, 2, 30]);
+        for _ in 0..STEP_COUNT {
             self.step();
-            if self.rng.chance(1, steps_per_settling) {
+            if self.rng.chance(1, mean_steps_between_settles) {
                 self.settle();
             }
             self.drain();
@@ -167,7 +167,7 @@ impl World {
         // Without faults, all requests must get their replies, and all records must expire.
         self.elect(NODE_UNDER_TEST);
         for _ in 0..4 {
-            self.finish_work();
+            self.complete_pending_work();
             self.advance_seconds(RETENTION_SECONDS.into());
         }
         assert!(
@@ -185,31 +185,36 @@ impl World {
         match self.rng.below(200) {
             0..35 => self.produce(),
             35..60 => self.consume(),
-            60..105 if self.replica().leads().is_some() => self.fetch(),
+            60..105 if self.replica().leads().is_some() => self.send_fetch_to_node(),
             60..105 => self.respond_to_fetch(),
-            105..117 => self.complete_read(),
+            105..117 => self.complete_random_read(),
             117..137 => {
                 let seconds = self.pick(&[0, 1, 1, 4, 25]);
                 self.advance_seconds(seconds);
             }
             137..139 => self.jump_wall_clock(),
-            139..145 => self.apply_proposals(),
+            139..145 => self.apply_isr_proposals(),
             145..148 => {
                 let leader = self.pick(&[NODE_UNDER_TEST, PEER]);
                 self.elect(leader);
             }
             148 => self.restart(),
             149 if self.rng.chance(1, 2) => self.replace_topic(),
-            _ => self.write(),
+            _ => self.complete_write_and_begin_next(),
         }
     }
 
     /// Sets the system clock to the correct time, to an earlier or a later time, or to zero.
     fn jump_wall_clock(&mut self) {
-        let WallSeconds(true_time) =
+        let WallSeconds(correct_seconds) =
             WallSeconds(WALL_START_SECONDS).plus(self.now.saturating_since(Instant::ORIGIN));
-        self.wall_clock =
-            WallSeconds(self.pick(&[0, true_time - 5000, true_time - 70, true_time, true_time + 5000]));
+        self.wall_clock = WallSeconds(self.pick(&[
+            0,
+            correct_seconds - 5000,
+            correct_seconds - 70,
+            correct_seconds,
+            correct_seconds + 5000,
+        ]));
         // No time passes, but the replicas learn of the new wall clock.
         self.advance_seconds(0);
     }

@@ -49,34 +49,34 @@ impl World {
 
     /// Lets the replicas do their deferred work. They must have none if they claim to be settled.
     pub(super) fn settle(&mut self) {
-        let is_settled = self.replicas.is_settled();
+        let claimed_to_be_settled = self.replicas.is_settled();
         let earlier_outputs = self.drain();
         self.replicas.settle(self.now);
         let output_count = earlier_outputs.len() + self.drain().len();
-        assert!(!is_settled || output_count == 0, "settled replicas had {output_count} outputs");
+        assert!(!claimed_to_be_settled || output_count == 0, "settled replicas had {output_count} outputs");
         assert!(self.replicas.is_settled(), "work is left after settling");
     }
 
     /// Completes the write in progress, and begins the next one.
-    pub(super) fn write(&mut self) {
-        if let Some(PendingWrite { changes, marks, log }) = self.pending_write.take() {
-            self.print_event(&marks);
+    pub(super) fn complete_write_and_begin_next(&mut self) {
+        if let Some(PendingWrite { changes, checkpoints, log }) = self.pending_write.take() {
+            self.print_event(&checkpoints);
             for change in &changes {
                 self.disk.apply(change);
             }
             self.durable_log = log;
-            self.replicas.written(marks);
+            self.replicas.written(checkpoints);
         }
-        let (commit_changes, marks) = self.replicas.close_batch();
-        self.unwritten_changes.extend(commit_changes);
+        let (high_watermark_changes, checkpoints) = self.replicas.close_batch();
+        self.unwritten_changes.extend(high_watermark_changes);
         self.pending_write = Some(PendingWrite {
             changes: core::mem::take(&mut self.unwritten_changes),
-            marks,
+            checkpoints,
             log: self.log.clone(),
         });
     }
 
-    pub(super) fn complete_read(&mut self) {
+    pub(super) fn complete_random_read(&mut self) {
         if self.pending_reads.is_empty() {
             return;
         }
@@ -87,14 +87,14 @@ impl World {
     }
 
     /// Completes all pending writes, reads and proposals.
-    pub(super) fn finish_work(&mut self) {
+    pub(super) fn complete_pending_work(&mut self) {
         // Each round completes one read. The extra rounds are for the writes and proposals that follow.
         let round_count = self.pending_reads.len() + 3;
         for _ in 0..round_count {
             self.settle();
-            self.write();
-            self.complete_read();
-            self.apply_proposals();
+            self.complete_write_and_begin_next();
+            self.complete_random_read();
+            self.apply_isr_proposals();
         }
         self.settle();
     }
@@ -102,7 +102,7 @@ impl World {
     /// Replaces the process. The old process sees the registration of its successor before it ends.
     pub(super) fn restart(&mut self) {
         let node_epoch = self.register(NODE_UNDER_TEST);
-        self.observe();
+        self.pass_metadata_to_replicas();
         assert_eq!(self.replica().leader(), None, "a superseded process takes part");
         self.replicas.abandon();
         self.drain();
@@ -120,7 +120,7 @@ impl World {
     }
 
     /// Registers the running process again, which gives it a new node epoch.
-    pub(super) fn begin_node_epoch(&mut self) {
+    pub(super) fn register_running_process(&mut self) {
         let node_epoch = self.register(NODE_UNDER_TEST);
         self.enter_node_epoch(node_epoch);
     }
@@ -133,8 +133,8 @@ impl World {
 
     /// Registers and unfences a node, and returns its new node epoch.
     pub(super) fn register(&mut self, node: NodeId) -> NodeEpoch {
-        let known_epoch = self.metadata.node(node).map(|record| record.epoch);
-        if known_epoch.is_some() {
+        let previous_epoch = self.metadata.node(node).map(|node_metadata| node_metadata.epoch);
+        if previous_epoch.is_some() {
             self.fence(node);
         }
         let address = format!("node{node}:1").parse().expect("the address is valid");
@@ -142,7 +142,7 @@ impl World {
             Registration::new(node, Token::new(1), BootId::new(self.metadata_index.value()), address);
         let feature_level = self.pick(&[1, 6]);
         self.apply_metadata(&Command::RegisterNode(Registration {
-            known: known_epoch,
+            known: previous_epoch,
             features: feature_level,
             ..registration
         }))
@@ -156,16 +156,24 @@ impl World {
     }
 
     fn fence(&mut self, node: NodeId) {
-        let record = self.metadata.node(node).expect("the node is registered");
-        let command =
-            Command::FenceNode { node, epoch: record.epoch, seen: record.changed, reason: FenceReason::Dead };
+        let node_metadata = self.metadata.node(node).expect("the node is registered");
+        let command = Command::FenceNode {
+            node,
+            epoch: node_metadata.epoch,
+            seen: node_metadata.changed,
+            reason: FenceReason::Dead,
+        };
         self.apply_metadata(&command).expect("the command names the current session");
     }
 
     fn unfence(&mut self, node: NodeId) {
-        let record = self.metadata.node(node).expect("the node is registered");
-        let command =
-            Command::UnfenceNode { node, epoch: record.epoch, seen: record.changed, applied: record.changed };
+        let node_metadata = self.metadata.node(node).expect("the node is registered");
+        let command = Command::UnfenceNode {
+            node,
+            epoch: node_metadata.epoch,
+            seen: node_metadata.changed,
+            applied: node_metadata.changed,
+        };
         self.apply_metadata(&command).expect("the command names the current session");
     }
 
@@ -174,26 +182,26 @@ impl World {
         let other_node = if leader == NODE_UNDER_TEST { PEER } else { NODE_UNDER_TEST };
         let stale_metadata = self.metadata.clone();
         self.fence(other_node);
-        let record = self.metadata.partition(self.partition).expect("the topic exists");
-        if record.leader.is_none() {
+        let partition_metadata = self.metadata.partition(self.partition).expect("the topic exists");
+        if partition_metadata.leader.is_none() {
             let election = Election::Unclean(leader);
             self.apply_metadata(&Command::ElectLeader {
                 partition: self.partition,
-                epoch: record.epoch,
+                epoch: partition_metadata.epoch,
                 election,
             })
             .expect("the node is active");
         }
         self.unfence(other_node);
-        self.observe();
+        self.pass_metadata_to_replicas();
         self.replicas.observe(self.now, &stale_metadata, &BTreeSet::from([self.partition]));
         assert_eq!(self.replica().leader(), Some(leader), "the replica has not kept the latest view");
     }
 
-    pub(super) fn apply_proposals(&mut self) {
+    pub(super) fn apply_isr_proposals(&mut self) {
         for alteration in core::mem::take(&mut self.isr_proposals) {
             match self.apply_metadata(&Command::AlterPartition(alteration.clone())) {
-                Ok(_) => self.observe(),
+                Ok(_) => self.pass_metadata_to_replicas(),
                 Err(refusal) => self.replicas.refused(self.now, &alteration, &refusal),
             }
         }
@@ -213,18 +221,18 @@ impl World {
         let outcome = self.apply_metadata(&Command::CreateTopic { spec, assignments });
         let Ok(Outcome::Created(topic)) = outcome else { panic!("no topic was created: {outcome:?}") };
         self.partition.topic = topic;
-        self.observe();
+        self.pass_metadata_to_replicas();
     }
 
     /// Deletes the topic, and creates it again. The process may learn of the deletion only in a new node epoch.
     pub(super) fn replace_topic(&mut self) {
         self.apply_metadata(&Command::DeleteTopic { topic: self.partition.topic }).expect("the topic exists");
         if self.rng.chance(1, 2) {
-            self.begin_node_epoch();
+            self.register_running_process();
         } else {
-            self.observe();
+            self.pass_metadata_to_replicas();
         }
-        self.finish_work();
+        self.complete_pending_work();
         assert!(
             self.pending_requests.is_empty(),
             "these requests have no reply: {:?}",
@@ -242,7 +250,7 @@ impl World {
     }
 
     /// Passes the current metadata to the replicas.
-    fn observe(&mut self) {
+    fn pass_metadata_to_replicas(&mut self) {
         self.replicas.observe(self.now, &self.metadata, &BTreeSet::from([self.partition]));
     }
 }

@@ -9,26 +9,27 @@ use rivven_cluster::partition::replicas::io::{Delivery, Message, Output};
 use super::{Mark, NODE_UNDER_TEST, PEER, World};
 
 /// The offset of a fetch that asks only for the start of the log.
-const LOG_START_QUERY: Offset = Offset::new(u64::MAX);
+const LOG_START_QUERY_OFFSET: Offset = Offset::new(u64::MAX);
 
 impl World {
     /// Draws an offset in or next to the log, which may be inside a batch.
-    pub(super) fn random_offset(&mut self) -> Offset {
+    pub(super) fn random_offset_near_log(&mut self) -> Offset {
         let lowest_offset = self.log.start.value().saturating_sub(1);
         Offset::new(lowest_offset).plus(self.rng.below(self.log.end.value() - lowest_offset + 2))
     }
 
     /// Sends a fetch to the node, rarely in the node's own name.
-    pub(super) fn fetch(&mut self) {
-        let at = if self.rng.chance(1, 3) { self.log.end } else { self.random_offset() };
-        let previous_offset = at.value().checked_sub(1).map(Offset::new);
-        let previous_batch = previous_offset.and_then(|offset| self.log.at(offset));
+    pub(super) fn send_fetch_to_node(&mut self) {
+        let fetch_offset = if self.rng.chance(1, 3) { self.log.end } else { self.random_offset_near_log() };
+        let previous_offset = fetch_offset.value().checked_sub(1).map(Offset::new);
+        let previous_batch = previous_offset.and_then(|offset| self.log.batch_at(offset));
         let last_epoch = previous_batch.map(|batch| batch.epoch);
         let from = if self.rng.chance(1, 20) { NODE_UNDER_TEST } else { PEER };
         let leader_epoch = self.replica().view().partition.leader_epoch;
-        let known_high_watermark = self.random_offset();
+        let known_high_watermark = self.random_offset_near_log();
         let knows = (known_high_watermark, self.log.start);
-        let fetch = Fetch { session: self.node_epoch(from), leader_epoch, at, last_epoch, knows };
+        let fetch =
+            Fetch { session: self.node_epoch(from), leader_epoch, at: fetch_offset, last_epoch, knows };
         self.print_event(&fetch);
         self.replicas.handle_message(self.now, from, Message::Fetch(vec![(self.partition, fetch)]));
     }
@@ -42,7 +43,7 @@ impl World {
                 assert_eq!((to, batch.first), (PEER, next_offset), "a response does not fit its fetch");
                 assert_eq!(
                     Some(batch),
-                    self.log.at(next_offset),
+                    self.log.batch_at(next_offset),
                     "a follower got a batch that is not in the log"
                 );
                 next_offset = batch.end();
@@ -54,19 +55,20 @@ impl World {
     pub(super) fn respond_to_fetch(&mut self) {
         let Some((_, fetch)) = self.replica().fetch() else { return };
         let answer = match self.rng.below(40) {
-            0 => Answer::OutOfRange { start: self.random_offset() },
+            0 => Answer::OutOfRange { start: self.random_offset_near_log() },
             // The offsets of a log that starts here would soon overflow.
             1 if self.rng.chance(1, 10) => Answer::OutOfRange { start: Offset::new(u64::MAX - 5) },
-            _ if fetch.at == LOG_START_QUERY => Answer::OutOfRange { start: self.log.start },
-            2..7 => {
-                Answer::Diverges { epoch: fetch.last_epoch.unwrap_or_default(), end: self.random_offset() }
-            }
-            _ => return self.deliver_batches(fetch),
+            _ if fetch.at == LOG_START_QUERY_OFFSET => Answer::OutOfRange { start: self.log.start },
+            2..7 => Answer::Diverges {
+                epoch: fetch.last_epoch.unwrap_or_default(),
+                end: self.random_offset_near_log(),
+            },
+            _ => return self.respond_with_batches(fetch),
         };
         self.respond(Fetched { fetch, answer }, Vec::new());
     }
 
-    fn deliver_batches(&mut self, fetch: Fetch) {
+    fn respond_with_batches(&mut self, fetch: Fetch) {
         let mut batches = Vec::new();
         for _ in 0..self.rng.below(6) {
             let first_offset = batches.last().map_or(fetch.at, Batch::end);
@@ -83,13 +85,18 @@ impl World {
             }
             expected_log.apply(self.now, &What::Append(batch.clone()));
         }
-        let high_watermark = if self.rng.chance(1, 2) { expected_log.end } else { self.random_offset() };
-        let start = if self.rng.chance(1, 8) { self.random_offset() } else { self.log.start };
+        let high_watermark =
+            if self.rng.chance(1, 2) { expected_log.end } else { self.random_offset_near_log() };
+        let leader_log_start =
+            if self.rng.chance(1, 8) { self.random_offset_near_log() } else { self.log.start };
         let is_wholly_rejected = !is_valid && expected_log.end == self.log.end;
         if is_wholly_rejected {
             self.settle();
         }
-        self.respond(Fetched { fetch, answer: Answer::Matches { high_watermark, start } }, batches);
+        self.respond(
+            Fetched { fetch, answer: Answer::Matches { high_watermark, start: leader_log_start } },
+            batches,
+        );
         assert_eq!(self.log.end, expected_log.end, "the follower has not appended exactly the valid batches");
         if is_wholly_rejected {
             self.replicas.settle(self.now);
@@ -104,16 +111,10 @@ impl World {
 
     fn random_batch(&mut self, first: Offset, epoch: LeaderEpoch) -> Batch {
         let (count, records) = self.random_records();
-        let mut batch = Batch {
-            first,
-            epoch,
-            count,
-            stamp: self.random_producer_sequence(),
-            time: self.wall_clock,
-            records,
-        };
+        let mut batch =
+            Batch { first, epoch, count, stamp: self.random_stamp(), time: self.wall_clock, records };
         match self.rng.below(50) {
-            0 => batch.first = self.random_offset(),
+            0 => batch.first = self.random_offset_near_log(),
             1 => batch.count = 0,
             2 => batch.epoch = epoch.next(),
             3 => batch.epoch = LeaderEpoch::default(),

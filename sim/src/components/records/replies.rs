@@ -22,11 +22,11 @@ impl World {
             }
             (PartitionRequest::Produce(produce), Err(PartitionRequestError::OutOfSequence { expected })) => {
                 assert!(self.replica().leads().is_some(), "a follower has judged a sequence number");
-                let modeled_sequence =
+                let modeled_next_sequence =
                     produce.stamp.and_then(|stamp| self.log.next_sequences.get(&stamp.producer));
                 assert!(
-                    modeled_sequence.is_none_or(|next_sequence| next_sequence == expected),
-                    "the leader expects {expected}, not {modeled_sequence:?}"
+                    modeled_next_sequence.is_none_or(|next_sequence| next_sequence == expected),
+                    "the leader expects {expected}, not {modeled_next_sequence:?}"
                 );
             }
             (PartitionRequest::Consume(consume), Ok(Answer::Consumed { batches, .. })) => {
@@ -42,7 +42,7 @@ impl World {
         if first_offset < self.log.start {
             return;
         }
-        let batch = self.log.at(first_offset).expect("an acknowledged batch is in the log");
+        let batch = self.log.batch_at(first_offset).expect("an acknowledged batch is in the log");
         assert_eq!(
             (batch.first, batch.count, batch.stamp),
             (first_offset, produce.count, produce.stamp),
@@ -54,7 +54,7 @@ impl World {
         // A retry may find a batch that the peer has called committed without waiting for this node.
         if produce.stamp.is_none() {
             assert_eq!(
-                self.durable_log.at(first_offset).map(|durable_batch| &durable_batch.records),
+                self.durable_log.batch_at(first_offset).map(|durable_batch| &durable_batch.records),
                 Some(&produce.records),
                 "{batch:?} is not durable"
             );
@@ -72,7 +72,7 @@ impl World {
             if self.log.start <= next_offset {
                 assert_eq!(
                     Some(batch),
-                    self.log.at(next_offset),
+                    self.log.batch_at(next_offset),
                     "a consumer got a batch that is not in the log"
                 );
             }

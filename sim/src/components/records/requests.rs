@@ -15,7 +15,7 @@ use super::{Mark, NODE_UNDER_TEST, World};
 
 /// Number of producers that a partition is documented to remember.
 const PRODUCERS_MAX: u64 = 4096;
-const TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of the format of the opaque batches.
 const OPAQUE_FORMAT: u8 = 1;
 /// Length of the checksum with which encoded records begin.
@@ -24,18 +24,18 @@ const CHECKSUM_BYTES: usize = 8;
 impl World {
     pub(super) fn produce(&mut self) {
         let produce = self.random_produce();
-        let is_valid = self.is_valid(&produce);
-        let waiting_producers = self.pending_requests.len() - self.waiting_consumers();
-        let is_full = waiting_producers >= self.settings.waiting_max;
+        let is_valid = self.is_valid_produce(&produce);
+        let waiting_producer_count = self.pending_requests.len() - self.waiting_consumer_count();
+        let is_at_limit = waiting_producer_count >= self.settings.waiting_max;
         let is_in_sequence = produce.stamp.is_none_or(|stamp| {
             self.log
                 .next_sequences
                 .get(&stamp.producer)
                 .is_none_or(|next_sequence| *next_sequence == stamp.sequence)
         });
-        let previous_end = self.log.end;
+        let log_end_before = self.log.end;
         let error = self.send_request(PartitionRequest::Produce(produce));
-        if let Some(batch) = self.log.at(previous_end) {
+        if let Some(batch) = self.log.batch_at(log_end_before) {
             assert_eq!(error, None, "a rejected batch was appended");
             assert!(is_in_sequence, "{batch:?} is out of sequence");
             assert_ne!(batch.time.0, 0, "a batch has the time of a clock that was never set");
@@ -50,18 +50,13 @@ impl World {
         );
         assert_eq!(is_rejected_as_invalid, !is_valid, "the validation of a batch ended with {error:?}");
         self.marks.add(Mark::Invalid, u64::from(!is_valid));
-        self.check_limit(is_valid && is_full, error.as_ref());
+        self.check_backpressure(is_valid && is_at_limit, error.as_ref());
     }
 
     fn random_produce(&mut self) -> Produce {
         let (count, records) = self.random_records();
-        let mut produce = Produce {
-            acks: Acks::All,
-            timeout: TIMEOUT,
-            count,
-            stamp: self.random_producer_sequence(),
-            records,
-        };
+        let mut produce =
+            Produce { acks: Acks::All, timeout: REQUEST_TIMEOUT, count, stamp: self.random_stamp(), records };
         if self.rng.chance(1, 4) {
             produce.acks = self.pick(&[Acks::None, Acks::Leader]);
         }
@@ -84,7 +79,7 @@ impl World {
     }
 
     /// Validates a batch with the decoders of consumers, which the node does not use.
-    fn is_valid(&self, produce: &Produce) -> bool {
+    fn is_valid_produce(&self, produce: &Produce) -> bool {
         let is_readable = match OpaqueBatch::decode(&produce.records) {
             Ok(Some(batch)) => self.has_cluster_id && batch.count == produce.count,
             Ok(None) | Err(_) => records::decode(&produce.records, produce.count)
@@ -106,7 +101,7 @@ impl World {
     }
 
     /// Draws a producer with a sequence number near its next one, or `None` for a producer that is not idempotent.
-    pub(super) fn random_producer_sequence(&mut self) -> Option<Stamp> {
+    pub(super) fn random_stamp(&mut self) -> Option<Stamp> {
         let producer = ProducerId::new(self.rng.below(3));
         let next_sequence = self.log.next_sequences.get(&producer).copied().unwrap_or_default();
         let sequence = next_sequence.saturating_add_signed(self.pick(&[-2, -1, 0, 0, 0, 1]));
@@ -125,26 +120,31 @@ impl World {
 
     pub(super) fn consume(&mut self) {
         let consume = Consume {
-            from: self.random_offset(),
+            from: self.random_offset_near_log(),
             bytes: self.pick(&[0, 100, u32::MAX]),
-            wait: self.pick(&[Duration::ZERO, TIMEOUT, Duration::MAX]),
+            wait: self.pick(&[Duration::ZERO, REQUEST_TIMEOUT, Duration::MAX]),
             from_anybody: self.rng.chance(3, 4),
         };
-        let is_full = self.waiting_consumers() + self.pending_reads.len() >= self.settings.waiting_max;
+        let is_at_limit =
+            self.waiting_consumer_count() + self.pending_reads.len() >= self.settings.waiting_max;
         let error = self.send_request(PartitionRequest::Consume(consume));
-        self.check_limit(is_full, error.as_ref());
+        self.check_backpressure(is_at_limit, error.as_ref());
     }
 
-    fn waiting_consumers(&self) -> usize {
+    fn waiting_consumer_count(&self) -> usize {
         self.pending_requests
             .values()
             .filter(|request| matches!(request, PartitionRequest::Consume(_)))
             .count()
     }
 
-    fn check_limit(&mut self, is_full: bool, error: Option<&PartitionRequestError>) {
-        assert_eq!(error == Some(&PartitionRequestError::Busy), is_full, "a limit was misjudged: {error:?}");
-        self.marks.add(Mark::Busy, u64::from(is_full));
+    fn check_backpressure(&mut self, expects_busy: bool, error: Option<&PartitionRequestError>) {
+        assert_eq!(
+            error == Some(&PartitionRequestError::Busy),
+            expects_busy,
+            "a limit was misjudged: {error:?}"
+        );
+        self.marks.add(Mark::Busy, u64::from(expects_busy));
     }
 
     /// Lets new producers write to a new topic. In a few runs, there are more of them than a partition remembers.
@@ -152,14 +152,14 @@ impl World {
         self.replace_topic();
         self.elect(NODE_UNDER_TEST);
         let producer_count = if self.rng.chance(1, 60) { PRODUCERS_MAX + 2 } else { 2 };
-        let first_sequence_of = |producer| Stamp { producer: ProducerId::new(producer), sequence: 0 };
+        let first_stamp_of = |producer| Stamp { producer: ProducerId::new(producer), sequence: 0 };
         for producer in 0..producer_count {
             let records = records::encode(&[Record::default()]);
             let produce = Produce {
                 acks: Acks::All,
                 timeout: Duration::ZERO,
                 count: 1,
-                stamp: Some(first_sequence_of(producer)),
+                stamp: Some(first_stamp_of(producer)),
                 records,
             };
             assert_eq!(
@@ -172,13 +172,13 @@ impl World {
             self.advance_seconds(1);
         }
         for producer in 0..producer_count {
-            let is_recent = producer_count - producer <= PRODUCERS_MAX;
+            let is_among_latest = producer_count - producer <= PRODUCERS_MAX;
             assert_eq!(
-                self.replicas.remembers(self.partition, first_sequence_of(producer)),
-                is_recent,
+                self.replicas.remembers(self.partition, first_stamp_of(producer)),
+                is_among_latest,
                 "memory of producer {producer}"
             );
-            self.marks.add(Mark::Evicted, u64::from(!is_recent));
+            self.marks.add(Mark::Evicted, u64::from(!is_among_latest));
         }
     }
 

@@ -5,42 +5,45 @@ use rivven_cluster::partition::replica::Replica;
 
 use super::host::Log;
 use super::marks::Mark;
-use super::step::host_of;
+use super::step::host_index_of;
 use super::world::World;
 
 impl World {
-    /// Records what the leader has committed, which is everything before `end`, and checks that it never changes.
-    pub(super) fn record_committed(&mut self, host: usize, end: u64) {
-        let log = &self.hosts[host].log;
-        assert!(end <= log.end(), "what is committed is in the log");
-        self.check_fetches(host);
-        let leader_epoch = self.hosts[host].replica.as_ref().and_then(Replica::leads);
+    /// Records what the leader has committed, which is everything before `high_watermark`, and checks that it never changes.
+    pub(super) fn handle_committed(&mut self, host_index: usize, high_watermark: u64) {
+        let log = &self.hosts[host_index].log;
+        assert!(high_watermark <= log.end(), "what is committed is in the log");
+        self.check_isr_has_fetched(host_index);
+        let leader_epoch = self.hosts[host_index].replica.as_ref().and_then(Replica::leads);
         if leader_epoch.is_some_and(|epoch| epoch < self.last_unclean_epoch) {
             return;
         }
-        for offset in log.start..end {
-            let Some(record) = log.at(offset) else { continue };
-            if !self.committed.contains_key(&offset) {
-                self.committed.insert(offset, record);
+        for offset in log.start..high_watermark {
+            let Some(record) = log.record_at(offset) else { continue };
+            if !self.committed_records.contains_key(&offset) {
+                self.committed_records.insert(offset, record);
                 self.marks.add(Mark::Committed, 1);
             }
-            assert_eq!(self.committed[&offset], record, "offset {offset} was committed with another record");
+            assert_eq!(
+                self.committed_records[&offset], record,
+                "offset {offset} was committed with another record"
+            );
         }
     }
 
     /// Checks all rules that must hold after each step.
-    pub(super) fn check(&mut self) {
-        self.check_leaders();
-        self.check_candidates();
-        self.check_reported_end();
+    pub(super) fn check_invariants(&mut self) {
+        self.check_one_leader_per_epoch();
+        self.check_electable_replicas();
+        self.check_latest_offset();
         for host in &self.hosts {
             let Some(replica) = &host.replica else { continue };
             replica.assert_invariants();
             let log = replica.log();
             assert_eq!((log.start.value(), log.end.value()), (host.log.start, host.log.end()));
             for offset in host.log.start..replica.high_watermark().value() {
-                let stored_record = host.log.at(offset);
-                let committed_record = self.committed.get(&offset).copied();
+                let stored_record = host.log.record_at(offset);
+                let committed_record = self.committed_records.get(&offset).copied();
                 if stored_record.is_some_and(|record| record.epoch < self.last_unclean_epoch) {
                     continue;
                 }
@@ -54,13 +57,13 @@ impl World {
     }
 
     /// Checks that a leader whose high watermark advances has had a fetch from each replica in sync, in its present epoch.
-    fn check_fetches(&self, host: usize) {
-        let host = &self.hosts[host];
-        let Some(replica) = &host.replica else { return };
+    fn check_isr_has_fetched(&self, host_index: usize) {
+        let host_index = &self.hosts[host_index];
+        let Some(replica) = &host_index.replica else { return };
         let Some(epoch) = replica.leads() else { return };
-        for node in replica.view().partition.in_sync.iter().filter(|node| **node != host.node) {
+        for node in replica.view().partition.in_sync.iter().filter(|node| **node != host_index.node) {
             assert_eq!(
-                host.answered_fetch_epochs.get(node),
+                host_index.answered_fetch_epochs.get(node),
                 Some(&epoch),
                 "node {node} counts without a fetch"
             );
@@ -68,57 +71,58 @@ impl World {
     }
 
     /// Checks that the end that the present leader reports to consumers covers all committed records (KIP-207).
-    fn check_reported_end(&self) {
-        let Some(leader) = self.partition_record().leader else { return };
-        let Some(replica) = &self.hosts[host_of(leader)].replica else { return };
-        if replica.leads() == Some(self.partition_record().leader_epoch)
-            && let Ok(end) = replica.latest()
-            && let Some(last_committed) = self.committed.keys().last()
+    fn check_latest_offset(&self) {
+        let Some(leader) = self.partition_metadata().leader else { return };
+        let Some(replica) = &self.hosts[host_index_of(leader)].replica else { return };
+        if replica.leads() == Some(self.partition_metadata().leader_epoch)
+            && let Ok(latest_offset) = replica.latest()
+            && let Some(last_committed) = self.committed_records.keys().last()
         {
             assert!(
-                *last_committed < end.value(),
-                "the log ends at {end}, although offset {last_committed} is committed"
+                *last_committed < latest_offset.value(),
+                "the log ends at {latest_offset}, although offset {last_committed} is committed"
             );
         }
     }
 
     /// Checks that each epoch has at most one leader.
-    fn check_leaders(&mut self) {
+    fn check_one_leader_per_epoch(&mut self) {
         for host in &self.hosts {
             let Some(epoch) = host.replica.as_ref().and_then(|replica| replica.leads()) else { continue };
-            let leader = *self.leaders.entry(epoch).or_insert(host.node);
+            let leader = *self.leaders_by_epoch.entry(epoch).or_insert(host.node);
             assert_eq!(leader, host.node, "two nodes lead in epoch {epoch}");
         }
     }
 
     /// Checks that every replica that may be elected has all committed records on its disk. A node that returned with
     /// another disk is exempt until it has registered that disk.
-    fn check_candidates(&self) {
-        let record = self.partition_record();
-        for node in record.in_sync.iter().chain(&record.eligible) {
-            let host = &self.hosts[host_of(*node)];
+    fn check_electable_replicas(&self) {
+        let partition = self.partition_metadata();
+        for node in partition.in_sync.iter().chain(&partition.eligible) {
+            let host = &self.hosts[host_index_of(*node)];
             let is_registered_disk =
-                self.metadata.node(*node).map(|node_record| node_record.token.value()) == Some(host.token);
+                self.metadata.node(*node).map(|node_metadata| node_metadata.token.value())
+                    == Some(host.disk_token);
             if is_registered_disk {
-                self.check_candidate(*node);
+                self.check_has_committed_records(*node);
             }
         }
     }
 
-    fn check_candidate(&self, node: NodeId) {
-        let disk = &self.hosts[host_of(node)].synced_log;
-        for (offset, record) in self.committed.range(..disk.start) {
+    fn check_has_committed_records(&self, node: NodeId) {
+        let synced_log = &self.hosts[host_index_of(node)].synced_log;
+        for (offset, record) in self.committed_records.range(..synced_log.start) {
             assert!(
                 self.deleted_records.contains(record),
                 "node {node} lacks offset {offset}, which was not deleted"
             );
         }
-        for (offset, record) in self.committed.range(disk.start..) {
-            let stored_record = disk.at(*offset);
+        for (offset, record) in self.committed_records.range(synced_log.start..) {
+            let stored_record = synced_log.record_at(*offset);
             assert!(
                 stored_record == Some(*record),
                 "node {node} may be elected, and lacks the committed record at {offset}: {:?}",
-                self.partition_record()
+                self.partition_metadata()
             );
         }
     }
@@ -138,10 +142,11 @@ impl World {
 fn check_common_prefix(a: &Log, b: &Log) {
     let overlap_start = a.start.max(b.start);
     let overlap_end = a.end().min(b.end());
-    let has_same_epoch =
-        |offset: &u64| a.at(*offset).map(|record| record.epoch) == b.at(*offset).map(|record| record.epoch);
+    let has_same_epoch = |offset: &u64| {
+        a.record_at(*offset).map(|record| record.epoch) == b.record_at(*offset).map(|record| record.epoch)
+    };
     let Some(last_match) = (overlap_start..overlap_end).rev().find(has_same_epoch) else { return };
     for offset in overlap_start..=last_match {
-        assert_eq!(a.at(offset), b.at(offset), "the logs differ before {last_match}");
+        assert_eq!(a.record_at(offset), b.record_at(offset), "the logs differ before {last_match}");
     }
 }

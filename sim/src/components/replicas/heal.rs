@@ -7,61 +7,61 @@ use rivven_cluster::partition::metadata::{FenceReason, NodeState};
 use rivven_cluster::partition::replica::io::Acks;
 
 use super::marks::Mark;
-use super::step::host_of;
+use super::step::host_index_of;
 use super::world::{Packet, REPLICATION_FACTOR, World};
 use crate::kit::runtime::choice::below;
 
 /// Number of rounds. In each one, all nodes sync and fetch, and all messages arrive.
-const ROUNDS: u64 = 80;
+const HEALING_ROUNDS: u64 = 80;
 /// Round in which a producer sends a record that must be acknowledged.
-const PRODUCE_ROUND: u64 = 30;
+const PROBE_ROUND: u64 = 30;
 
 impl World {
     /// Ends all faults, lets all nodes catch up, and checks the result.
     pub(super) fn heal(&mut self) {
         self.check_logs_match();
-        self.maybe_lose_node();
+        self.maybe_lose_random_host();
         let loses_rejoining_replica = self.rng.chance(1, 3);
-        self.wire.clear();
+        self.packets_in_flight.clear();
         self.is_fault_free = true;
-        // The value of the record of `PRODUCE_ROUND`; `None` if that round has no leader.
-        let mut final_value = None;
-        for round in 0..ROUNDS {
-            self.restart_all();
-            if round == PRODUCE_ROUND
-                && let Some(leader) = self.partition_record().leader
+        // The value of the record of `PROBE_ROUND`; `None` if that round has no leader.
+        let mut probe_value = None;
+        for round in 0..HEALING_ROUNDS {
+            self.activate_nodes();
+            if round == PROBE_ROUND
+                && let Some(leader) = self.partition_metadata().leader
             {
                 let record_count = 1;
                 let timeout = Duration::from_secs(3600);
-                self.produce(host_of(leader), Acks::All, record_count, timeout);
-                final_value = Some(self.last_value);
+                self.produce(host_index_of(leader), Acks::All, record_count, timeout);
+                probe_value = Some(self.last_record_value);
             }
-            for host in 0..self.hosts.len() {
+            for host_index in 0..self.hosts.len() {
                 // The first call may only start the sync, and the second completes it.
-                self.sync(host);
-                self.sync(host);
-                self.fetch(host);
+                self.start_or_complete_sync(host_index);
+                self.start_or_complete_sync(host_index);
+                self.fetch(host_index);
             }
-            while !self.wire.is_empty() {
-                let packet = self.wire.remove(0).into_inner();
-                if loses_rejoining_replica && round < PRODUCE_ROUND {
+            while !self.packets_in_flight.is_empty() {
+                let packet = self.packets_in_flight.remove(0).into_inner();
+                if loses_rejoining_replica && round < PROBE_ROUND {
                     self.lose_rejoining_replica(&packet);
                 }
                 self.deliver(packet);
             }
             self.advance_clock(Duration::from_millis(100));
-            self.check();
+            self.check_invariants();
         }
         self.check_logs_match();
-        self.check_converged(final_value);
-        self.count_marks();
+        self.check_converged(probe_value);
+        self.add_replica_stats_to_marks();
     }
 
     /// Crashes a node permanently in one run of three, if it is not needed.
-    fn maybe_lose_node(&mut self) {
-        let host = below(&mut self.rng, self.hosts.len());
+    fn maybe_lose_random_host(&mut self) {
+        let host_index = below(&mut self.rng, self.hosts.len());
         if self.rng.chance(1, 3) {
-            self.crash_permanently(host);
+            self.lose_host_unless_needed(host_index);
         }
     }
 
@@ -69,83 +69,85 @@ impl World {
     /// in one run of three.
     fn lose_rejoining_replica(&mut self, packet: &Packet) {
         let Packet::Alter(alteration) = packet else { return };
-        let record = self.partition_record();
-        let is_last_to_rejoin = record.in_sync.len() + 1 == record.replicas.len();
-        let is_rejoining = |(node, _): &&(NodeId, NodeEpoch)| !record.in_sync.contains(node);
+        let partition = self.partition_metadata();
+        let is_last_to_rejoin = partition.in_sync.len() + 1 == partition.replicas.len();
+        let is_rejoining = |(node, _): &&(NodeId, NodeEpoch)| !partition.in_sync.contains(node);
         if is_last_to_rejoin && let Some((node, _)) = alteration.in_sync.iter().find(is_rejoining) {
-            self.crash_permanently(host_of(*node));
+            self.lose_host_unless_needed(host_index_of(*node));
         }
     }
 
     /// Crashes a host permanently, unless the partition needs it or another host is already lost.
-    fn crash_permanently(&mut self, host: usize) {
-        let node = self.hosts[host].node;
-        let record = self.partition_record();
-        let is_needed = record.in_sync.contains(&node) || record.eligible.contains(&node);
+    fn lose_host_unless_needed(&mut self, host_index: usize) {
+        let node = self.hosts[host_index].node;
+        let partition = self.partition_metadata();
+        let is_needed = partition.in_sync.contains(&node) || partition.eligible.contains(&node);
         let min_in_sync = self.views.last().map_or(0, |view| view.min_in_sync);
         let can_spare_replica = min_in_sync < usize::from(REPLICATION_FACTOR);
-        if self.absent_host.is_none() && !is_needed && can_spare_replica {
-            self.crash(host);
-            self.fence(host, FenceReason::Dead);
-            self.absent_host = Some(host);
+        if self.lost_host_index.is_none() && !is_needed && can_spare_replica {
+            self.crash(host_index);
+            self.fence(host_index, FenceReason::Dead);
+            self.lost_host_index = Some(host_index);
         }
     }
 
     /// Makes all nodes except the absent one active, and lets all apply the latest view.
-    fn restart_all(&mut self) {
-        for host in 0..self.hosts.len() {
-            if self.absent_host == Some(host) {
+    fn activate_nodes(&mut self) {
+        for host_index in 0..self.hosts.len() {
+            if self.lost_host_index == Some(host_index) {
                 continue;
             }
-            self.start_and_register(host);
-            let state = self.metadata.node(self.hosts[host].node).map(|record| record.state);
-            if state == Some(NodeState::ShuttingDown) {
-                self.fence(host, FenceReason::Operator);
+            self.start_and_register(host_index);
+            let node_state =
+                self.metadata.node(self.hosts[host_index].node).map(|node_metadata| node_metadata.state);
+            if node_state == Some(NodeState::ShuttingDown) {
+                self.fence(host_index, FenceReason::Operator);
             }
-            self.unfence(host);
+            self.unfence(host_index);
         }
-        for host in 0..self.hosts.len() {
-            self.apply_view(host, self.views.len() - 1);
+        for host_index in 0..self.hosts.len() {
+            self.apply_view(host_index, self.views.len() - 1);
         }
     }
 
-    fn check_converged(&self, final_value: Option<u64>) {
-        let record = self.partition_record();
+    fn check_converged(&self, probe_value: Option<u64>) {
+        let record = self.partition_metadata();
         let Some(leader) = record.leader else {
             let has_no_candidate = record.in_sync.is_empty() && record.eligible.is_empty();
             assert!(has_no_candidate, "no leader, though a replica is eligible: {record:?}");
             assert!(self.has_discarded_replicas, "no eligible replica is left: {record:?}");
             return;
         };
-        let absent_node = self.absent_host.map(|host| self.hosts[host].node);
+        let lost_node = self.lost_host_index.map(|host| self.hosts[host].node);
         let mut replicas = record.replicas.clone();
-        replicas.retain(|node| Some(*node) != absent_node);
+        replicas.retain(|node| Some(*node) != lost_node);
         replicas.sort_unstable();
         assert_eq!(record.in_sync, replicas, "all are in sync in the end");
-        let waits_for_absent_node = |target: &[NodeId]| target.iter().any(|node| Some(*node) == absent_node);
+        let waits_for_lost_node = |target: &[NodeId]| target.iter().any(|node| Some(*node) == lost_node);
         let is_reassignment_settled = record
             .reassignment
             .as_deref()
-            .is_none_or(|reassignment| waits_for_absent_node(&reassignment.target));
+            .is_none_or(|reassignment| waits_for_lost_node(&reassignment.target));
         assert!(is_reassignment_settled, "a reassignment ends");
-        let leader_host = &self.hosts[host_of(leader)];
+        let leader_host = &self.hosts[host_index_of(leader)];
         for node in &replicas {
-            let host = &self.hosts[host_of(*node)];
+            let host = &self.hosts[host_index_of(*node)];
             let replica = host.replica.as_ref().expect("it has a replica");
             assert_eq!(replica.high_watermark(), replica.log().end, "all is committed in the end, at {node}");
             assert_eq!(host.log.end(), leader_host.log.end(), "all have as much in the end");
         }
-        for (offset, value) in self.acknowledged.range(leader_host.log.start..) {
-            let stored_value = leader_host.log.at(*offset).map(|record| record.value);
+        for (offset, value) in self.acknowledged_values.range(leader_host.log.start..) {
+            let stored_value = leader_host.log.record_at(*offset).map(|record| record.value);
             assert_eq!(stored_value, Some(*value), "what was acknowledged at {offset} is there in the end");
         }
-        let is_acknowledged =
-            |value: u64| self.acknowledged.values().any(|acknowledged_value| *acknowledged_value == value);
-        assert!(final_value.is_none_or(is_acknowledged), "what is produced in peace is acknowledged");
+        let is_acknowledged = |value: u64| {
+            self.acknowledged_values.values().any(|acknowledged_value| *acknowledged_value == value)
+        };
+        assert!(probe_value.is_none_or(is_acknowledged), "what is produced in peace is acknowledged");
         assert!(self.pending_produces.is_empty(), "every producer is answered in the end");
     }
 
-    fn count_marks(&mut self) {
+    fn add_replica_stats_to_marks(&mut self) {
         for host in &self.hosts {
             let stats = host.stats();
             self.marks.add(Mark::Cut, stats.cut);

@@ -43,7 +43,7 @@ impl Log {
         self.start + to_u64(self.records.len())
     }
 
-    pub(super) fn at(&self, offset: u64) -> Option<Record> {
+    pub(super) fn record_at(&self, offset: u64) -> Option<Record> {
         let position = to_usize(offset.checked_sub(self.start)?);
         self.records.get(position).copied()
     }
@@ -55,15 +55,15 @@ impl Log {
         assert_eq!(batch.end().value(), self.end(), "a batch has as many records as it says");
     }
 
-    pub(super) fn truncate(&mut self, end: u64) {
-        let kept_count = end.saturating_sub(self.start);
+    pub(super) fn truncate(&mut self, new_end: u64) {
+        let kept_count = new_end.saturating_sub(self.start);
         self.records.truncate(to_usize(kept_count));
     }
 
-    pub(super) fn trim(&mut self, start: u64) {
-        let trimmed_count = start.saturating_sub(self.start);
+    pub(super) fn trim(&mut self, new_start: u64) {
+        let trimmed_count = new_start.saturating_sub(self.start);
         self.records.drain(..to_usize(trimmed_count));
-        self.start = start;
+        self.start = new_start;
     }
 
     /// Returns up to `records_max` records from `first_offset` on, in batches of one epoch each.
@@ -120,14 +120,14 @@ pub(super) struct PendingSync {
 pub(super) struct Host {
     pub(super) node: NodeId,
     /// ID of the disk. It changes when the disk is replaced.
-    pub(super) token: u64,
+    pub(super) disk_token: u64,
     /// Number of the process on this node.
-    pub(super) boot: u64,
+    pub(super) boot_number: u64,
     pub(super) is_up: bool,
     /// Node epoch of the running process; `None` if no process runs, or it has not registered yet.
     pub(super) node_epoch: Option<NodeEpoch>,
     /// Index of the metadata view that the node has applied.
-    pub(super) applied_view: usize,
+    pub(super) applied_view_index: usize,
     /// `None` unless a registered process runs, and its view gives it a replica.
     pub(super) replica: Option<Replica>,
     /// Log as the process sees it.
@@ -145,10 +145,10 @@ pub(super) struct Host {
 
 /// Everything that decides what the node does next, except the metadata that it has applied.
 impl Hash for Host {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.token, self.is_up, self.node_epoch, &self.replica).hash(state);
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        (self.disk_token, self.is_up, self.node_epoch, &self.replica).hash(hasher);
         (&self.log, &self.synced_log, &self.pending_sync, self.is_dirty, self.stored_high_watermark)
-            .hash(state);
+            .hash(hasher);
     }
 }
 
@@ -156,11 +156,11 @@ impl Host {
     pub(super) fn new(node: NodeId) -> Host {
         Host {
             node,
-            token: 1,
-            boot: 1,
+            disk_token: 1,
+            boot_number: 1,
             is_up: true,
             node_epoch: None,
-            applied_view: 0,
+            applied_view_index: 0,
             replica: None,
             log: Log::default(),
             synced_log: Log::default(),
@@ -172,7 +172,7 @@ impl Host {
     }
 
     /// Returns what a replica reads from the disk when it starts.
-    pub(super) fn stored(&self) -> Stored {
+    pub(super) fn stored_state(&self) -> Stored {
         let start = Offset::new(self.log.start);
         let end = Offset::new(self.log.end());
         Stored {

@@ -36,7 +36,7 @@ const TAPE_STEPS_MAX: u64 = 2000;
 /// Runs a number of steps from one seed, then ends all faults. A narrated run prints what happens.
 #[must_use]
 pub fn run_seed(seed: u64, step_count: u64, verbose: bool) -> Outcome {
-    play_from(Seed::new(seed).stream("replicas", 0), seed, step_count, verbose)
+    run(Seed::new(seed).stream("replicas", 0), seed, step_count, verbose)
 }
 
 /// Runs with draws from the bytes of a fuzzer, then ends all faults.
@@ -44,10 +44,10 @@ pub fn run_seed(seed: u64, step_count: u64, verbose: bool) -> Outcome {
 pub fn play_tape(tape: &[u8]) -> Outcome {
     // Each step takes at least two bytes.
     let step_count = to_u64(tape.len() / 3).min(TAPE_STEPS_MAX);
-    play_from(Seed::new(0).stream("replicas", 0).behind(tape), 0, step_count, false)
+    run(Seed::new(0).stream("replicas", 0).behind(tape), 0, step_count, false)
 }
 
-fn play_from(rng: Stream, seed: u64, step_count: u64, verbose: bool) -> Outcome {
+fn run(rng: Stream, seed: u64, step_count: u64, verbose: bool) -> Outcome {
     let mut world = World::new(rng, seed);
     world.verbose = verbose;
     let mut current_step = 0;
@@ -56,7 +56,7 @@ fn play_from(rng: Stream, seed: u64, step_count: u64, verbose: bool) -> Outcome 
             current_step = step;
             world.print_event(|| format!("step {step}"));
             world.step();
-            world.check();
+            world.check_invariants();
         }
         world.heal();
     });

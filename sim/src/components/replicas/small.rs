@@ -98,53 +98,53 @@ impl Small {
         Small { world: World::small(), remaining: budget }
     }
 
-    fn add_host_events(&self, host: usize, events: &mut Vec<Event>) {
+    fn add_host_events(&self, host_index: usize, events: &mut Vec<Event>) {
         let world = &self.world;
         let remaining = &self.remaining;
-        let state = &world.hosts[host];
-        let latest_view = world.views.len() - 1;
-        if state.is_up && state.node_epoch.is_some() && state.applied_view < latest_view {
-            events.push(Event::ApplyMetadata { host, view: latest_view });
-            if state.applied_view + 1 < latest_view {
-                events.push(Event::ApplyMetadata { host, view: state.applied_view + 1 });
+        let host = &world.hosts[host_index];
+        let latest_view_index = world.views.len() - 1;
+        if host.is_up && host.node_epoch.is_some() && host.applied_view_index < latest_view_index {
+            events.push(Event::ApplyMetadata { host: host_index, view: latest_view_index });
+            if host.applied_view_index + 1 < latest_view_index {
+                events.push(Event::ApplyMetadata { host: host_index, view: host.applied_view_index + 1 });
             }
         }
-        if let Some(replica) = &state.replica {
-            let has_fetch_in_flight = world.wire.iter().any(|packet| match &**packet {
+        if let Some(replica) = &host.replica {
+            let has_fetch_in_flight = world.packets_in_flight.iter().any(|packet| match &**packet {
                 Packet::Fetch { from: follower, .. } | Packet::Fetched { to: follower, .. } => {
-                    *follower == host
+                    *follower == host_index
                 }
                 Packet::Alter(_) | Packet::Refused { .. } => false,
             });
             if !has_fetch_in_flight && replica.fetch().is_some() {
-                events.push(Event::Fetch(host));
+                events.push(Event::Fetch(host_index));
             }
-            if state.is_dirty || state.pending_sync.is_some() {
-                events.push(Event::Sync(host));
+            if host.is_dirty || host.pending_sync.is_some() {
+                events.push(Event::Sync(host_index));
             }
             if remaining.records > 0 && replica.leads().is_some() {
-                events.push(Event::Produce(host));
+                events.push(Event::Produce(host_index));
             }
         }
-        if state.is_up && remaining.crashes > 0 {
-            events.push(Event::Crash { host, completes_sync: false });
-            if state.pending_sync.is_some() {
-                events.push(Event::Crash { host, completes_sync: true });
+        if host.is_up && remaining.crashes > 0 {
+            events.push(Event::Crash { host: host_index, completes_sync: false });
+            if host.pending_sync.is_some() {
+                events.push(Event::Crash { host: host_index, completes_sync: true });
             }
         }
-        if !state.is_up && remaining.disks > 0 {
-            events.push(Event::LoseDisk(host));
+        if !host.is_up && remaining.disks > 0 {
+            events.push(Event::LoseDisk(host_index));
         }
-        if state.node_epoch.is_none() {
-            events.push(Event::Restart(host));
+        if host.node_epoch.is_none() {
+            events.push(Event::Restart(host_index));
         }
-        let Some(record) = world.metadata.node(state.node) else { return };
-        let is_fenced = record.state == NodeState::Fenced;
+        let Some(node_metadata) = world.metadata.node(host.node) else { return };
+        let is_fenced = node_metadata.state == NodeState::Fenced;
         if !is_fenced && remaining.fences > 0 {
-            events.push(Event::Fence(host));
+            events.push(Event::Fence(host_index));
         }
-        if is_fenced && state.node_epoch == Some(record.epoch) {
-            events.push(Event::Unfence(host));
+        if is_fenced && host.node_epoch == Some(node_metadata.epoch) {
+            events.push(Event::Unfence(host_index));
         }
     }
 }
@@ -157,15 +157,15 @@ impl SmallWorld for Small {
         if self.remaining.lags > 0 {
             events.push(Event::Lag);
         }
-        let record = self.world.partition_record();
+        let partition = self.world.partition_metadata();
         if self.remaining.elections > 0 {
-            let followers = record.in_sync.iter().filter(|node| record.leader != Some(**node));
+            let followers = partition.in_sync.iter().filter(|node| partition.leader != Some(**node));
             events.extend(followers.map(|node| Event::Elect(*node)));
         }
-        for host in 0..self.world.hosts.len() {
-            self.add_host_events(host, &mut events);
+        for host_index in 0..self.world.hosts.len() {
+            self.add_host_events(host_index, &mut events);
         }
-        for packet_hash in self.world.wire.iter().map(Shared::fingerprint) {
+        for packet_hash in self.world.packets_in_flight.iter().map(Shared::fingerprint) {
             events.push(Event::Deliver(packet_hash));
             if self.remaining.repeats > 0 {
                 events.push(Event::Repeat(packet_hash));
@@ -178,70 +178,71 @@ impl SmallWorld for Small {
         let world = &mut self.world;
         let remaining = &mut self.remaining;
         match *event {
-            Event::Produce(host) => {
+            Event::Produce(host_index) => {
                 remaining.records -= 1;
                 let record_count = 1;
                 let timeout = Duration::from_secs(3600);
-                world.produce(host, Acks::All, record_count, timeout);
+                world.produce(host_index, Acks::All, record_count, timeout);
             }
-            Event::Fetch(host) => world.fetch(host),
+            Event::Fetch(host_index) => world.fetch(host_index),
             Event::Deliver(packet_hash) | Event::Repeat(packet_hash) => {
-                let position = world.wire.iter().position(|packet| packet.fingerprint() == packet_hash);
-                let packet = world.wire.swap_remove(position.expect("it is on its way"));
+                let position =
+                    world.packets_in_flight.iter().position(|packet| packet.fingerprint() == packet_hash);
+                let packet = world.packets_in_flight.swap_remove(position.expect("it is on its way"));
                 if matches!(event, Event::Repeat(_)) {
                     remaining.repeats -= 1;
-                    world.wire.push(packet.clone());
+                    world.packets_in_flight.push(packet.clone());
                 }
                 world.deliver(packet.into_inner());
             }
-            Event::Sync(host) => world.sync(host),
-            Event::ApplyMetadata { host, view } => world.apply_view(host, view),
-            Event::Crash { host, completes_sync } => {
+            Event::Sync(host_index) => world.start_or_complete_sync(host_index),
+            Event::ApplyMetadata { host: host_index, view } => world.apply_view(host_index, view),
+            Event::Crash { host: host_index, completes_sync } => {
                 remaining.crashes -= 1;
-                world.crash_with(host, completes_sync);
+                world.crash_with(host_index, completes_sync);
             }
-            Event::LoseDisk(host) => {
+            Event::LoseDisk(host_index) => {
                 remaining.disks -= 1;
                 let empty_log_end = 0;
-                world.replace_disk(host, empty_log_end);
+                world.replace_disk(host_index, empty_log_end);
             }
-            Event::Restart(host) => world.start_and_register(host),
-            Event::Fence(host) => {
+            Event::Restart(host_index) => world.start_and_register(host_index),
+            Event::Fence(host_index) => {
                 remaining.fences -= 1;
-                world.fence(host, FenceReason::Dead);
+                world.fence(host_index, FenceReason::Dead);
             }
-            Event::Unfence(host) => world.unfence(host),
+            Event::Unfence(host_index) => world.unfence(host_index),
             Event::Elect(node) => {
                 remaining.elections -= 1;
-                world.elect(Election::Designated(node));
+                world.try_elect(Election::Designated(node));
             }
             Event::Lag => {
                 remaining.lags -= 1;
                 world.advance_clock(SETTINGS.lag_max);
             }
         }
-        world.check();
+        world.check_invariants();
         world.check_logs_match();
     }
 
     fn fingerprint(&self) -> u64 {
         let world = &self.world;
         let mut hasher = Fingerprint::default();
-        (self.remaining, world.now, world.partition_record()).hash(&mut hasher);
+        (self.remaining, world.now, world.partition_metadata()).hash(&mut hasher);
         for host in &world.hosts {
             host.hash(&mut hasher);
             if host.node_epoch.is_some() {
-                world.views[host.applied_view..].hash(&mut hasher);
+                world.views[host.applied_view_index..].hash(&mut hasher);
             }
-            let record = world.metadata.node(host.node);
-            record.map(|record| (record.epoch, record.state)).hash(&mut hasher);
+            let node_metadata = world.metadata.node(host.node);
+            node_metadata.map(|node_metadata| (node_metadata.epoch, node_metadata.state)).hash(&mut hasher);
         }
         // The order of the messages in flight does not matter.
-        let mut packet_hashes: Vec<u64> = world.wire.iter().map(Shared::fingerprint).collect();
+        let mut packet_hashes: Vec<u64> = world.packets_in_flight.iter().map(Shared::fingerprint).collect();
         packet_hashes.sort_unstable();
-        (packet_hashes, &world.committed, &world.leaders).hash(&mut hasher);
+        (packet_hashes, &world.committed_records, &world.leaders_by_epoch).hash(&mut hasher);
         for (request, produce) in &world.pending_produces {
-            (request, produce.host, &produce.values).hash(&mut hasher);
+            (request, produce.host_index, &produce.values).hash(&mut hasher);
         }
         hasher.finish()
     }

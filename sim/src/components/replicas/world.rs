@@ -59,7 +59,7 @@ pub(super) enum Packet {
 }
 
 /// Index of the view in which the topic has just been created.
-const FIRST_VIEW: usize = 0;
+const FIRST_VIEW_INDEX: usize = 0;
 /// The `min_in_sync` of the clusters without random events.
 const SCRIPTED_MIN_IN_SYNC: u16 = 2;
 /// Number of disks that a cluster without random events may lose.
@@ -69,7 +69,7 @@ const SCRIPTED_DISK_LOSSES: u64 = 1;
 #[derive(Clone)]
 pub(super) struct PendingProduce {
     /// Index of the host that has received the request.
-    pub(super) host: usize,
+    pub(super) host_index: usize,
     pub(super) acks: Acks,
     /// Values of its records, in order.
     pub(super) values: Vec<u64>,
@@ -83,19 +83,19 @@ pub(super) struct World {
     pub(super) metadata: Rc<Metadata>,
     /// Index of the last metadata command.
     metadata_index: LogIndex,
-    pub(super) partition: PartitionId,
+    pub(super) partition_id: PartitionId,
     /// Views of the partition, one after each command that changed the metadata.
     pub(super) views: Vec<Shared<View>>,
     /// The nodes in the order of their IDs. A variable `host: usize` is an index into this list.
     pub(super) hosts: Vec<Shared<Host>>,
     /// Messages in flight.
-    pub(super) wire: Vec<Shared<Packet>>,
+    pub(super) packets_in_flight: Vec<Shared<Packet>>,
     /// Copies of messages that are delayed for a long time.
     pub(super) delayed_copies: Vec<Packet>,
     /// Committed records by offset.
-    pub(super) committed: SortedMap<u64, Record>,
+    pub(super) committed_records: SortedMap<u64, Record>,
     /// Leader of each epoch.
-    pub(super) leaders: SortedMap<LeaderEpoch, NodeId>,
+    pub(super) leaders_by_epoch: SortedMap<LeaderEpoch, NodeId>,
     pub(super) pending_produces: SortedMap<RequestId, PendingProduce>,
     /// Whether there was an unclean election, or a reassignment was cancelled while too few replicas were in sync. Both
     /// discard complete replicas, so fewer disks may be lost than the topic promises.
@@ -103,23 +103,23 @@ pub(super) struct World {
     /// Records that retention has deleted from any log.
     pub(super) deleted_records: BTreeSet<Record>,
     /// Whether the operator forces unclean elections.
-    pub(super) elects_uncleanly: bool,
+    pub(super) allows_unclean_elections: bool,
     /// Leader epoch of the last unclean election. Records that leaders of earlier epochs commit may be lost.
     pub(super) last_unclean_epoch: LeaderEpoch,
     /// Values of the records that all replicas in sync acknowledged, by offset.
-    pub(super) acknowledged: SortedMap<u64, u64>,
+    pub(super) acknowledged_values: SortedMap<u64, u64>,
     /// Number of disks that may still be lost.
     pub(super) disk_losses_left: u64,
     /// Lowest `min_in_sync` that the topic may have: one more than the number of disks that may be lost.
     pub(super) min_in_sync_floor: u16,
     /// Value of the last record that was produced. The values are consecutive.
-    pub(super) last_value: u64,
+    pub(super) last_record_value: u64,
     /// Responses to producers.
     pub(super) produce_results: Vec<(RequestId, Result<Offset, ProduceError>)>,
     /// Whether faults and elections mostly spare the leader.
     pub(super) spares_leader: bool,
     /// Host that does not return when all other faults end; `None` if all return.
-    pub(super) absent_host: Option<usize>,
+    pub(super) lost_host_index: Option<usize>,
     /// Whether all faults have ended.
     pub(super) is_fault_free: bool,
     /// How often each rare situation has occurred.
@@ -135,10 +135,10 @@ impl World {
         let min_in_sync = u16::try_from(rng.between(1, 4)).expect("a few");
         let disk_losses_left = rng.below(u64::from(min_in_sync));
         let spares_leader = rng.chance(1, 2);
-        let elects_uncleanly = rng.chance(1, 4);
+        let allows_unclean_elections = rng.chance(1, 4);
         World {
             spares_leader,
-            elects_uncleanly,
+            allows_unclean_elections,
             trace: seed,
             ..World::with_nodes(NODE_COUNT, rng, min_in_sync, disk_losses_left)
         }
@@ -171,33 +171,33 @@ impl World {
             metadata: Rc::default(),
             metadata_index: LogIndex::new(1),
             // The ID of the topic is set below, when the topic is created.
-            partition: PartitionId { topic: TopicId::new(0), number: 0 },
+            partition_id: PartitionId { topic: TopicId::new(0), number: 0 },
             views: Vec::new(),
             hosts: (1..=node_count).filter_map(NodeId::new).map(Host::new).map(Shared::new).collect(),
-            wire: Vec::new(),
+            packets_in_flight: Vec::new(),
             delayed_copies: Vec::new(),
-            committed: SortedMap::new(),
-            leaders: SortedMap::new(),
+            committed_records: SortedMap::new(),
+            leaders_by_epoch: SortedMap::new(),
             pending_produces: SortedMap::new(),
             has_discarded_replicas: false,
             deleted_records: BTreeSet::new(),
-            elects_uncleanly: false,
+            allows_unclean_elections: false,
             last_unclean_epoch: LeaderEpoch::default(),
-            acknowledged: SortedMap::new(),
+            acknowledged_values: SortedMap::new(),
             disk_losses_left,
             min_in_sync_floor: u16::try_from(disk_losses_left).expect("a few") + 1,
-            last_value: 0,
+            last_record_value: 0,
             produce_results: Vec::new(),
             spares_leader: false,
-            absent_host: None,
+            lost_host_index: None,
             is_fault_free: false,
             marks: MarkCounts::default(),
             trace: 0,
             verbose: false,
         };
-        for host in 0..world.hosts.len() {
-            world.register(host);
-            world.unfence(host);
+        for host_index in 0..world.hosts.len() {
+            world.register(host_index);
+            world.unfence(host_index);
         }
         let spec = TopicSpec {
             name: "replicas".to_owned(),
@@ -209,10 +209,10 @@ impl World {
         let assignments = vec![(1..=u64::from(REPLICATION_FACTOR)).filter_map(NodeId::new).collect()];
         let outcome = world.commit_metadata(Command::CreateTopic { spec, assignments });
         let Ok(Outcome::Created(topic)) = outcome else { panic!("no topic: {outcome:?}") };
-        world.partition.topic = topic;
-        world.record_view();
-        for host in 0..world.hosts.len() {
-            world.apply_view(host, FIRST_VIEW);
+        world.partition_id.topic = topic;
+        world.push_current_view();
+        for host_index in 0..world.hosts.len() {
+            world.apply_view(host_index, FIRST_VIEW_INDEX);
         }
         world
     }
@@ -223,21 +223,21 @@ impl World {
         let (result, deltas) = Rc::make_mut(&mut self.metadata).apply(self.metadata_index, &command);
         self.print_event(|| format!("  ordered: {command:?}: {result:?}"));
         if !deltas.is_empty() {
-            self.record_view();
+            self.push_current_view();
         }
         result
     }
 
     /// Commits an election, and returns whether it was accepted.
-    pub(super) fn elect(&mut self, election: Election) -> bool {
-        let partition = self.partition;
-        let epoch = self.partition_record().epoch;
-        self.commit_metadata(Command::ElectLeader { partition, epoch, election }).is_ok()
+    pub(super) fn try_elect(&mut self, election: Election) -> bool {
+        let partition = self.partition_id;
+        let partition_epoch = self.partition_metadata().epoch;
+        self.commit_metadata(Command::ElectLeader { partition, epoch: partition_epoch, election }).is_ok()
     }
 
     /// Commits a new `min_in_sync` of the topic, and returns whether it was accepted.
-    pub(super) fn set_min_in_sync(&mut self, min_in_sync: u16) -> bool {
-        let topic = self.partition.topic;
+    pub(super) fn try_set_min_in_sync(&mut self, min_in_sync: u16) -> bool {
+        let topic = self.partition_id.topic;
         let version = self.metadata.topic(topic).expect("the topic stays").version;
         let min_in_sync = Some(min_in_sync);
         let command =
@@ -246,17 +246,17 @@ impl World {
     }
 
     /// Appends the current view of the partition to `views`, if the partition exists.
-    fn record_view(&mut self) {
+    fn push_current_view(&mut self) {
         let nodes: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
-        let Some(view) = View::of(&self.metadata, self.partition, &nodes) else { return };
+        let Some(view) = View::of(&self.metadata, self.partition_id, &nodes) else { return };
         if let Some(previous_view) = self.views.last()
             && let Some(leader) = view.partition.leader
         {
-            let previous_record = &previous_view.partition;
-            let is_new_epoch = view.partition.leader_epoch > previous_record.leader_epoch;
+            let previous_partition = &previous_view.partition;
+            let is_new_epoch = view.partition.leader_epoch > previous_partition.leader_epoch;
             self.marks.add(Mark::LeaderChanged, u64::from(is_new_epoch));
             let was_only_eligible =
-                previous_record.in_sync.is_empty() && previous_record.eligible.contains(&leader);
+                previous_partition.in_sync.is_empty() && previous_partition.eligible.contains(&leader);
             self.marks.add(Mark::ElectedEligible, u64::from(is_new_epoch && was_only_eligible));
         }
         self.marks.add(Mark::Leaderless, u64::from(view.partition.leader.is_none()));
@@ -265,61 +265,62 @@ impl World {
     }
 
     /// Returns the current entry of the partition in the metadata.
-    pub(super) fn partition_record(&self) -> &Partition {
-        self.metadata.partition(self.partition).expect("the topic stays")
+    pub(super) fn partition_metadata(&self) -> &Partition {
+        self.metadata.partition(self.partition_id).expect("the topic stays")
     }
 
     /// Lets a node apply another view of the metadata.
-    pub(super) fn apply_view(&mut self, host: usize, view_index: usize) {
+    pub(super) fn apply_view(&mut self, host_index: usize, view_index: usize) {
         let view = View::clone(&self.views[view_index]);
         let now = self.now;
-        self.print_event(|| format!("  node {} sees view {view_index}", self.hosts[host].node));
-        let state = &mut *self.hosts[host];
-        state.applied_view = view_index;
-        let Some(node_epoch) = state.node_epoch else { return };
-        if let Some(replica) = &mut state.replica {
+        self.print_event(|| format!("  node {} sees view {view_index}", self.hosts[host_index].node));
+        let host = &mut *self.hosts[host_index];
+        host.applied_view_index = view_index;
+        let Some(node_epoch) = host.node_epoch else { return };
+        if let Some(replica) = &mut host.replica {
             replica.observe(now, view);
-        } else if view.partition.replicas.contains(&state.node) {
-            let node_and_epoch = (state.node, node_epoch);
-            let replica = Replica::start(node_and_epoch, self.partition, SETTINGS, state.stored(), view, now);
-            state.replica = Some(replica);
+        } else if view.partition.replicas.contains(&host.node) {
+            let node_and_epoch = (host.node, node_epoch);
+            let replica =
+                Replica::start(node_and_epoch, self.partition_id, SETTINGS, host.stored_state(), view, now);
+            host.replica = Some(replica);
         }
-        self.drain(host);
+        self.drain(host_index);
     }
 
     /// Carries out the effects of a node's replica.
-    pub(super) fn drain(&mut self, host: usize) {
-        while let Some(effect) = self.hosts[host].replica.as_mut().and_then(Replica::poll) {
-            self.mix_into_trace(to_u64(host));
-            self.print_event(|| format!("  node {} wants {effect:?}", self.hosts[host].node));
-            let state = &mut *self.hosts[host];
+    pub(super) fn drain(&mut self, host_index: usize) {
+        while let Some(effect) = self.hosts[host_index].replica.as_mut().and_then(Replica::poll) {
+            self.mix_into_trace(to_u64(host_index));
+            self.print_event(|| format!("  node {} wants {effect:?}", self.hosts[host_index].node));
+            let host = &mut *self.hosts[host_index];
             match effect {
                 Effect::Append(batch) => {
                     self.trace ^= batch.end().value() << 8;
-                    state.log.append(&batch);
-                    state.is_dirty = true;
+                    host.log.append(&batch);
+                    host.is_dirty = true;
                 }
                 Effect::Truncate(end) => {
-                    state.log.truncate(end.value());
-                    state.is_dirty = true;
+                    host.log.truncate(end.value());
+                    host.is_dirty = true;
                 }
                 Effect::Trim(start) => {
                     self.marks.add(Mark::Trimmed, 1);
-                    state.log.trim(start.value());
-                    state.is_dirty = true;
+                    host.log.trim(start.value());
+                    host.is_dirty = true;
                 }
                 // The replica discards its log, and continues at `start`.
                 Effect::Restart(start) => {
-                    state.log.records.clear();
-                    state.log.start = start.value();
-                    state.is_dirty = true;
+                    host.log.records.clear();
+                    host.log.start = start.value();
+                    host.is_dirty = true;
                 }
                 Effect::Propose(alteration) => self.send(Packet::Alter(alteration)),
                 Effect::Reply { request: request_id, result } => self.check_reply(request_id, result),
-                Effect::Committed(end) => self.record_committed(host, end.value()),
+                Effect::Committed(end) => self.handle_committed(host_index, end.value()),
                 Effect::Removed(_) => {
-                    state.replica = None;
-                    state.delete_log();
+                    host.replica = None;
+                    host.delete_log();
                 }
             }
         }
@@ -331,19 +332,19 @@ impl World {
         match result {
             Ok(first_offset) => {
                 for (offset, value) in (first_offset.value()..).zip(produce.values) {
-                    let committed_value = self.committed.get(&offset).map(|record| record.value);
-                    let disk = &self.hosts[produce.host].synced_log;
-                    let stored_value = disk.at(offset).map(|record| record.value);
+                    let committed_value = self.committed_records.get(&offset).map(|record| record.value);
+                    let synced_log = &self.hosts[produce.host_index].synced_log;
+                    let stored_value = synced_log.record_at(offset).map(|record| record.value);
                     assert!(
-                        offset < disk.start || stored_value == Some(value),
+                        offset < synced_log.start || stored_value == Some(value),
                         "what is acknowledged is on the disk"
                     );
-                    let log_record = self.hosts[produce.host].log.at(offset);
+                    let log_record = self.hosts[produce.host_index].log.record_at(offset);
                     let predates_unclean_election =
                         log_record.is_some_and(|record| record.epoch < self.last_unclean_epoch);
                     if produce.acks == Acks::All && !predates_unclean_election {
                         assert_eq!(committed_value, Some(value), "what is acknowledged by all is committed");
-                        self.acknowledged.insert(offset, value);
+                        self.acknowledged_values.insert(offset, value);
                         self.marks.add(Mark::Acknowledged, 1);
                     }
                 }
@@ -356,46 +357,47 @@ impl World {
     }
 
     /// Registers the process of a host. The cluster must fence its earlier process first.
-    pub(super) fn register(&mut self, host: usize) {
-        let node = self.hosts[host].node;
-        if self.hosts[host].node_epoch.is_some() || !self.hosts[host].is_up {
+    pub(super) fn register(&mut self, host_index: usize) {
+        let node = self.hosts[host_index].node;
+        if self.hosts[host_index].node_epoch.is_some() || !self.hosts[host_index].is_up {
             return;
         }
-        self.fence(host, FenceReason::Restarted);
+        self.fence(host_index, FenceReason::Restarted);
         let registration = Registration {
-            known: self.metadata.node(node).map(|record| record.epoch),
+            known: self.metadata.node(node).map(|node_metadata| node_metadata.epoch),
             ..Registration::new(
                 node,
-                Token::new(self.hosts[host].token),
-                BootId::new(self.hosts[host].boot),
+                Token::new(self.hosts[host_index].disk_token),
+                BootId::new(self.hosts[host_index].boot_number),
                 "node:1".parse().expect("a sound name"),
             )
         };
         let outcome = self.commit_metadata(Command::RegisterNode(registration));
         let Ok(Outcome::Registered(node_epoch)) = outcome else { panic!("not registered: {outcome:?}") };
-        self.hosts[host].node_epoch = Some(node_epoch);
+        self.hosts[host_index].node_epoch = Some(node_epoch);
         if !self.views.is_empty() {
-            self.apply_view(host, self.views.len() - 1);
+            self.apply_view(host_index, self.views.len() - 1);
         }
     }
 
-    pub(super) fn fence(&mut self, host: usize, reason: FenceReason) {
-        let node = self.hosts[host].node;
-        let Some(record) = self.metadata.node(node) else { return };
-        let command = Command::FenceNode { node, epoch: record.epoch, seen: record.changed, reason };
+    pub(super) fn fence(&mut self, host_index: usize, reason: FenceReason) {
+        let node = self.hosts[host_index].node;
+        let Some(node_metadata) = self.metadata.node(node) else { return };
+        let command =
+            Command::FenceNode { node, epoch: node_metadata.epoch, seen: node_metadata.changed, reason };
         let _ = self.commit_metadata(command);
     }
 
     /// Unfences a node, if it is fenced and its running process is the registered one.
-    pub(super) fn unfence(&mut self, host: usize) {
-        let node = self.hosts[host].node;
-        let node_epoch = self.hosts[host].node_epoch;
-        let Some(record) = self.metadata.node(node) else { return };
-        if node_epoch == Some(record.epoch) && record.state == NodeState::Fenced {
+    pub(super) fn unfence(&mut self, host_index: usize) {
+        let node = self.hosts[host_index].node;
+        let node_epoch = self.hosts[host_index].node_epoch;
+        let Some(node_metadata) = self.metadata.node(node) else { return };
+        if node_epoch == Some(node_metadata.epoch) && node_metadata.state == NodeState::Fenced {
             let command = Command::UnfenceNode {
                 node,
-                epoch: record.epoch,
-                seen: record.changed,
+                epoch: node_metadata.epoch,
+                seen: node_metadata.changed,
                 applied: self.metadata_index,
             };
             let _ = self.commit_metadata(command);
@@ -403,52 +405,54 @@ impl World {
     }
 
     /// Crashes a process. The disk keeps what was synced, and perhaps also the write in progress.
-    pub(super) fn crash(&mut self, host: usize) {
+    pub(super) fn crash(&mut self, host_index: usize) {
         let completes_sync = self.rng.chance(1, 2);
-        self.crash_with(host, completes_sync);
+        self.crash_with(host_index, completes_sync);
     }
 
-    pub(super) fn crash_with(&mut self, host: usize, completes_sync: bool) {
-        let state = &mut *self.hosts[host];
-        let pending_sync = state.pending_sync.take();
+    pub(super) fn crash_with(&mut self, host_index: usize, completes_sync: bool) {
+        let host = &mut *self.hosts[host_index];
+        let pending_sync = host.pending_sync.take();
         if completes_sync && let Some(sync) = pending_sync {
-            state.synced_log = sync.log;
-            state.stored_high_watermark = sync.high_watermark;
+            host.synced_log = sync.log;
+            host.stored_high_watermark = sync.high_watermark;
         }
-        state.log = state.synced_log.clone();
-        state.is_up = false;
-        state.node_epoch = None;
-        state.replica = None;
-        state.is_dirty = false;
-        self.pending_produces.retain(|_, produce| produce.host != host);
+        host.log = host.synced_log.clone();
+        host.is_up = false;
+        host.node_epoch = None;
+        host.replica = None;
+        host.is_dirty = false;
+        self.pending_produces.retain(|_, produce| produce.host_index != host_index);
         self.marks.add(Mark::Crashed, 1);
-        self.print_event(|| format!("  node {} crashes", self.hosts[host].node));
+        self.print_event(|| format!("  node {} crashes", self.hosts[host_index].node));
     }
 
     /// Replaces a disk with an empty one, or with one that has an old copy of the log.
-    pub(super) fn lose_disk(&mut self, host: usize) {
-        let end = self.rng.below(self.hosts[host].log.end() + 1);
+    pub(super) fn lose_disk(&mut self, host_index: usize) {
+        let log_end = self.rng.below(self.hosts[host_index].log.end() + 1);
         self.disk_losses_left -= 1;
-        self.replace_disk(host, end);
+        self.replace_disk(host_index, log_end);
     }
 
-    /// Replaces a disk with one that has only the records before the offset `end`.
-    pub(super) fn replace_disk(&mut self, host: usize, end: u64) {
-        let state = &mut *self.hosts[host];
-        state.log.truncate(end);
-        if end < state.log.start {
-            state.log.start = 0;
-            state.log.records.clear();
+    /// Replaces a disk with one that has only the records before the offset `log_end`.
+    pub(super) fn replace_disk(&mut self, host_index: usize, log_end: u64) {
+        let host = &mut *self.hosts[host_index];
+        host.log.truncate(log_end);
+        if log_end < host.log.start {
+            host.log.start = 0;
+            host.log.records.clear();
         }
-        state.synced_log = state.log.clone();
-        state.stored_high_watermark = 0;
-        state.token += 1;
+        host.synced_log = host.log.clone();
+        host.stored_high_watermark = 0;
+        host.disk_token += 1;
         self.marks.add(Mark::DiskLost, 1);
-        self.print_event(|| format!("  node {} has another disk, with {end} records", self.hosts[host].node));
+        self.print_event(|| {
+            format!("  node {} has another disk, with {log_end} records", self.hosts[host_index].node)
+        });
     }
 
     pub(super) fn send(&mut self, packet: Packet) {
-        self.wire.push(Shared::new(packet));
+        self.packets_in_flight.push(Shared::new(packet));
     }
 
     /// Prints what happens, if the run is verbose.

@@ -18,20 +18,20 @@ use crate::kit::runtime::turns::Turns;
 #[derive(Clone, Debug)]
 pub(super) struct ProcessFaults {
     /// Number of calls until the process ends.
-    pub(super) calls_until_end: u64,
+    pub(super) calls_until_crash: u64,
     /// How the process ends, and what that does to the unsynced writes.
-    pub(super) cut: Cut,
+    pub(super) crash_mode: Cut,
     /// Number of calls until a sync fails, if one does.
     pub(super) calls_until_sync_failure: Option<u64>,
     /// Whether the failed sync discards the dirty pages.
-    pub(super) drops_pages: bool,
+    pub(super) failed_sync_drops_pages: bool,
     pub(super) rng: Stream,
 }
 
 /// A simulated directory that may switch threads at each call. All threads of a process share it.
 #[derive(Clone)]
 pub(super) struct TurnFolder {
-    pub(super) folder: SimFolder,
+    pub(super) inner: SimFolder,
     pub(super) turns: Turns,
     pub(super) faults: Arc<Mutex<ProcessFaults>>,
     pub(super) stats: Arc<CallStats>,
@@ -43,13 +43,13 @@ pub(super) struct CallStats {
     /// Hash of all calls.
     pub(super) trace: AtomicU64,
     /// Number of jobs that create files at present.
-    pub(super) running_jobs: AtomicU64,
+    pub(super) running_job_count: AtomicU64,
     /// Number of jobs that were started to create files.
-    pub(super) started_jobs: AtomicU64,
+    pub(super) started_job_count: AtomicU64,
     /// Number of times that a batch waited for such a job.
-    pub(super) job_waits: AtomicU64,
+    pub(super) job_wait_count: AtomicU64,
     /// Number of syncs that failed while the process ran.
-    pub(super) failed_syncs: AtomicU64,
+    pub(super) failed_sync_count: AtomicU64,
 }
 
 pub(super) struct TurnFile {
@@ -59,23 +59,23 @@ pub(super) struct TurnFile {
 
 impl TurnFolder {
     /// Offers the turn to the other threads before a call. The caller must hold no lock.
-    fn yield_turn(&self, call: &str) {
+    fn yield_before_call(&self, call: &str) {
         self.turns.pass();
-        self.count_call(call);
+        self.trace_and_inject_faults(call);
     }
 
     /// Counts a call, and ends the process if it is time.
-    fn count_call(&self, call: &str) {
+    fn trace_and_inject_faults(&self, call: &str) {
         let hash = xxh3_64_with_seed(call.as_bytes(), self.stats.trace.load(Ordering::Relaxed));
         self.stats.trace.store(hash, Ordering::Relaxed);
         if self.verbose {
             println!("{call}");
         }
         let mut faults = lock(&self.faults);
-        faults.calls_until_end = faults.calls_until_end.saturating_sub(1);
-        if faults.calls_until_end == 0 && !self.has_ended() {
-            let cut = faults.cut;
-            self.folder.cut(cut, &mut faults.rng);
+        faults.calls_until_crash = faults.calls_until_crash.saturating_sub(1);
+        if faults.calls_until_crash == 0 && !self.has_process_ended() {
+            let crash_mode = faults.crash_mode;
+            self.inner.cut(crash_mode, &mut faults.rng);
         }
         if let Some(remaining_calls) = &mut faults.calls_until_sync_failure {
             *remaining_calls = remaining_calls.saturating_sub(1);
@@ -83,24 +83,24 @@ impl TurnFolder {
                 faults.calls_until_sync_failure = None;
                 let disk_faults = DiskFaults {
                     fails_next_sync: true,
-                    drops_pages: faults.drops_pages,
+                    drops_pages: faults.failed_sync_drops_pages,
                     ..DiskFaults::default()
                 };
-                self.folder.set_disk_faults(disk_faults);
+                self.inner.set_disk_faults(disk_faults);
             }
         }
     }
 
-    fn track_sync_failure(&self, sync_result: io::Result<()>) -> io::Result<()> {
-        if sync_result.is_err() && !self.has_ended() {
-            self.stats.failed_syncs.fetch_add(1, Ordering::Relaxed);
+    fn count_if_sync_failed(&self, sync_result: io::Result<()>) -> io::Result<()> {
+        if sync_result.is_err() && !self.has_process_ended() {
+            self.stats.failed_sync_count.fetch_add(1, Ordering::Relaxed);
         }
         sync_result
     }
 
     /// Checks whether the process has ended.
-    pub(super) fn has_ended(&self) -> bool {
-        !self.folder.is_attached()
+    pub(super) fn has_process_ended(&self) -> bool {
+        !self.inner.is_attached()
     }
 }
 
@@ -108,61 +108,61 @@ impl Folder for TurnFolder {
     type File = TurnFile;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.yield_turn("list");
-        self.folder.list()
+        self.yield_before_call("list");
+        self.inner.list()
     }
 
     fn open(&self, name: &str) -> io::Result<TurnFile> {
-        self.yield_turn(&format!("open {name}"));
-        Ok(TurnFile { folder: self.clone(), file: self.folder.open(name)? })
+        self.yield_before_call(&format!("open {name}"));
+        Ok(TurnFile { folder: self.clone(), file: self.inner.open(name)? })
     }
 
     fn create(&self, name: &str) -> io::Result<TurnFile> {
-        self.yield_turn(&format!("create {name}"));
-        Ok(TurnFile { folder: self.clone(), file: self.folder.create(name)? })
+        self.yield_before_call(&format!("create {name}"));
+        Ok(TurnFile { folder: self.clone(), file: self.inner.create(name)? })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         // The caller holds the lock on the spare files of the log, so it must keep the turn.
-        self.count_call(&format!("rename {from} to {to}"));
-        self.folder.rename(from, to)
+        self.trace_and_inject_faults(&format!("rename {from} to {to}"));
+        self.inner.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         // The caller holds a lock here too, as in `rename`.
-        self.count_call(&format!("remove {name}"));
-        self.folder.remove(name)
+        self.trace_and_inject_faults(&format!("remove {name}"));
+        self.inner.remove(name)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.yield_turn("sync the folder");
-        self.track_sync_failure(self.folder.sync())
+        self.yield_before_call("sync the folder");
+        self.count_if_sync_failed(self.inner.sync())
     }
 
     fn sync_name(&self) -> io::Result<()> {
-        self.yield_turn("sync the name of the folder");
-        self.track_sync_failure(self.folder.sync_name())
+        self.yield_before_call("sync the name of the folder");
+        self.count_if_sync_failed(self.inner.sync_name())
     }
 
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        self.stats.started_jobs.fetch_add(1, Ordering::Relaxed);
-        self.stats.running_jobs.fetch_add(1, Ordering::Relaxed);
+        self.stats.started_job_count.fetch_add(1, Ordering::Relaxed);
+        self.stats.running_job_count.fetch_add(1, Ordering::Relaxed);
         let stats = Arc::clone(&self.stats);
         self.turns.start(move || {
             job();
-            stats.running_jobs.fetch_sub(1, Ordering::Relaxed);
+            stats.running_job_count.fetch_sub(1, Ordering::Relaxed);
         });
     }
 
     fn wait_for_jobs(&self) {
-        if self.stats.running_jobs.load(Ordering::Relaxed) > 0 {
-            self.stats.job_waits.fetch_add(1, Ordering::Relaxed);
-            self.turns.wait_until(|| self.stats.running_jobs.load(Ordering::Relaxed) == 0);
+        if self.stats.running_job_count.load(Ordering::Relaxed) > 0 {
+            self.stats.job_wait_count.fetch_add(1, Ordering::Relaxed);
+            self.turns.wait_until(|| self.stats.running_job_count.load(Ordering::Relaxed) == 0);
         }
     }
 
     fn place(&self) -> String {
-        self.folder.place()
+        self.inner.place()
     }
 
     fn share(&self) -> TurnFolder {
@@ -180,12 +180,12 @@ impl FileBytes for TurnFile {
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.folder.yield_turn(&format!("write {} bytes at {offset}", bytes.len()));
+        self.folder.yield_before_call(&format!("write {} bytes at {offset}", bytes.len()));
         self.file.write(offset, bytes)
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.folder.yield_turn("sync a file");
-        self.folder.track_sync_failure(self.file.sync())
+        self.folder.yield_before_call("sync a file");
+        self.folder.count_if_sync_failed(self.file.sync())
     }
 }

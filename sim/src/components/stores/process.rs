@@ -85,9 +85,9 @@ impl Processes {
             let folder = self.attach_process(process_number);
             self.run_process(process_number, &folder)?;
         }
-        self.marks.add(Mark::MadeInAdvance, self.stats.started_jobs.load(Ordering::Relaxed));
-        self.marks.add(Mark::WaitedForAFile, self.stats.job_waits.load(Ordering::Relaxed));
-        self.marks.add(Mark::FailedSyncs, self.stats.failed_syncs.load(Ordering::Relaxed));
+        self.marks.add(Mark::MadeInAdvance, self.stats.started_job_count.load(Ordering::Relaxed));
+        self.marks.add(Mark::WaitedForAFile, self.stats.job_wait_count.load(Ordering::Relaxed));
+        self.marks.add(Mark::FailedSyncs, self.stats.failed_sync_count.load(Ordering::Relaxed));
         Ok(())
     }
 
@@ -97,14 +97,14 @@ impl Processes {
         let rng = &mut self.rng;
         let calls_max = 1 << rng.between(3, 12);
         let faults = ProcessFaults {
-            calls_until_end: rng.between(1, calls_max + 1),
-            cut: *pick(rng, &[Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered]),
+            calls_until_crash: rng.between(1, calls_max + 1),
+            crash_mode: *pick(rng, &[Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered]),
             calls_until_sync_failure: rng.chance(1, 4).then(|| rng.between(1, 400)),
-            drops_pages: rng.chance(1, 2),
+            failed_sync_drops_pages: rng.chance(1, 2),
             rng: self.seed.stream("fate", process_number),
         };
         TurnFolder {
-            folder: self.disk.attach(),
+            inner: self.disk.attach(),
             turns: Turns::new(self.seed.stream("turns", process_number)),
             faults: Arc::new(Mutex::new(faults)),
             stats: Arc::clone(&self.stats),
@@ -114,18 +114,19 @@ impl Processes {
 
     /// Runs a process until all of its threads have ended.
     fn run_process(&mut self, process_number: u64, folder: &TurnFolder) -> Result<(), String> {
-        let failed_syncs_before = self.stats.failed_syncs.load(Ordering::Relaxed);
+        let failed_syncs_before = self.stats.failed_sync_count.load(Ordering::Relaxed);
         match self.open_and_operate(process_number, folder) {
             Err(ProcessError::Violation(violation)) => {
                 return Err(format!("process {process_number}: {violation}"));
             }
-            Err(ProcessError::Store(error)) if !folder.has_ended() => {
-                let has_sync_failed = self.stats.failed_syncs.load(Ordering::Relaxed) != failed_syncs_before;
+            Err(ProcessError::Store(error)) if !folder.has_process_ended() => {
+                let has_sync_failed =
+                    self.stats.failed_sync_count.load(Ordering::Relaxed) != failed_syncs_before;
                 if !has_sync_failed {
                     return Err(format!("process {process_number} fails on a sound disk: {error}"));
                 }
                 // A process halts after a failed sync.
-                folder.folder.cut(Cut::Killed, &mut self.rng);
+                folder.inner.cut(Cut::Killed, &mut self.rng);
             }
             Ok(()) | Err(ProcessError::Store(_) | ProcessError::Ended) => {}
         }
@@ -144,7 +145,7 @@ impl Processes {
         let ignore_progress = |_| {};
         let mut store =
             SegmentStorage::resume_sized(folder.clone(), &owner(), salt, SEGMENT_BYTES, ignore_progress)?;
-        if folder.has_ended() {
+        if folder.has_process_ended() {
             return Err(ProcessError::Ended);
         }
         // What the store has read is durable from here on.
@@ -156,11 +157,13 @@ impl Processes {
         let Process { mut store, saver, pending_save, .. } = process;
         self.marks.add(Mark::EndedDuringASave, u64::from(result.is_err() && pending_save.is_some()));
         if result.is_err() {
-            self.marks
-                .add(Mark::EndedDuringTheCreationOfAFile, self.stats.running_jobs.load(Ordering::Relaxed));
-            if !folder.has_ended() {
+            self.marks.add(
+                Mark::EndedDuringTheCreationOfAFile,
+                self.stats.running_job_count.load(Ordering::Relaxed),
+            );
+            if !folder.has_process_ended() {
                 // The process halts, and the other threads end with it.
-                folder.folder.cut(Cut::Killed, &mut self.rng);
+                folder.inner.cut(Cut::Killed, &mut self.rng);
             }
         } else {
             store.finish()?;
@@ -213,7 +216,7 @@ impl Processes {
     fn write(&mut self, process: &mut Process, batch: WriteBatch) -> Result<(), ProcessError> {
         let write_result = process.store.write(&batch);
         let step = Step::Write(batch);
-        if write_result.is_err() || process.folder.has_ended() {
+        if write_result.is_err() || process.folder.has_process_ended() {
             // The batch was not acknowledged.
             self.unacknowledged_step = Some(step);
             write_result?;
@@ -249,7 +252,7 @@ impl Processes {
         };
         process.saver = Some(saver);
         result?;
-        if process.folder.has_ended() {
+        if process.folder.has_process_ended() {
             return Err(ProcessError::Ended);
         }
         self.disk.settle();

@@ -18,7 +18,7 @@ pub(super) const LAG_MAX: Duration = SETTINGS.lag_max;
 /// Timeout of a producer's request.
 const PRODUCE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of rounds after which nothing changes any more without a new event.
-const ROUNDS: usize = 12;
+const SETTLING_ROUNDS: usize = 12;
 
 /// End of the log on an empty disk, for [`Fixture::lose_disk`].
 pub(super) const EMPTY_LOG: u64 = 0;
@@ -40,7 +40,7 @@ pub enum WriteOutcome {
 pub struct Fixture {
     world: World,
     /// Nodes that do not receive metadata.
-    without_metadata: Vec<u64>,
+    nodes_without_metadata: Vec<u64>,
     /// Links that lose all messages, each as its sender and its recipient.
     cut_links: Vec<(u64, u64)>,
 }
@@ -59,30 +59,30 @@ impl Fixture {
     /// Creates an empty partition with replicas on the nodes 1 to 3. Node 1 leads, and the nodes 4 and 5 are spare.
     pub(super) fn new(verbose: bool) -> Fixture {
         let world = World::scripted(verbose);
-        let mut fixture = Fixture { world, without_metadata: Vec::new(), cut_links: Vec::new() };
+        let mut fixture = Fixture { world, nodes_without_metadata: Vec::new(), cut_links: Vec::new() };
         fixture.run_rounds();
         fixture
     }
 
     /// Ends all faults, and checks that all replicas recover.
-    pub(super) fn end(mut self) {
+    pub(super) fn heal(mut self) {
         self.world.heal();
     }
 
-    pub(super) fn partition_record(&self) -> &Partition {
-        self.world.partition_record()
+    pub(super) fn partition_metadata(&self) -> &Partition {
+        self.world.partition_metadata()
     }
 
-    pub(super) fn in_sync(&self) -> Vec<u64> {
-        sorted_numbers(&self.partition_record().in_sync)
+    pub(super) fn isr(&self) -> Vec<u64> {
+        sorted_numbers(&self.partition_metadata().in_sync)
     }
 
     pub(super) fn replicas(&self) -> Vec<u64> {
-        sorted_numbers(&self.partition_record().replicas)
+        sorted_numbers(&self.partition_metadata().replicas)
     }
 
     pub(super) fn leader(&self) -> Option<u64> {
-        self.partition_record().leader.map(NodeId::value)
+        self.partition_metadata().leader.map(NodeId::value)
     }
 
     pub(super) fn replica(&self, node: u64) -> &Replica {
@@ -106,7 +106,7 @@ impl Fixture {
     }
 
     /// Returns the values of the records in a node's log.
-    pub(super) fn values(&self, node: u64) -> Vec<u64> {
+    pub(super) fn log_values(&self, node: u64) -> Vec<u64> {
         self.world.hosts[host_index(node)].log.records.iter().map(|record| record.value).collect()
     }
 
@@ -116,34 +116,40 @@ impl Fixture {
 
     /// Elects a node as leader of the partition.
     pub(super) fn elect(&mut self, node: u64) {
-        assert!(self.world.elect(Election::Designated(node_id(node))), "{node} can be elected");
+        assert!(self.world.try_elect(Election::Designated(node_id(node))), "{node} can be elected");
     }
 
     pub(super) fn elect_uncleanly(&mut self, node: u64) {
-        assert!(self.world.elect(Election::Unclean(node_id(node))), "{node} can be elected");
+        assert!(self.world.try_elect(Election::Unclean(node_id(node))), "{node} can be elected");
     }
 
     pub(super) fn reassign_to(&mut self, nodes: &[u64]) {
-        let partition = self.world.partition;
-        let epoch = self.partition_record().epoch;
+        let partition = self.world.partition_id;
+        let partition_epoch = self.partition_metadata().epoch;
         let target = nodes.iter().map(|node| node_id(*node)).collect();
-        assert!(self.commit_metadata(Command::StartReassignment { partition, epoch, target }), "it moves");
+        assert!(
+            self.commit_metadata(Command::StartReassignment { partition, epoch: partition_epoch, target }),
+            "it moves"
+        );
     }
 
     pub(super) fn cancel_reassignment(&mut self) {
-        let partition = self.world.partition;
-        let epoch = self.partition_record().epoch;
-        assert!(self.commit_metadata(Command::CancelReassignment { partition, epoch }), "it is taken back");
+        let partition = self.world.partition_id;
+        let partition_epoch = self.partition_metadata().epoch;
+        assert!(
+            self.commit_metadata(Command::CancelReassignment { partition, epoch: partition_epoch }),
+            "it is taken back"
+        );
     }
 
     pub(super) fn set_min_in_sync(&mut self, min_in_sync: u16) {
-        assert!(self.world.set_min_in_sync(min_in_sync), "it is configured");
+        assert!(self.world.try_set_min_in_sync(min_in_sync), "it is configured");
     }
 
     pub(super) fn shut_down(&mut self, node: u64) {
-        let record = self.world.metadata.node(node_id(node)).expect("it is registered");
-        let epoch = record.epoch;
-        let seen = record.changed;
+        let node_metadata = self.world.metadata.node(node_id(node)).expect("it is registered");
+        let epoch = node_metadata.epoch;
+        let seen = node_metadata.changed;
         assert!(
             self.commit_metadata(Command::BeginShutdown { node: node_id(node), epoch, seen }),
             "it may stop"
@@ -166,7 +172,7 @@ impl Fixture {
     pub(super) fn crash(&mut self, node: u64) {
         self.world.hosts[host_index(node)].pending_sync = None;
         self.world.crash(host_index(node));
-        self.world.check();
+        self.world.check_invariants();
     }
 
     /// Replaces a disk with one that has only the records before the offset `end`.
@@ -178,21 +184,21 @@ impl Fixture {
     pub(super) fn restart(&mut self, node: u64) {
         self.world.start_and_register(host_index(node));
         self.world.unfence(host_index(node));
-        self.world.check();
+        self.world.check_invariants();
     }
 
     /// Cuts a node off from the metadata.
     pub(super) fn cut_off_metadata(&mut self, node: u64) {
-        self.without_metadata.push(node);
+        self.nodes_without_metadata.push(node);
     }
 
     /// Lets a node receive metadata again.
     pub(super) fn restore_metadata(&mut self, node: u64) {
-        self.without_metadata.retain(|other| *other != node);
+        self.nodes_without_metadata.retain(|other| *other != node);
     }
 
     /// Cuts the connection between two nodes.
-    pub(super) fn cut(&mut self, one: u64, other: u64) {
+    pub(super) fn cut_link(&mut self, one: u64, other: u64) {
         self.cut_links.extend([(one, other), (other, one)]);
     }
 
@@ -201,16 +207,16 @@ impl Fixture {
     }
 
     /// Writes a record to a node, and returns the record's value.
-    pub(super) fn write_with(&mut self, node: u64, acks: Acks) -> u64 {
+    pub(super) fn write_to_with_acks(&mut self, node: u64, acks: Acks) -> u64 {
         let record_count = 1;
         self.world.produce(host_index(node), acks, record_count, PRODUCE_TIMEOUT);
-        self.world.check();
-        self.world.last_value
+        self.world.check_invariants();
+        self.world.last_record_value
     }
 
     /// Writes a record that all replicas in sync must acknowledge, and returns its value.
-    pub(super) fn write(&mut self, node: u64) -> u64 {
-        self.write_with(node, Acks::All)
+    pub(super) fn write_to(&mut self, node: u64) -> u64 {
+        self.write_to_with_acks(node, Acks::All)
     }
 
     /// Returns the result of a write.
@@ -233,28 +239,29 @@ impl Fixture {
     /// Syncs everything in a node's log to its disk.
     pub(super) fn sync(&mut self, node: u64) {
         // The first call may only start the sync, and the second completes it.
-        self.world.sync(host_index(node));
-        self.world.sync(host_index(node));
-        self.world.check();
+        self.world.start_or_complete_sync(host_index(node));
+        self.world.start_or_complete_sync(host_index(node));
+        self.world.check_invariants();
     }
 
     /// Sends a fetch from a node to its leader.
-    pub(super) fn fetch(&mut self, node: u64) {
+    pub(super) fn send_fetch_from(&mut self, node: u64) {
         self.world.fetch(host_index(node));
     }
 
     /// Lets a node apply all of the metadata.
     pub(super) fn apply_metadata(&mut self, node: u64) {
-        let latest_view = self.world.views.len() - 1;
-        self.world.apply_view(host_index(node), latest_view);
-        self.world.check();
+        let latest_view_index = self.world.views.len() - 1;
+        self.world.apply_view(host_index(node), latest_view_index);
+        self.world.check_invariants();
     }
 
     /// Removes the matching messages from the network, and returns them.
     pub(super) fn intercept(&mut self, matches: impl Fn(&Packet) -> bool) -> Vec<Packet> {
-        let wire = core::mem::take(&mut self.world.wire);
-        let (intercepted, remaining): (Vec<_>, Vec<_>) = wire.into_iter().partition(|packet| matches(packet));
-        self.world.wire = remaining;
+        let packets = core::mem::take(&mut self.world.packets_in_flight);
+        let (intercepted, remaining): (Vec<_>, Vec<_>) =
+            packets.into_iter().partition(|packet| matches(packet));
+        self.world.packets_in_flight = remaining;
         intercepted.into_iter().map(Shared::into_inner).collect()
     }
 
@@ -262,7 +269,7 @@ impl Fixture {
     pub(super) fn deliver(&mut self, packets: impl IntoIterator<Item = Packet>) {
         for packet in packets {
             self.world.deliver(packet);
-            self.world.check();
+            self.world.check_invariants();
         }
     }
 
@@ -274,8 +281,8 @@ impl Fixture {
     /// Works like [`Self::deliver_all`], but holds back the messages for which `is_held` is true, and returns them.
     pub(super) fn deliver_all_except(&mut self, is_held: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let mut held_packets = Vec::new();
-        while !self.world.wire.is_empty() {
-            let packet = self.world.wire.remove(0).into_inner();
+        while !self.world.packets_in_flight.is_empty() {
+            let packet = self.world.packets_in_flight.remove(0).into_inner();
             if is_held(&packet) {
                 held_packets.push(packet);
             } else if self.is_deliverable(&packet) {
@@ -291,25 +298,25 @@ impl Fixture {
             Packet::Fetch { from, to, .. } => !self.cut_links.contains(&(node_of(*from), node_of(*to))),
             Packet::Fetched { to, fetched, .. } => {
                 // The answer comes from the leader of that epoch.
-                let leader = self.world.leaders.get(&fetched.fetch.leader_epoch);
+                let leader = self.world.leaders_by_epoch.get(&fetched.fetch.leader_epoch);
                 leader.is_none_or(|leader| !self.cut_links.contains(&(leader.value(), node_of(*to))))
             }
-            Packet::Alter(alteration) => !self.without_metadata.contains(&alteration.leader.value()),
-            Packet::Refused { to, .. } => !self.without_metadata.contains(&node_of(*to)),
+            Packet::Alter(alteration) => !self.nodes_without_metadata.contains(&alteration.leader.value()),
+            Packet::Refused { to, .. } => !self.nodes_without_metadata.contains(&node_of(*to)),
         }
     }
 
-    /// Runs [`ROUNDS`] rounds, in which all nodes except `idle_nodes` apply metadata, sync and fetch.
+    /// Runs [`SETTLING_ROUNDS`] rounds, in which all nodes except `idle_nodes` apply metadata, sync and fetch.
     pub(super) fn run_rounds_without(&mut self, idle_nodes: &[u64]) {
-        for _ in 0..ROUNDS {
+        for _ in 0..SETTLING_ROUNDS {
             let nodes = self.world.hosts.iter().map(|host| host.node.value());
             let working_nodes: Vec<u64> = nodes.filter(|node| !idle_nodes.contains(node)).collect();
             for node in working_nodes {
-                if !self.without_metadata.contains(&node) {
+                if !self.nodes_without_metadata.contains(&node) {
                     self.apply_metadata(node);
                 }
                 self.sync(node);
-                self.fetch(node);
+                self.send_fetch_from(node);
             }
             self.deliver_all();
         }
@@ -337,13 +344,13 @@ impl Fixture {
     /// Advances the clock at once.
     pub(super) fn advance_clock(&mut self, duration: Duration) {
         self.world.advance_clock(duration);
-        self.world.check();
+        self.world.check_invariants();
     }
 
     /// Lets a leader trim the log before an offset.
     pub(super) fn trim(&mut self, node: u64, start: u64) {
         self.world.trim_to(host_index(node), start);
-        self.world.check();
+        self.world.check_invariants();
     }
 
     /// Returns the start of a node's log.
@@ -351,7 +358,7 @@ impl Fixture {
         self.world.hosts[host_index(node)].log.start
     }
 
-    pub(super) fn is_proposal(packet: &Packet) -> bool {
+    pub(super) fn is_isr_proposal(packet: &Packet) -> bool {
         matches!(packet, Packet::Alter(_))
     }
 
@@ -359,7 +366,7 @@ impl Fixture {
         matches!(packet, Packet::Fetched { .. })
     }
 
-    pub(super) fn is_fetch_of(packet: &Packet, node: u64) -> bool {
+    pub(super) fn is_fetch_from(packet: &Packet, node: u64) -> bool {
         matches!(packet, Packet::Fetch { from, .. } if *from == host_index(node))
     }
 }

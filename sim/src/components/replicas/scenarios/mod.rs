@@ -15,40 +15,55 @@ pub use self::fixture::Fixture;
 pub struct Scenario {
     /// Name of the scenario.
     pub name: &'static str,
-    run: fn(&mut Fixture),
+    script: fn(&mut Fixture),
 }
 
 /// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
-    Scenario { name: "an-expansion-in-flight-holds-the-watermark", run: replication::expansion_in_flight },
-    Scenario { name: "a-shrink-that-is-lost-acknowledges-nothing", run: replication::shrink_lost },
-    Scenario { name: "a-refused-expansion-that-comes-twice", run: replication::refused_expansion_twice },
-    Scenario { name: "a-leader-cut-off-from-the-metadata", run: replication::leader_cut_off },
-    Scenario { name: "a-leader-cut-off-from-one-follower", run: replication::follower_cut_off },
-    Scenario { name: "three-elections-without-a-write", run: replication::elections_without_writes },
-    Scenario { name: "a-new-leader-with-an-old-watermark", run: replication::old_watermark },
-    Scenario { name: "a-fetch-of-a-process-that-lost-its-disk", run: sessions::late_fetch_of_a_lost_disk },
-    Scenario { name: "a-session-that-ends-while-it-is-admitted", run: sessions::session_ends_in_flight },
-    Scenario { name: "the-last-one-in-sync-loses-its-disk", run: sessions::last_in_sync_loses_disk },
-    Scenario { name: "all-lose-power-and-one-its-disk", run: sessions::all_lose_power },
-    Scenario { name: "nobody-is-left-who-has-everything", run: sessions::no_complete_replica_is_left },
-    Scenario { name: "too-few-in-sync-before-and-after-a-write", run: replication::too_few_in_sync },
-    Scenario { name: "a-write-that-only-its-leader-had", run: replication::leader_only_write },
+    Scenario {
+        name: "an-expansion-in-flight-holds-the-watermark",
+        script: replication::isr_expansion_in_flight,
+    },
+    Scenario { name: "a-shrink-that-is-lost-acknowledges-nothing", script: replication::lost_isr_shrink },
+    Scenario { name: "a-refused-expansion-that-comes-twice", script: replication::duplicated_isr_expansion },
+    Scenario { name: "a-leader-cut-off-from-the-metadata", script: replication::leader_cut_off },
+    Scenario { name: "a-leader-cut-off-from-one-follower", script: replication::follower_cut_off },
+    Scenario { name: "three-elections-without-a-write", script: replication::elections_without_writes },
+    Scenario { name: "a-new-leader-with-an-old-watermark", script: replication::outdated_high_watermark },
+    Scenario { name: "a-fetch-of-a-process-that-lost-its-disk", script: sessions::late_fetch_of_a_lost_disk },
+    Scenario {
+        name: "a-session-that-ends-while-it-is-admitted",
+        script: sessions::restart_during_isr_expansion,
+    },
+    Scenario { name: "the-last-one-in-sync-loses-its-disk", script: sessions::last_in_sync_loses_disk },
+    Scenario { name: "all-lose-power-and-one-its-disk", script: sessions::all_lose_power },
+    Scenario { name: "nobody-is-left-who-has-everything", script: sessions::no_complete_replica_is_left },
+    Scenario { name: "too-few-in-sync-before-and-after-a-write", script: replication::too_few_in_sync },
+    Scenario { name: "a-write-that-only-its-leader-had", script: replication::leader_only_write },
     Scenario {
         name: "fewer-must-be-in-sync-while-somebody-is-eligible",
-        run: sessions::fewer_in_sync_needed,
+        script: sessions::lowered_min_in_sync,
     },
-    Scenario { name: "a-watermark-that-stands-still", run: replication::frozen_watermark },
-    Scenario { name: "removed-and-added-again-in-one-view", run: sessions::removed_and_added },
-    Scenario { name: "a-leader-dies-while-its-partition-moves", run: sessions::leader_dies_while_moving },
-    Scenario { name: "a-target-dies-and-the-move-is-taken-back", run: sessions::target_dies },
-    Scenario { name: "a-move-that-drops-the-leader", run: sessions::move_drops_leader },
-    Scenario { name: "every-node-shuts-down-in-turn", run: sessions::shut_down_in_turn },
-    Scenario { name: "a-leader-that-skips-views", run: sessions::skipped_views },
-    Scenario { name: "a-log-that-begins-behind-its-follower", run: replication::log_begins_behind_follower },
-    Scenario { name: "a-clock-that-jumps", run: replication::clock_jumps },
-    Scenario { name: "the-first-write-after-an-election", run: replication::first_write },
-    Scenario { name: "a-follower-that-never-fetches", run: replication::silent_after_election },
+    Scenario { name: "a-watermark-that-stands-still", script: replication::stalled_high_watermark },
+    Scenario { name: "removed-and-added-again-in-one-view", script: sessions::replica_removed_and_added },
+    Scenario {
+        name: "a-leader-dies-while-its-partition-moves",
+        script: sessions::leader_crashes_during_reassignment,
+    },
+    Scenario {
+        name: "a-target-dies-and-the-move-is-taken-back",
+        script: sessions::reassignment_target_crashes,
+    },
+    Scenario { name: "a-move-that-drops-the-leader", script: sessions::reassignment_removes_leader },
+    Scenario { name: "every-node-shuts-down-in-turn", script: sessions::rolling_restart },
+    Scenario { name: "a-leader-that-skips-views", script: sessions::leader_skips_metadata },
+    Scenario {
+        name: "a-log-that-begins-behind-its-follower",
+        script: replication::leader_trims_past_follower,
+    },
+    Scenario { name: "a-clock-that-jumps", script: replication::clock_jumps },
+    Scenario { name: "the-first-write-after-an-election", script: replication::first_write_after_election },
+    Scenario { name: "a-follower-that-never-fetches", script: replication::follower_never_fetches },
 ];
 
 impl Scenario {
@@ -59,7 +74,7 @@ impl Scenario {
     /// Panics if a rule is broken.
     pub fn run(&self, verbose: bool) {
         let mut fixture = Fixture::new(verbose);
-        (self.run)(&mut fixture);
-        fixture.end();
+        (self.script)(&mut fixture);
+        fixture.heal();
     }
 }

@@ -10,19 +10,19 @@ use rivven_cluster::partition::replica::io::Acks;
 use super::fixture::{Fixture, LAG_MAX, WriteOutcome};
 
 /// Lets node 3 lag until it is removed from the ISR.
-fn drop_3_from_isr(fixture: &mut Fixture) {
-    fixture.write(1);
+fn drop_node_3_from_isr(fixture: &mut Fixture) {
+    fixture.write_to(1);
     fixture.run_for_without(LAG_MAX * 2, &[3]);
-    assert_eq!(fixture.in_sync(), [1, 2]);
+    assert_eq!(fixture.isr(), [1, 2]);
 }
 
 /// Lets node 3 catch up until the leader proposes to add it to the ISR. Returns the proposal, which is held back.
-fn propose_3_for_isr(fixture: &mut Fixture) -> Vec<super::fixture::Packet> {
+fn propose_node_3_for_isr(fixture: &mut Fixture) -> Vec<super::fixture::Packet> {
     for _ in 0..6 {
         fixture.apply_metadata(3);
         fixture.sync(3);
-        fixture.fetch(3);
-        let held_packets = fixture.deliver_all_except(Fixture::is_proposal);
+        fixture.send_fetch_from(3);
+        let held_packets = fixture.deliver_all_except(Fixture::is_isr_proposal);
         if !held_packets.is_empty() {
             return held_packets;
         }
@@ -32,11 +32,11 @@ fn propose_3_for_isr(fixture: &mut Fixture) -> Vec<super::fixture::Packet> {
 
 /// The leader proposes to add node 3 to the ISR, and node 3 then stops fetching. Nothing is committed without node 3,
 /// no matter when the proposal arrives.
-pub(super) fn expansion_in_flight(fixture: &mut Fixture) {
-    drop_3_from_isr(fixture);
-    let proposal = propose_3_for_isr(fixture);
+pub(super) fn isr_expansion_in_flight(fixture: &mut Fixture) {
+    drop_node_3_from_isr(fixture);
+    let proposal = propose_node_3_for_isr(fixture);
     let high_watermark_before = fixture.high_watermark(1);
-    let value = fixture.write(1);
+    let value = fixture.write_to(1);
     fixture.run_rounds_without(&[3]);
     assert_eq!(
         (fixture.outcome(value), fixture.high_watermark(1)),
@@ -44,98 +44,101 @@ pub(super) fn expansion_in_flight(fixture: &mut Fixture) {
         "it waits for node 3"
     );
     fixture.deliver(proposal);
-    assert_eq!(fixture.in_sync(), [1, 2, 3]);
+    assert_eq!(fixture.isr(), [1, 2, 3]);
     fixture.crash(1);
     fixture.fence(1);
     fixture.elect(3);
     fixture.run_rounds_without(&[1]);
-    assert_eq!(fixture.values(3).len(), 1, "a leader has what was committed, and need not have more");
+    assert_eq!(fixture.log_values(3).len(), 1, "a leader has what was committed, and need not have more");
     assert_eq!(fixture.stats(2).cut, 1);
 }
 
 /// The leader's proposal to remove node 3 from the ISR is lost. Nothing is acknowledged until the leader has repeated
 /// it and it was accepted.
-pub(super) fn shrink_lost(fixture: &mut Fixture) {
-    let value = fixture.write(1);
+pub(super) fn lost_isr_shrink(fixture: &mut Fixture) {
+    let value = fixture.write_to(1);
     fixture.run_rounds_without(&[3]);
     fixture.advance_clock(LAG_MAX * 2);
-    assert!(!fixture.intercept(Fixture::is_proposal).is_empty(), "it asks");
+    assert!(!fixture.intercept(Fixture::is_isr_proposal).is_empty(), "it asks");
     fixture.run_rounds_without(&[3]);
-    assert_eq!((fixture.outcome(value), fixture.in_sync()), (WriteOutcome::Pending, vec![1, 2, 3]));
+    assert_eq!((fixture.outcome(value), fixture.isr()), (WriteOutcome::Pending, vec![1, 2, 3]));
     fixture.advance_clock(LAG_MAX * 2);
     fixture.run_rounds_without(&[3]);
-    assert_eq!((fixture.outcome(value), fixture.in_sync()), (WriteOutcome::Acknowledged, vec![1, 2]));
+    assert_eq!((fixture.outcome(value), fixture.isr()), (WriteOutcome::Acknowledged, vec![1, 2]));
 }
 
 /// Node 3 is fenced while the proposal to add it is in flight, so the proposal is rejected. A second copy of it
 /// arrives when node 3 is unfenced again. The leader waits for node 3 as long as that copy may be accepted. The
 /// proposal that voids the copy arrives before or after the copy.
-pub(super) fn refused_expansion_twice(fixture: &mut Fixture) {
-    for is_voided_first in [false, true] {
-        drop_3_from_isr(fixture);
-        let proposal = propose_3_for_isr(fixture);
+pub(super) fn duplicated_isr_expansion(fixture: &mut Fixture) {
+    for is_invalidated_first in [false, true] {
+        drop_node_3_from_isr(fixture);
+        let proposal = propose_node_3_for_isr(fixture);
         fixture.fence(3);
         fixture.deliver(proposal.iter().cloned());
-        let voiding_proposal = fixture.deliver_all_except(Fixture::is_proposal);
-        assert!(!voiding_proposal.is_empty(), "what was refused is made void");
+        let invalidating_proposal = fixture.deliver_all_except(Fixture::is_isr_proposal);
+        assert!(!invalidating_proposal.is_empty(), "what was refused is made void");
         fixture.unfence(3);
-        let value = fixture.write(1);
+        let value = fixture.write_to(1);
         // The nodes 1 and 2 store the record, while node 3 does not fetch it.
         for node in [2, 1, 2] {
             fixture.sync(node);
-            fixture.fetch(node);
+            fixture.send_fetch_from(node);
             fixture.deliver_all();
         }
         assert_eq!(fixture.outcome(value), WriteOutcome::Pending, "node 3 may still be admitted");
-        let (first, second) =
-            if is_voided_first { (voiding_proposal, proposal) } else { (proposal, voiding_proposal) };
+        let (first, second) = if is_invalidated_first {
+            (invalidating_proposal, proposal)
+        } else {
+            (proposal, invalidating_proposal)
+        };
         fixture.deliver(first.into_iter().chain(second));
-        assert_eq!(fixture.in_sync().contains(&3), !is_voided_first);
+        assert_eq!(fixture.isr().contains(&3), !is_invalidated_first);
         fixture.run_for(LAG_MAX);
-        assert_eq!((fixture.outcome(value), fixture.in_sync()), (WriteOutcome::Acknowledged, vec![1, 2, 3]));
+        assert_eq!((fixture.outcome(value), fixture.isr()), (WriteOutcome::Acknowledged, vec![1, 2, 3]));
     }
 }
 
 /// A leader that does not learn that it was replaced commits nothing, and the records that it appends are truncated.
 pub(super) fn leader_cut_off(fixture: &mut Fixture) {
-    let committed_value = fixture.write(1);
+    let committed_value = fixture.write_to(1);
     fixture.run_rounds();
     fixture.cut_off_metadata(1);
     fixture.fence(1);
     fixture.run_rounds();
-    let uncommitted_value = fixture.write(1);
-    let value = fixture.write(2);
+    let uncommitted_value = fixture.write_to(1);
+    let value = fixture.write_to(2);
     fixture.run_for(LAG_MAX * 3);
     assert_eq!(
         (fixture.outcome(uncommitted_value), fixture.outcome(value)),
         (WriteOutcome::Pending, WriteOutcome::Acknowledged)
     );
-    assert_eq!((fixture.leader(), fixture.in_sync()), (Some(2), vec![2, 3]));
+    assert_eq!((fixture.leader(), fixture.isr()), (Some(2), vec![2, 3]));
     fixture.restore_metadata(1);
     fixture.unfence(1);
     fixture.run_rounds();
     assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Ambiguous);
-    assert_eq!((fixture.values(1), fixture.stats(1).cut), (vec![committed_value, value], 1));
+    assert_eq!((fixture.log_values(1), fixture.stats(1).cut), (vec![committed_value, value], 1));
 }
 
 /// A leader that cannot reach one follower continues without it after the lag timeout.
 pub(super) fn follower_cut_off(fixture: &mut Fixture) {
-    fixture.cut(1, 3);
-    let value = fixture.write(1);
+    fixture.cut_link(1, 3);
+    let value = fixture.write_to(1);
     fixture.run_rounds();
     assert_eq!(fixture.outcome(value), WriteOutcome::Pending);
     fixture.run_for(LAG_MAX * 2);
-    assert_eq!((fixture.outcome(value), fixture.in_sync()), (WriteOutcome::Acknowledged, vec![1, 2]));
+    assert_eq!((fixture.outcome(value), fixture.isr()), (WriteOutcome::Acknowledged, vec![1, 2]));
     fixture.restore_links();
     fixture.run_for(LAG_MAX);
-    assert_eq!(fixture.in_sync(), [1, 2, 3]);
+    assert_eq!(fixture.isr(), [1, 2, 3]);
 }
 
 /// Some leader epochs have no record. The logs can still be compared, and are truncated once.
 pub(super) fn elections_without_writes(fixture: &mut Fixture) {
-    let committed_value = fixture.write(1);
+    let committed_value = fixture.write_to(1);
     fixture.run_rounds();
-    let uncommitted_value = fixture.write_with(1, Acks::Leader);
+    let uncommitted_value = fixture.write_to_with_acks(1, Acks::Leader);
     fixture.sync(1);
     assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Acknowledged, "the leader alone was enough");
     // Node 1 learns of none of these elections.
@@ -144,12 +147,12 @@ pub(super) fn elections_without_writes(fixture: &mut Fixture) {
         fixture.apply_metadata(2);
         fixture.apply_metadata(3);
     }
-    let value = fixture.write(2);
+    let value = fixture.write_to(2);
     fixture.run_rounds();
     assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
     for node in [1, 2, 3] {
         let expected_truncations = if node == 1 { 1 } else { 0 };
-        assert_eq!(fixture.values(node), [committed_value, value]);
+        assert_eq!(fixture.log_values(node), [committed_value, value]);
         assert_eq!(
             (fixture.stats(node).cut, fixture.stats(node).answers_malformed),
             (expected_truncations, 0)
@@ -159,21 +162,21 @@ pub(super) fn elections_without_writes(fixture: &mut Fixture) {
 
 /// A new leader does not know the latest high watermark. A follower that has only reached the outdated high watermark
 /// is not added to the ISR yet.
-pub(super) fn old_watermark(fixture: &mut Fixture) {
-    fixture.write(1);
+pub(super) fn outdated_high_watermark(fixture: &mut Fixture) {
+    fixture.write_to(1);
     fixture.run_rounds();
     fixture.fence(3);
     fixture.run_rounds();
-    let second_value = fixture.write(1);
+    let second_value = fixture.write_to(1);
     fixture.run_rounds();
     assert_eq!((fixture.outcome(second_value), fixture.log_end(3)), (WriteOutcome::Acknowledged, 2));
     // Node 2 has the third record, and reports it. The answer to that fetch does not arrive.
-    let third_value = fixture.write(1);
+    let third_value = fixture.write_to(1);
     fixture.sync(1);
-    fixture.fetch(2);
+    fixture.send_fetch_from(2);
     fixture.deliver_all();
     fixture.sync(2);
-    fixture.fetch(2);
+    fixture.send_fetch_from(2);
     fixture.deliver_all_except(Fixture::is_fetch_response);
     assert_eq!(fixture.outcome(third_value), WriteOutcome::Acknowledged);
     assert_eq!(fixture.high_watermark(1), 3);
@@ -184,13 +187,13 @@ pub(super) fn old_watermark(fixture: &mut Fixture) {
     fixture.apply_metadata(2);
     fixture.apply_metadata(3);
     assert_eq!((fixture.leader(), fixture.log_end(3)), (Some(2), fixture.high_watermark(2)));
-    fixture.fetch(3);
+    fixture.send_fetch_from(3);
     let held_packets = fixture
-        .deliver_all_except(|packet| Fixture::is_fetch_response(packet) || Fixture::is_proposal(packet));
-    assert!(!held_packets.iter().any(Fixture::is_proposal), "node 3 lacks what node 1 has committed");
+        .deliver_all_except(|packet| Fixture::is_fetch_response(packet) || Fixture::is_isr_proposal(packet));
+    assert!(!held_packets.iter().any(Fixture::is_isr_proposal), "node 3 lacks what node 1 has committed");
     fixture.deliver(held_packets);
     fixture.run_rounds_without(&[1]);
-    assert_eq!((fixture.in_sync(), fixture.high_watermark(2)), (vec![2, 3], 3));
+    assert_eq!((fixture.isr(), fixture.high_watermark(2)), (vec![2, 3], 3));
 }
 
 /// Nothing is written while too few replicas are in sync. A record that was appended just before is committed once,
@@ -199,12 +202,12 @@ pub(super) fn too_few_in_sync(fixture: &mut Fixture) {
     fixture.fence(2);
     fixture.fence(3);
     fixture.apply_metadata(1);
-    let rejected_value = fixture.write(1);
+    let rejected_value = fixture.write_to(1);
     assert_eq!((fixture.outcome(rejected_value), fixture.log_end(1)), (WriteOutcome::Rejected, 0));
     fixture.unfence(2);
     fixture.unfence(3);
     fixture.run_for(LAG_MAX);
-    let ambiguous_value = fixture.write(1);
+    let ambiguous_value = fixture.write_to(1);
     fixture.fence(2);
     fixture.fence(3);
     fixture.apply_metadata(1);
@@ -212,31 +215,31 @@ pub(super) fn too_few_in_sync(fixture: &mut Fixture) {
     fixture.unfence(2);
     fixture.unfence(3);
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.values(1), fixture.high_watermark(1)), (vec![ambiguous_value], 1));
+    assert_eq!((fixture.log_values(1), fixture.high_watermark(1)), (vec![ambiguous_value], 1));
 }
 
 /// A record that only the leader acknowledged is lost with the leader. No consumer has read it.
 pub(super) fn leader_only_write(fixture: &mut Fixture) {
-    let lost_value = fixture.write_with(1, Acks::Leader);
+    let lost_value = fixture.write_to_with_acks(1, Acks::Leader);
     fixture.sync(1);
     assert_eq!((fixture.outcome(lost_value), fixture.high_watermark(1)), (WriteOutcome::Acknowledged, 0));
     fixture.crash(1);
     fixture.fence(1);
     fixture.run_rounds_without(&[1]);
-    let value = fixture.write(2);
+    let value = fixture.write_to(2);
     fixture.run_rounds_without(&[1]);
     fixture.restart(1);
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.values(1), fixture.outcome(value)), (vec![value], WriteOutcome::Acknowledged));
+    assert_eq!((fixture.log_values(1), fixture.outcome(value)), (vec![value], WriteOutcome::Acknowledged));
 }
 
 /// While nothing can be committed, every replica has all committed records. A replica that does not keep up must not
 /// be added to the ISR because of that, only to be removed again, over and over (KAFKA-19996).
-pub(super) fn frozen_watermark(fixture: &mut Fixture) {
+pub(super) fn stalled_high_watermark(fixture: &mut Fixture) {
     fixture.fence(2);
     fixture.fence(3);
     fixture.apply_metadata(1);
-    fixture.write_with(1, Acks::Leader);
+    fixture.write_to_with_acks(1, Acks::Leader);
     fixture.sync(1);
     fixture.unfence(2);
     fixture.apply_metadata(1);
@@ -244,21 +247,22 @@ pub(super) fn frozen_watermark(fixture: &mut Fixture) {
     fixture.advance_clock(LAG_MAX * 2);
     for _ in 0..20 {
         fixture.advance_clock(LAG_MAX / 2);
-        fixture.fetch(2);
-        let held_packets = fixture
-            .deliver_all_except(|packet| Fixture::is_fetch_response(packet) || Fixture::is_proposal(packet));
-        assert!(!held_packets.iter().any(Fixture::is_proposal), "it is not admitted");
+        fixture.send_fetch_from(2);
+        let held_packets = fixture.deliver_all_except(|packet| {
+            Fixture::is_fetch_response(packet) || Fixture::is_isr_proposal(packet)
+        });
+        assert!(!held_packets.iter().any(Fixture::is_isr_proposal), "it is not admitted");
     }
     fixture.run_rounds();
-    assert_eq!(fixture.in_sync(), [1, 2]);
+    assert_eq!(fixture.isr(), [1, 2]);
 }
 
 /// The leader has trimmed the records that a follower lacks. The follower restarts its log at the start of the
 /// leader's log.
-pub(super) fn log_begins_behind_follower(fixture: &mut Fixture) {
-    drop_3_from_isr(fixture);
-    fixture.write(1);
-    fixture.write(1);
+pub(super) fn leader_trims_past_follower(fixture: &mut Fixture) {
+    drop_node_3_from_isr(fixture);
+    fixture.write_to(1);
+    fixture.write_to(1);
     fixture.run_rounds_without(&[3]);
     let new_log_start = 2;
     fixture.trim(1, new_log_start);
@@ -270,39 +274,39 @@ pub(super) fn log_begins_behind_follower(fixture: &mut Fixture) {
     assert_eq!(fixture.log_start(3), new_log_start);
     assert_eq!(fixture.high_watermark(3), 3);
     assert_eq!(fixture.stats(3).restarted, 1);
-    assert_eq!(fixture.in_sync(), [1, 2, 3]);
+    assert_eq!(fixture.isr(), [1, 2, 3]);
 }
 
 /// The clock jumps by an hour. A follower that has all records does not lag.
 pub(super) fn clock_jumps(fixture: &mut Fixture) {
-    fixture.write(1);
+    fixture.write_to(1);
     fixture.run_rounds();
     fixture.advance_clock(Duration::from_secs(3600));
     fixture.run_rounds();
-    assert_eq!((fixture.in_sync(), fixture.stats(1).put_out), (vec![1, 2, 3], 0));
+    assert_eq!((fixture.isr(), fixture.stats(1).put_out), (vec![1, 2, 3], 0));
 }
 
 /// A new leader appends a record before any follower could fetch from it. No follower lags because of that.
-pub(super) fn first_write(fixture: &mut Fixture) {
-    fixture.write(1);
+pub(super) fn first_write_after_election(fixture: &mut Fixture) {
+    fixture.write_to(1);
     fixture.run_rounds();
     fixture.advance_clock(LAG_MAX * 10);
     fixture.elect(2);
     fixture.apply_metadata(2);
-    let value = fixture.write(2);
+    let value = fixture.write_to(2);
     fixture.advance_clock(LAG_MAX / 2 - Duration::from_millis(50));
-    assert!(fixture.intercept(Fixture::is_proposal).is_empty(), "no replica is dropped from the ISR");
+    assert!(fixture.intercept(Fixture::is_isr_proposal).is_empty(), "no replica is dropped from the ISR");
     fixture.run_rounds();
     assert_eq!((fixture.outcome(value), fixture.stats(2).put_out), (WriteOutcome::Acknowledged, 0));
 }
 
 /// A follower never fetches from a new leader. It leaves the ISR before a call with the default timeout fails.
-pub(super) fn silent_after_election(fixture: &mut Fixture) {
-    fixture.write(1);
+pub(super) fn follower_never_fetches(fixture: &mut Fixture) {
+    fixture.write_to(1);
     fixture.run_rounds();
     fixture.elect(2);
     fixture.apply_metadata(2);
-    let value = fixture.write(2);
+    let value = fixture.write_to(2);
     fixture.run_for_without(LAG_MAX * 3 / 4, &[3]);
-    assert_eq!((fixture.in_sync(), fixture.outcome(value)), (vec![1, 2], WriteOutcome::Acknowledged));
+    assert_eq!((fixture.isr(), fixture.outcome(value)), (vec![1, 2], WriteOutcome::Acknowledged));
 }

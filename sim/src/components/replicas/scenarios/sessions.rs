@@ -8,32 +8,32 @@ use crate::cluster::world::identities::node_id;
 
 /// A node sends a fetch, then crashes and loses its disk. The fetch arrives late, and is ignored (KIP-903).
 pub(super) fn late_fetch_of_a_lost_disk(fixture: &mut Fixture) {
-    fixture.write(1);
+    fixture.write_to(1);
     fixture.run_rounds();
-    fixture.fetch(3);
-    let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_of(packet, 3));
+    fixture.send_fetch_from(3);
+    let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_from(packet, 3));
     assert_eq!(late_fetches.len(), 1);
     fixture.crash(3);
     fixture.lose_disk(3, EMPTY_LOG);
     fixture.restart(3);
     fixture.apply_metadata(1);
-    assert_eq!(fixture.in_sync(), [1, 2]);
+    assert_eq!(fixture.isr(), [1, 2]);
     fixture.deliver(late_fetches);
-    assert!(fixture.intercept(Fixture::is_proposal).is_empty(), "another process said that");
+    assert!(fixture.intercept(Fixture::is_isr_proposal).is_empty(), "another process said that");
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.in_sync(), fixture.log_end(3)), (vec![1, 2, 3], 1));
+    assert_eq!((fixture.isr(), fixture.log_end(3)), (vec![1, 2, 3], 1));
 }
 
 /// A node crashes and loses its disk while the proposal to add it to the ISR is in flight.
-pub(super) fn session_ends_in_flight(fixture: &mut Fixture) {
-    fixture.write(1);
+pub(super) fn restart_during_isr_expansion(fixture: &mut Fixture) {
+    fixture.write_to(1);
     fixture.run_for_without(LAG_MAX * 2, &[3]);
     fixture.apply_metadata(3);
     let mut held_proposals = Vec::new();
     while held_proposals.is_empty() {
         fixture.sync(3);
-        fixture.fetch(3);
-        held_proposals = fixture.deliver_all_except(Fixture::is_proposal);
+        fixture.send_fetch_from(3);
+        held_proposals = fixture.deliver_all_except(Fixture::is_isr_proposal);
     }
     let old_node_epoch = fixture.node_epoch(3);
     fixture.crash(3);
@@ -41,32 +41,32 @@ pub(super) fn session_ends_in_flight(fixture: &mut Fixture) {
     fixture.restart(3);
     assert!(fixture.node_epoch(3) > old_node_epoch);
     fixture.deliver(held_proposals);
-    assert_eq!(fixture.in_sync(), [1, 2], "that was said of another process");
+    assert_eq!(fixture.isr(), [1, 2], "that was said of another process");
     fixture.run_for(LAG_MAX * 2);
-    assert_eq!((fixture.in_sync(), fixture.log_end(3)), (vec![1, 2, 3], 1));
+    assert_eq!((fixture.isr(), fixture.log_end(3)), (vec![1, 2, 3], 1));
 }
 
 /// Only the leader is left in sync, and loses its disk. An eligible replica, which was in sync before, has all
 /// acknowledged records.
 pub(super) fn last_in_sync_loses_disk(fixture: &mut Fixture) {
-    let committed_value = fixture.write(1);
+    let committed_value = fixture.write_to(1);
     fixture.run_rounds();
-    let ambiguous_value = fixture.write(1);
+    let ambiguous_value = fixture.write_to(1);
     fixture.run_for_without(LAG_MAX * 2, &[2, 3]);
-    assert_eq!((fixture.in_sync(), fixture.outcome(ambiguous_value)), (vec![1], WriteOutcome::Ambiguous));
+    assert_eq!((fixture.isr(), fixture.outcome(ambiguous_value)), (vec![1], WriteOutcome::Ambiguous));
     fixture.crash(1);
     fixture.lose_disk(1, EMPTY_LOG);
     fixture.fence(1);
     assert!(matches!(fixture.leader(), Some(2 | 3)), "who was eligible leads");
     fixture.restart(1);
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.values(1), fixture.in_sync()), (vec![committed_value], vec![1, 2, 3]));
+    assert_eq!((fixture.log_values(1), fixture.isr()), (vec![committed_value], vec![1, 2, 3]));
 }
 
 /// All replicas lose power, and the last one in sync also loses its disk. There is no leader until a replica returns
 /// that has all acknowledged records.
 pub(super) fn all_lose_power(fixture: &mut Fixture) {
-    let committed_value = fixture.write(1);
+    let committed_value = fixture.write_to(1);
     fixture.run_rounds();
     for node in [2, 3, 1] {
         fixture.crash(node);
@@ -79,7 +79,7 @@ pub(super) fn all_lose_power(fixture: &mut Fixture) {
     assert_eq!(fixture.leader(), Some(3));
     fixture.restart(2);
     fixture.run_for(LAG_MAX);
-    assert_eq!(fixture.values(1), [committed_value]);
+    assert_eq!(fixture.log_values(1), [committed_value]);
 }
 
 /// No replica is left that has all records. There is no leader until an operator elects one, whatever records it
@@ -93,27 +93,27 @@ pub(super) fn no_complete_replica_is_left(fixture: &mut Fixture) {
     for node in [1, 2, 3] {
         fixture.restart(node);
     }
-    let record = fixture.partition_record();
-    assert_eq!((record.leader, record.in_sync.len(), record.eligible.len()), (None, 0, 0));
+    let partition = fixture.partition_metadata();
+    assert_eq!((partition.leader, partition.in_sync.len(), partition.eligible.len()), (None, 0, 0));
     fixture.elect_uncleanly(2);
-    assert!(fixture.leader() == Some(2) && fixture.partition_record().is_recovering);
+    assert!(fixture.leader() == Some(2) && fixture.partition_metadata().is_recovering);
     fixture.run_for(LAG_MAX);
-    assert!(!fixture.partition_record().is_recovering);
-    assert_eq!(fixture.in_sync(), [1, 2, 3]);
+    assert!(!fixture.partition_metadata().is_recovering);
+    assert_eq!(fixture.isr(), [1, 2, 3]);
 }
 
 /// `min_in_sync` is lowered, so that one replica alone can commit. The others lack what it commits, so they are no
 /// longer eligible.
-pub(super) fn fewer_in_sync_needed(fixture: &mut Fixture) {
-    fixture.write(1);
+pub(super) fn lowered_min_in_sync(fixture: &mut Fixture) {
+    fixture.write_to(1);
     fixture.run_rounds();
     fixture.fence(2);
     fixture.fence(3);
-    assert_eq!(fixture.partition_record().eligible, [node_id(3)]);
+    assert_eq!(fixture.partition_metadata().eligible, [node_id(3)]);
     fixture.set_min_in_sync(1);
-    assert_eq!(fixture.partition_record().eligible.len(), 0);
+    assert_eq!(fixture.partition_metadata().eligible.len(), 0);
     fixture.apply_metadata(1);
-    let value = fixture.write(1);
+    let value = fixture.write_to(1);
     fixture.run_rounds_without(&[2, 3]);
     assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
     fixture.crash(1);
@@ -129,28 +129,28 @@ pub(super) fn fewer_in_sync_needed(fixture: &mut Fixture) {
 
 /// A node is removed from the replicas and added again while it receives no metadata. It is in sync only after it has
 /// fetched from the current leader.
-pub(super) fn removed_and_added(fixture: &mut Fixture) {
-    fixture.write(1);
+pub(super) fn replica_removed_and_added(fixture: &mut Fixture) {
+    fixture.write_to(1);
     fixture.run_rounds();
     fixture.cut_off_metadata(3);
     fixture.reassign_to(&[1, 2, 4]);
     fixture.run_for(LAG_MAX);
     assert_eq!(fixture.replicas(), [1, 2, 4]);
-    fixture.write(1);
+    fixture.write_to(1);
     fixture.run_rounds();
     fixture.reassign_to(&[1, 2, 3]);
     fixture.run_rounds_without(&[3]);
-    assert!(!fixture.in_sync().contains(&3));
+    assert!(!fixture.isr().contains(&3));
     fixture.restore_metadata(3);
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.replicas(), fixture.in_sync()), (vec![1, 2, 3], vec![1, 2, 3]));
-    assert_eq!(fixture.values(3), fixture.values(1));
+    assert_eq!((fixture.replicas(), fixture.isr()), (vec![1, 2, 3], vec![1, 2, 3]));
+    assert_eq!(fixture.log_values(3), fixture.log_values(1));
 }
 
 /// The leader crashes during a reassignment. The reassignment continues, and the old logs are deleted when it is
 /// done.
-pub(super) fn leader_dies_while_moving(fixture: &mut Fixture) {
-    let committed_value = fixture.write(1);
+pub(super) fn leader_crashes_during_reassignment(fixture: &mut Fixture) {
+    let committed_value = fixture.write_to(1);
     fixture.run_rounds();
     fixture.reassign_to(&[3, 4, 5]);
     fixture.run_rounds_without(&[4, 5]);
@@ -158,36 +158,36 @@ pub(super) fn leader_dies_while_moving(fixture: &mut Fixture) {
     fixture.crash(1);
     fixture.fence(1);
     fixture.run_for(LAG_MAX * 2);
-    assert_eq!((fixture.replicas(), fixture.in_sync()), (vec![3, 4, 5], vec![3, 4, 5]));
+    assert_eq!((fixture.replicas(), fixture.isr()), (vec![3, 4, 5], vec![3, 4, 5]));
     assert!(!fixture.has_replica(2), "its log is deleted");
     fixture.restart(1);
     fixture.run_rounds();
     assert!(!fixture.has_replica(1));
-    assert_eq!(fixture.values(5), [committed_value]);
+    assert_eq!(fixture.log_values(5), [committed_value]);
 }
 
 /// The target of a reassignment crashes, and the reassignment is cancelled. The replicas are the same as before.
-pub(super) fn target_dies(fixture: &mut Fixture) {
-    fixture.write(1);
+pub(super) fn reassignment_target_crashes(fixture: &mut Fixture) {
+    fixture.write_to(1);
     fixture.run_rounds();
     fixture.reassign_to(&[1, 2, 4]);
     fixture.run_rounds_without(&[4]);
     fixture.crash(4);
     fixture.fence(4);
-    let value = fixture.write(1);
+    let value = fixture.write_to(1);
     fixture.run_rounds();
     assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
     fixture.cancel_reassignment();
     fixture.run_rounds();
-    assert_eq!((fixture.replicas(), fixture.in_sync()), (vec![1, 2, 3], vec![1, 2, 3]));
+    assert_eq!((fixture.replicas(), fixture.isr()), (vec![1, 2, 3], vec![1, 2, 3]));
 }
 
 /// A reassignment removes the leader. Another replica leads in a later epoch, and what the old leader still appends
 /// is not committed.
-pub(super) fn move_drops_leader(fixture: &mut Fixture) {
-    let committed_value = fixture.write(1);
+pub(super) fn reassignment_removes_leader(fixture: &mut Fixture) {
+    let committed_value = fixture.write_to(1);
     fixture.run_rounds();
-    let old_leader_epoch = fixture.partition_record().leader_epoch;
+    let old_leader_epoch = fixture.partition_metadata().leader_epoch;
     fixture.reassign_to(&[2, 3, 4]);
     fixture.apply_metadata(1);
     fixture.run_rounds_without(&[1]);
@@ -196,26 +196,26 @@ pub(super) fn move_drops_leader(fixture: &mut Fixture) {
     fixture.cut_off_metadata(1);
     fixture.run_for(LAG_MAX);
     assert_eq!(fixture.replicas(), [2, 3, 4]);
-    assert!(fixture.partition_record().leader_epoch > old_leader_epoch && fixture.leader() != Some(1));
-    let uncommitted_value = fixture.write(1);
+    assert!(fixture.partition_metadata().leader_epoch > old_leader_epoch && fixture.leader() != Some(1));
+    let uncommitted_value = fixture.write_to(1);
     fixture.run_for(LAG_MAX);
     assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Pending);
     fixture.restore_metadata(1);
     fixture.run_rounds();
     assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Ambiguous);
     assert!(!fixture.has_replica(1));
-    assert_eq!(fixture.values(4), [committed_value]);
+    assert_eq!(fixture.log_values(4), [committed_value]);
 }
 
 /// Each node shuts down and returns in turn, with a write each time. All writes are acknowledged.
-pub(super) fn shut_down_in_turn(fixture: &mut Fixture) {
+pub(super) fn rolling_restart(fixture: &mut Fixture) {
     let mut values = Vec::new();
     for node in [1, 2, 3] {
         fixture.shut_down(node);
         fixture.run_rounds();
         let leader = fixture.leader().expect("a leader");
-        assert!(leader != node && fixture.in_sync().len() == 2);
-        let value = fixture.write(leader);
+        assert!(leader != node && fixture.isr().len() == 2);
+        let value = fixture.write_to(leader);
         fixture.run_rounds();
         assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
         values.push(value);
@@ -223,18 +223,18 @@ pub(super) fn shut_down_in_turn(fixture: &mut Fixture) {
         fixture.fence(node);
         fixture.restart(node);
         fixture.run_for(LAG_MAX);
-        assert_eq!(fixture.in_sync(), [1, 2, 3]);
+        assert_eq!(fixture.isr(), [1, 2, 3]);
     }
-    assert_eq!(fixture.values(2), values);
+    assert_eq!(fixture.log_values(2), values);
 }
 
 /// A leader learns late that another node was leader in between. Fetches that followers sent before that no longer
 /// count.
-pub(super) fn skipped_views(fixture: &mut Fixture) {
-    let value = fixture.write(1);
+pub(super) fn leader_skips_metadata(fixture: &mut Fixture) {
+    let value = fixture.write_to(1);
     fixture.sync(1);
-    fixture.fetch(2);
-    let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_of(packet, 2));
+    fixture.send_fetch_from(2);
+    let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_from(packet, 2));
     fixture.elect(2);
     fixture.elect(1);
     for node in [1, 2, 3] {
