@@ -10,15 +10,17 @@ use std::time::Instant;
 use super::folder::{Bytes as _, Folder, SystemFolder};
 use super::segments::Progress;
 
+/// Name of the file in the data directory that holds the latest report.
 const REPORT_FILE_NAME: &str = "starting";
 /// Time before the first report, and between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// Age after which the file is taken for that of a process that was killed.
+/// Age after which a report is ignored, because the process that wrote it has probably been killed.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Reports the progress of a slow startup in the log and in a file, which is removed on drop.
+/// Reports the progress of a slow startup as `tracing` warnings and in a file, which is removed on drop.
 pub struct StartReport {
     folder: SystemFolder,
+    /// Time of the last report, or of `begin` before the first one.
     last_report_at: Cell<Instant>,
 }
 
@@ -30,14 +32,15 @@ impl StartReport {
     }
 
     /// Reports progress, at most once every two seconds and not in the first two.
-    pub fn note(&self, Progress { read, segments }: Progress) {
+    pub fn note(&self, progress: Progress) {
         if self.last_report_at.get().elapsed() < REPORT_INTERVAL {
             return;
         }
         self.last_report_at.set(Instant::now());
+        let Progress { read, segments } = progress;
         let text = format!("the node is starting, and has read {read} of {segments} files of its log");
         tracing::warn!("{text}");
-        // The start does not depend on it, for example on a full disk.
+        // The node must start even if the file cannot be written, for example on a full disk.
         let _ = self.folder.create(REPORT_FILE_NAME).and_then(|mut file| file.write(0, text.as_bytes()));
     }
 
@@ -46,8 +49,11 @@ impl StartReport {
     #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
     pub fn read(data_directory: &Path) -> Option<String> {
         let path = data_directory.join(REPORT_FILE_NAME);
-        let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
+        let modified_at = path.metadata().ok()?.modified().ok()?;
+        // A modification time in the future, after a clock step, counts as now.
+        let age = modified_at.elapsed().unwrap_or_default();
         let text = std::fs::read_to_string(path).ok()?;
+        // The file is empty between its creation and the write.
         let is_current = age < REPORT_AGE_MAX && !text.is_empty();
         is_current.then_some(text)
     }

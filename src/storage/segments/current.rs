@@ -73,8 +73,8 @@ impl CurrentSegment {
             Some(spare) => (folder.open(&spare.name)?, spare.name.as_str(), spare.length),
             None => {
                 // No file was preallocated, so the write waits for one.
-                let (file, temporary_name) = create_zeroed(folder, CreationMode::Now, new_file_length)?;
-                (file, temporary_name, new_file_length)
+                let file = create_zeroed(folder, CreationMode::Now, new_file_length)?;
+                (file, CreationMode::Now.temporary_name(), new_file_length)
             }
         };
         file.write(0, &header.encode())?;
@@ -102,6 +102,10 @@ impl CurrentSegment {
 
     pub(super) fn has_space_for(&self, record_length: u64) -> bool {
         self.end + record_length <= self.length
+    }
+
+    pub(super) fn is_half_used(&self) -> bool {
+        self.end > self.length / 2
     }
 
     /// Appends the state record in `buffer`, and syncs the file.

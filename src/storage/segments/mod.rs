@@ -82,6 +82,7 @@ use self::current::CurrentSegment;
 use self::format::{Record, SnapshotMetadata, State, StoredWriteBatch};
 use self::logs::{LogWrites, StoredChange};
 use self::positions::BatchPositions;
+use self::reading::ReadOutcome;
 use self::record::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, padded_record_bytes};
 use self::recovery::lost_records_error;
 use self::segment_log::SegmentLog;
@@ -284,10 +285,10 @@ impl SegmentLog {
         if !positions.has_batches() || is_damaged {
             return Ok(());
         }
-        let Some((offset, bytes)) = trailer::encode(positions, self.owner_hash, &segment) else {
+        let Some(trailer) = trailer::encode(positions, self.owner_hash, &segment) else {
             return Ok(());
         };
-        self.current.file.write(offset, &bytes)?;
+        self.current.file.write(trailer.offset, &trailer.bytes)?;
         self.current.file.sync()
     }
 
@@ -396,8 +397,8 @@ impl Storage for SegmentLog {
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         let result = match self.read_batches(read) {
-            Ok(Ok(batches)) => Ok(batches),
-            Ok(Err(lost_offsets)) => {
+            Ok(ReadOutcome::Batches(batches)) => Ok(batches),
+            Ok(ReadOutcome::Lost(lost_offsets)) => {
                 Err(lost_records_error(self.folder.place(), read.partition, lost_offsets))
             }
             Err(io_error) => Err(self.storage_error(&io_error)),

@@ -8,6 +8,7 @@ use std::io;
 
 use super::current::{MoveProgress, PendingPartition};
 use super::logs::{LogWrites, placeholder_batch};
+use super::reading::ReadOutcome;
 use super::recovery::lost_records_error;
 use super::segment_log::SegmentLog;
 use crate::base::id::Offset;
@@ -56,8 +57,8 @@ impl SegmentLog {
                 bytes: remaining_bytes,
             };
             let batches = match self.read_batches(&read)? {
-                Ok(batches) => batches,
-                Err(lost_offsets) => {
+                ReadOutcome::Batches(batches) => batches,
+                ReadOutcome::Lost(lost_offsets) => {
                     let error = lost_records_error(self.folder.place(), partition, lost_offsets.clone());
                     tracing::error!("{error}");
                     // A placeholder from an earlier move is unreadable too, but does not make this segment damaged.

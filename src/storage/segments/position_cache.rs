@@ -1,4 +1,7 @@
 //! Cache of the batch positions of recently read segments. Positions that were evicted are read again.
+//!
+//! Positions come from two sources. A *scan* reads a whole segment, and yields the positions of all its batches. A *section* is
+//! the part of a segment's [trailer](super::trailer) that has the positions of one partition.
 
 use std::collections::VecDeque;
 use std::io;
@@ -7,25 +10,25 @@ use super::content::{LoadedSegment, SegmentError};
 use super::current::SegmentInfo;
 use super::folder::DynFolder;
 use super::logs::PayloadLocation;
-use super::positions::BatchPositions;
+use super::positions::{BatchPositions, PLACEHOLDER_LENGTH};
 use crate::base::id::PartitionId;
 use crate::base::sorted_map::SortedMap;
 use crate::partition::log::Entry;
 use crate::storage::folder::is_bad_block;
 
-/// Maximum number of sections of trailers that are kept.
+/// Maximum number of cached sections.
 const SECTIONS_MAX: usize = 64;
-/// The sections may take the cache's limit divided by this.
+/// The cached sections may take `memory_bytes_max` divided by this, in addition to the cached segments.
 const SECTIONS_MEMORY_DIVISOR: usize = 8;
 
 /// Batch positions of recently read segments.
 #[derive(Debug)]
 pub(super) struct PositionCache {
-    /// Positions of all batches, by segment.
+    /// Positions of all batches, by segment number.
     segments: SortedMap<u64, CachedSegment>,
     /// Sections that were read from trailers, oldest first.
     sections: VecDeque<CachedSection>,
-    /// Number of lookups so far.
+    /// Number of calls of `get_or_scan` so far. It is the clock for the LRU eviction.
     lookup_count: u64,
     /// Limit of the memory that `segments` takes.
     memory_bytes_max: usize,
@@ -62,7 +65,7 @@ impl PositionCache {
         self.evict(segment_number);
     }
 
-    /// Adds a batch that was just written.
+    /// Adds a batch that was just written. `entry` is its header, with the location of its payload in `entry.records`.
     pub(super) fn add_batch(
         &mut self,
         partition: PartitionId,
@@ -74,7 +77,7 @@ impl PositionCache {
         }
     }
 
-    /// Forgets a segment.
+    /// Removes the positions of a segment, including its sections.
     pub(super) fn remove(&mut self, segment_number: u64) {
         self.segments.remove(&segment_number);
         self.sections.retain(|section| section.segment_number != segment_number);
@@ -94,6 +97,7 @@ impl PositionCache {
         Some(&section.positions)
     }
 
+    /// Adds a section, after it has evicted the oldest ones that exceed the limits.
     pub(super) fn add_section(
         &mut self,
         segment_number: u64,
@@ -111,6 +115,7 @@ impl PositionCache {
         self.sections.push_back(CachedSection { segment_number, partition, positions });
     }
 
+    /// Returns whether the positions of all batches in a segment are cached. Sections do not count.
     pub(super) fn contains(&self, segment_number: u64) -> bool {
         self.segments.contains_key(&segment_number)
     }
@@ -134,21 +139,21 @@ impl PositionCache {
             self.segments.insert(segment_number, CachedSegment { last_lookup: self.lookup_count, positions });
             self.evict(segment_number);
         }
+        // The entry exists, because `evict` has kept it.
         let cached = self.segments.entry(segment_number).or_default();
         cached.last_lookup = self.lookup_count;
         Ok(&cached.positions)
     }
 
-    /// Evicts the least recently read segments until the cache fits, but never `kept_number` or the newest one.
-    fn evict(&mut self, kept_number: u64) {
+    /// Evicts the least recently read segments until the cache fits, but never the one that was just added or the current one.
+    fn evict(&mut self, added_number: u64) {
         let mut cached_bytes: usize =
             self.segments.values().map(|cached| cached.positions.memory_bytes()).sum();
-        let newest_number = self.segments.keys().next_back().copied();
+        // The current segment has the highest number.
+        let current_number = self.segments.keys().next_back().copied();
+        let is_evictable = |number: u64| number != added_number && Some(number) != current_number;
         while cached_bytes > self.memory_bytes_max {
-            let candidates = self
-                .segments
-                .iter()
-                .filter(|(segment, _)| **segment != kept_number && Some(**segment) != newest_number);
+            let candidates = self.segments.iter().filter(|(number, _)| is_evictable(**number));
             let Some((&least_recent_number, cached)) =
                 candidates.min_by_key(|(_, cached)| cached.last_lookup)
             else {
@@ -157,12 +162,13 @@ impl PositionCache {
             cached_bytes -= cached.positions.memory_bytes();
             self.segments.remove(&least_recent_number);
         }
-        metrics::gauge!("rivven_record_index_bytes")
-            .set(u32::try_from(cached_bytes).map_or(f64::MAX, f64::from));
+        // There is no lossless conversion from `usize` to `f64`, so a size of 4 GiB or more saturates.
+        let gauge_value = u32::try_from(cached_bytes).map_or(f64::MAX, f64::from);
+        metrics::gauge!("rivven_record_index_bytes").set(gauge_value);
     }
 }
 
-/// Reads a segment, and finds its batches.
+/// Reads a segment, and finds its batches. Damage is not an error, but is reported in the result.
 pub(super) fn scan_segment(
     folder: &dyn DynFolder,
     owner_hash: u64,
@@ -173,32 +179,33 @@ pub(super) fn scan_segment(
     if has_bad_blocks {
         load_result = LoadedSegment::load_with_bad_blocks_zeroed(folder, segment.number, owner_hash);
     }
-    let mut positions = BatchPositions::default();
-    match load_result {
-        Ok(content) => positions = scan_content(content, segment.end),
+    let mut positions = match load_result {
+        Ok(content) => scan_content(content, segment.end),
         Err(SegmentError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        // The file is missing or has an invalid header, so none of its batches can be found.
         Err(
             SegmentError::Io(_)
             | SegmentError::OtherOwner
             | SegmentError::Header(_)
             | SegmentError::Damaged(_),
-        ) => positions.has_holes = true,
-    }
+        ) => BatchPositions::of_unreadable_segment(),
+    };
     positions.has_holes |= has_bad_blocks;
     positions.has_damage |= positions.has_holes;
     Ok(positions)
 }
 
-/// Finds the batches in the confirmed records before `records_end`. Those with a damaged payload become placeholders.
+/// Finds the batches in the records before the byte offset `records_end`.
+///
+/// A batch with a damaged payload becomes a placeholder. A record that is damaged elsewhere is a *hole*, and yields no batches.
 pub(super) fn scan_content(mut content: LoadedSegment, records_end: u64) -> BatchPositions {
     let mut positions = BatchPositions::default();
-    let first_hole = content.scan(records_end, |decoded, segment_content| {
+    let first_hole = content.scan(records_end, |decoded, file_bytes| {
         positions.has_damage |= !decoded.damaged_payloads.is_empty();
         for change in decoded.changes() {
             let Some((partition, entry)) = change.batch() else { continue };
-            // A length of 0 marks a placeholder.
-            let length = if decoded.lacks_payload_of(entry) { 0 } else { entry.length };
-            let payload = segment_content.get(entry.records.range()).unwrap_or_default();
+            let length = if decoded.lacks_payload_of(entry) { PLACEHOLDER_LENGTH } else { entry.length };
+            let payload = file_bytes.get(entry.records.range()).unwrap_or_default();
             positions.add_batch(partition, &Entry { length, ..entry.clone() }, payload);
         }
     });

@@ -1,8 +1,10 @@
 //! Positions of the batches in one segment. They are read from its [trailer](super::trailer) or its records, and cached.
 //!
-//! The positions of a log are kept in the order in which they were written, encoded in *blocks* of consecutive batches. Where
-//! blocks overlap, the log was truncated, and the later one counts. The [index](super::index) knows which part of the log
-//! still exists.
+//! The positions of a partition's log are kept in the order in which they were written, encoded in *blocks* of consecutive
+//! batches. If the offsets of two blocks overlap, the log was truncated, and the later block is the valid one. The
+//! [index](super::index) knows which parts of the log still exist. An *extent* is such a part in one segment.
+//!
+//! A batch is represented by an [`Entry`]: its header, with the location of its payload in the field `records`.
 
 use core::ops::Range;
 
@@ -19,11 +21,13 @@ use crate::base::time::WallSeconds;
 use crate::partition::log::Entry;
 use crate::partition::replica::io::Stamp;
 
+/// Payload length of a *placeholder*, which is a batch whose payload is lost.
+pub(super) const PLACEHOLDER_LENGTH: u32 = 0;
 /// Length at which a block is full, in bytes. A read decodes whole blocks.
 const FULL_BLOCK_BYTES: usize = 4000;
 /// Approximate memory for an empty block and its place in the map, in bytes.
 const BLOCK_MEMORY_OVERHEAD_BYTES: usize = 250;
-/// Maximum size of an empty block in a trailer, with a section of its own, in bytes.
+/// Maximum size of an empty block in a trailer, including the checksum and directory entry of its partition, in bytes.
 const BLOCK_TRAILER_OVERHEAD_BYTES_MAX: usize = 80;
 /// Maximum size of a [`PackedPosition`], in bytes.
 const PACKED_POSITION_BYTES_MAX: usize = 52;
@@ -35,18 +39,19 @@ pub(super) struct BatchPositions {
     blocks: SortedMap<PartitionId, Vec<Block>>,
     /// Approximate memory that the blocks take.
     memory_bytes: usize,
-    /// Upper bound on their size in a trailer, in bytes.
+    /// Upper bound on the size of the blocks in a trailer. Only `add_batch` raises it.
     trailer_bytes_max: usize,
-    /// The bytes that are wrong in the file.
+    /// The correct values of the bytes that are wrong in the file.
     pub(super) corrections: Vec<Correction>,
-    /// Whether some records of the segment are invalid.
+    /// Whether the segment has damaged payloads or holes.
     pub(super) has_damage: bool,
-    /// Whether that damage is not confined to payloads, or the disk cannot read a part of the file.
+    /// Whether the segment has *holes*: damage outside of payloads, or parts that the disk cannot read.
     pub(super) has_holes: bool,
     /// Whether some batches have no payload, because it is lost.
     pub(super) has_placeholders: bool,
 }
 
+/// Consecutive batches of one leader epoch, which have the partition offsets `first..end`.
 #[derive(Debug, Deserialize, Serialize)]
 struct Block {
     first: Offset,
@@ -62,17 +67,26 @@ struct Block {
 struct PackedPosition {
     /// Number of records.
     count: u32,
+    /// Producer ID and sequence number, if the batch has them.
     stamp: Option<Stamp>,
+    /// Time at which the leader wrote the batch.
     time: WallSeconds,
-    /// Length of the payload in bytes, or 0 if it is lost.
+    /// Length of the payload in bytes, or [`PLACEHOLDER_LENGTH`].
     length: u32,
-    /// Offset of the payload in the segment.
+    /// Byte offset of the payload in the segment.
     at: u64,
     fingerprint: Fingerprint,
 }
 
 impl BatchPositions {
-    /// Returns some consecutive batches of an extent, from the one that contains `from`. Returns none if that one is missing.
+    /// Returns the positions of a segment that is one large hole.
+    pub(super) fn of_unreadable_segment() -> BatchPositions {
+        BatchPositions { has_damage: true, has_holes: true, ..BatchPositions::default() }
+    }
+
+    /// Returns the batch that contains the offset `from`, and the rest of its block within `extent`.
+    ///
+    /// The result is empty if no batch contains `from`.
     pub(super) fn batches_from(
         &self,
         partition: PartitionId,
@@ -91,16 +105,20 @@ impl BatchPositions {
         Vec::new()
     }
 
-    /// Returns the offset after missing records that begin at `from`.
+    /// For an offset `from` that no batch contains, returns the start of the next block, or else the end of the extent.
     pub(super) fn end_of_missing_records(
         &self,
         partition: PartitionId,
         extent: &LogExtent,
         from: Offset,
     ) -> Offset {
-        let later_starts =
-            self.blocks_of(partition, extent).map(|block| block.first).filter(|first| from < *first);
-        later_starts.fold(extent.end, Offset::min)
+        let mut end = extent.end;
+        for block in self.blocks_of(partition, extent) {
+            if from < block.first {
+                end = end.min(block.first);
+            }
+        }
+        end
     }
 
     /// Returns the offsets in an extent whose batches are missing or have no payload.
@@ -109,21 +127,22 @@ impl BatchPositions {
         let mut from = extent.first;
         while from < extent.end {
             let batches = self.batches_from(partition, extent, from);
-            let end = batches
-                .last()
-                .map_or_else(|| self.end_of_missing_records(partition, extent, from), Entry::end);
-            if batches.is_empty() {
-                lost_ranges.push(from..end);
-            }
-            let placeholders = batches.iter().filter(|entry| entry.length == 0);
-            lost_ranges.extend(placeholders.map(|entry| entry.first.max(from)..entry.end()));
-            from = end;
+            let Some(last_batch) = batches.last() else {
+                let missing_end = self.end_of_missing_records(partition, extent, from);
+                lost_ranges.push(from..missing_end);
+                from = missing_end;
+                continue;
+            };
+            let placeholders = batches.iter().filter(|batch| batch.length == PLACEHOLDER_LENGTH);
+            lost_ranges.extend(placeholders.map(|batch| batch.first.max(from)..batch.end()));
+            from = last_batch.end();
         }
         lost_ranges
     }
 
-    /// Returns the blocks that can belong to an extent. A block of another epoch was truncated, even if the record with that
-    /// truncation is lost.
+    /// Returns the blocks that can belong to an extent, which are those of its leader epoch.
+    ///
+    /// The epoch rules out truncated blocks even if the disk has lost the write that replaced them.
     fn blocks_of(
         &self,
         partition: PartitionId,
@@ -152,7 +171,7 @@ impl BatchPositions {
         self.blocks.iter().map(|(partition, blocks)| (*partition, codec::encode(blocks)))
     }
 
-    /// Decodes the positions of one partition.
+    /// Decodes the blocks of one partition, as `encode_sections` has returned them.
     pub(super) fn decode_section(partition: PartitionId, encoded: &[u8]) -> Option<BatchPositions> {
         let blocks: Vec<Block> = codec::decode_state(encoded).ok()?;
         let memory_bytes = encoded.len() + blocks.len() * BLOCK_MEMORY_OVERHEAD_BYTES;
@@ -171,20 +190,21 @@ impl BatchPositions {
         payload: &[u8],
     ) {
         let Entry { first, epoch, count, stamp, time, length, records } = *entry;
-        self.has_placeholders |= length == 0;
+        self.has_placeholders |= length == PLACEHOLDER_LENGTH;
         let blocks = self.blocks.entry(partition).or_default();
         let can_extend = |last_block: &mut Block| {
             last_block.end == first
                 && last_block.epoch == epoch
                 && last_block.encoded.len() < FULL_BLOCK_BYTES
         };
+        // Takes out the last block, or begins a new one. Either is pushed below.
         let mut block = blocks.pop_if(can_extend).unwrap_or_else(|| {
             self.memory_bytes += BLOCK_MEMORY_OVERHEAD_BYTES;
             self.trailer_bytes_max += BLOCK_TRAILER_OVERHEAD_BYTES_MAX;
             Block { first, end: first, epoch, encoded: Vec::new() }
         });
         let capacity_before = block.encoded.capacity();
-        let length_before = block.encoded.len();
+        let encoded_bytes_before = block.encoded.len();
         let packed = PackedPosition {
             count,
             stamp,
@@ -195,7 +215,7 @@ impl BatchPositions {
         };
         codec::encode_into(&packed, &mut block.encoded);
         self.memory_bytes += block.encoded.capacity() - capacity_before;
-        self.trailer_bytes_max += block.encoded.len() - length_before;
+        self.trailer_bytes_max += block.encoded.len() - encoded_bytes_before;
         block.end = entry.end();
         blocks.push(block);
     }
@@ -204,18 +224,25 @@ impl BatchPositions {
 impl Block {
     /// Returns the batches that have records from `from` up to `end`. The last one is cut at `end`.
     fn unpack(&self, segment: u64, from: Offset, end: Offset) -> Vec<Entry<PayloadLocation>> {
-        let mut first = self.first;
+        let mut next_offset = self.first;
         let mut rest = &self.encoded[..];
         let mut batches = Vec::new();
-        while first < end.min(self.end) {
+        while next_offset < end.min(self.end) {
             let (packed, consumed_bytes) = codec::decode_prefix(rest).expect("it was encoded here");
-            let PackedPosition { count, stamp, time, length, at, fingerprint } = packed;
-            let count = count.min(saturating_u32(end.value() - first.value()));
-            let records = PayloadLocation { segment, offset: at, length, fingerprint };
-            let entry = Entry { first, epoch: self.epoch, count, stamp, time, length, records };
-            first = entry.end();
+            let PackedPosition { count, stamp, time, length, at: payload_offset, fingerprint } = packed;
+            let count_until_end = saturating_u32(end.value() - next_offset.value());
+            let entry = Entry {
+                first: next_offset,
+                epoch: self.epoch,
+                count: count.min(count_until_end),
+                stamp,
+                time,
+                length,
+                records: PayloadLocation { segment, offset: payload_offset, length, fingerprint },
+            };
+            next_offset = entry.end();
             rest = &rest[consumed_bytes..];
-            if from < first {
+            if from < entry.end() {
                 batches.push(entry);
             }
         }

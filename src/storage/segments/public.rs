@@ -1,4 +1,4 @@
-//! The public type of the segment log, which only forwards to it.
+//! [`SegmentStorage`], the public wrapper that forwards each call to the type-erased [`SegmentLog`].
 
 use core::marker::PhantomData;
 use core::panic::AssertUnwindSafe;
@@ -16,7 +16,7 @@ use crate::raft::Snapshot;
 use crate::storage::folder::Folder;
 use crate::storage::{Owner, SnapshotSaver, Storage, StorageError};
 
-/// Length of a segment, in bytes, unless a single batch needs more.
+/// Default length of a segment, in bytes. A write batch that needs more gets a longer segment.
 const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The default [`Storage`]: a checksummed write-ahead log in preallocated segment files.
@@ -24,16 +24,19 @@ const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// Each write batch costs one write and one sync. The Raft log and all partition logs share the segments, and snapshots
 /// are separate files.
 pub struct SegmentStorage<F: Folder> {
+    /// The log holds `F` and its files as trait objects, which are never unwind safe by themselves.
     log: AssertUnwindSafe<SegmentLog>,
-    /// The types behind the trait objects of the log, which decide whether it is unwind safe.
+    /// Makes this type unwind safe only if `F` and its files are.
     folder_types: PhantomData<(F, F::File)>,
 }
 
 impl<F: Folder> SegmentStorage<F> {
     /// Opens and fully verifies the log in `folder`, or creates one if there is none.
     ///
-    /// `salt` must be random and differ between starts, so that clients cannot forge valid log records. This reads
-    /// every segment and keeps an index of every batch in memory. A node starts with [`SegmentStorage::resume`]
+    /// `owner` names the node and the cluster that the log must belong to. `salt` is mixed into the checksums. It must be
+    /// random and differ between starts, so that clients cannot forge valid log records.
+    ///
+    /// This reads every segment and keeps an index of every batch in memory. A node starts with [`SegmentStorage::resume`]
     /// instead.
     ///
     /// # Errors
@@ -62,7 +65,7 @@ impl<F: Folder> SegmentStorage<F> {
     ///
     /// Calls `report_progress` after each segment that it reads. [`Durable::logs`] then contains
     /// [summaries](crate::partition::log::Logs::stored) instead of batches. Damaged partition records are an error only
-    /// after [`Storage::verify_at_next_start`].
+    /// if the previous process has called [`Storage::verify_at_next_start`].
     ///
     /// # Errors
     ///
@@ -98,7 +101,7 @@ impl<F: Folder> SegmentStorage<F> {
         .map(Self::new)
     }
 
-    /// Sets the size of the cache of batch positions, in bytes. The default is 64 MiB.
+    /// Sets the size of the in-memory index that caches the positions of batches, in bytes. The default is 64 MiB.
     ///
     /// With a smaller cache, reads of old records scan segments more often.
     #[must_use]
@@ -107,13 +110,15 @@ impl<F: Folder> SegmentStorage<F> {
         self
     }
 
-    /// Returns the number of flipped bits that were corrected while opening the log. The scrub repairs them on disk.
+    /// Returns the number of flipped bits that were corrected in memory while opening the log.
+    ///
+    /// The background [scrub](crate::partition::upkeep) repairs them on disk.
     #[must_use]
     pub fn corrected_bits(&self) -> usize {
         self.log.corrected_bits
     }
 
-    /// Reads every segment, verifies every checksum, and measures the partition logs.
+    /// Reads every segment, verifies every checksum, and counts the batches and bytes of each partition log.
     ///
     /// Unlike [`SegmentStorage::open`], this needs no memory for each batch.
     ///
@@ -129,6 +134,7 @@ impl<F: Folder> SegmentStorage<F> {
     }
 }
 
+// Every method must be forwarded, including those that have a default implementation.
 #[deny(clippy::missing_trait_methods)]
 impl<F: Folder> Storage for SegmentStorage<F> {
     fn recover(&mut self) -> Result<Durable, StorageError> {

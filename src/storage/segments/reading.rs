@@ -1,11 +1,13 @@
-//! Reading the batches of a partition. Payloads that lie close together are read with one call.
+//! Reading the batches of a partition. Payloads that lie close together are read with one system call.
+//!
+//! An [`Entry`] is the header of a batch, with the location of its payload in the field `records`.
 
 use core::ops::Range;
 use std::io;
 
 use bytes::Bytes;
 
-use super::content::read_with_bad_blocks_zeroed;
+use super::content::{Correction, read_with_bad_blocks_zeroed};
 use super::current::SegmentInfo;
 use super::folder::DynFile;
 use super::logs::{Fingerprint, PayloadLocation};
@@ -20,23 +22,28 @@ use crate::partition::log::{BATCHES_PER_READ, Entry, Read};
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
 
-/// Maximum number of other bytes between two payloads that are read together. Copying them costs less than a call.
+/// Maximum number of unneeded bytes between two payloads that are read together. Copying them costs less than a system call.
 const SKIPPED_BYTES_MAX: usize = 4096;
-/// The other bytes may not exceed the length of the next payload by more than this, which is enough for the headers of a record.
+/// The skipped bytes may exceed the length of the next payload by at most this, which is enough for the headers of one write.
 const SKIP_ALLOWANCE_BYTES: usize = 128;
 /// Maximum number of trailers that one read consults, because writes wait for it.
 const TRAILERS_PER_READ_MAX: usize = 16;
 /// Number of failed reads after which a damaged segment is scanned again. A bad sector can take seconds, but may recover.
 const FAILED_READS_PER_RESCAN: u64 = 16;
 
-/// The batches that were read, or the offsets of records that the disk has lost.
-pub(super) type ReadOutcome = Result<Vec<Batch>, Range<Offset>>;
+/// The result of a read that had no I/O error.
+pub(super) enum ReadOutcome {
+    /// The intact batches. There are none if the read begins after the end of the log.
+    Batches(Vec<Batch>),
+    /// The disk has lost the first records of the read, which have these offsets.
+    Lost(Range<Offset>),
+}
 
 impl SegmentLog {
     /// Reads batches, up to the first one that is damaged.
     pub(super) fn read_batches(&mut self, read: &Read) -> io::Result<ReadOutcome> {
         let Some(extent) = self.index.extents(read.partition, read.from).next() else {
-            return Ok(Ok(Vec::new()));
+            return Ok(ReadOutcome::Batches(Vec::new()));
         };
         let read = Read { from: read.from.max(extent.first), ..*read };
         let was_cached = self.position_cache.contains(extent.segment);
@@ -56,30 +63,30 @@ impl SegmentLog {
             batches = self.read_intact_prefix(&read)?;
         }
         if !batches.is_empty() {
-            return Ok(Ok(batches));
+            return Ok(ReadOutcome::Batches(batches));
         }
         metrics::counter!("rivven_damage_found_total").increment(1);
         let positions = self.load_positions(extent.segment)?;
-        let damaged_end = positions.batches_from(read.partition, &extent, read.from).first().map(Entry::end);
-        let lost_end = damaged_end
-            .unwrap_or_else(|| positions.end_of_missing_records(read.partition, &extent, read.from));
-        Ok(Err(read.from..lost_end))
+        let lost_end = match positions.batches_from(read.partition, &extent, read.from).first() {
+            Some(damaged_batch) => damaged_batch.end(),
+            None => positions.end_of_missing_records(read.partition, &extent, read.from),
+        };
+        Ok(ReadOutcome::Lost(read.from..lost_end))
     }
 
-    /// Reads batches, up to the first one that is damaged. Does not look for the cause.
+    /// Reads batches, up to the first one that is damaged. Unlike `read_batches`, it does not rescan and retry.
     pub(super) fn read_intact_prefix(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
         let entries = self.select_batches(read)?;
-        let are_close = |previous: &Entry<PayloadLocation>, next: &Entry<PayloadLocation>| {
-            let gap = next.records.range().start.checked_sub(previous.records.range().end);
-            let gap_max = SKIPPED_BYTES_MAX.min(next.records.range().len() + SKIP_ALLOWANCE_BYTES);
-            previous.records.segment == next.records.segment && gap.is_some_and(|gap| gap <= gap_max)
-        };
+        let groups = entries.chunk_by(|previous, next| can_read_together(previous.records, next.records));
         let mut batches = Vec::with_capacity(entries.len());
-        for nearby_entries in entries.chunk_by(are_close) {
+        for nearby_entries in groups {
             let mut payloads = self.read_payloads(nearby_entries)?;
             for entry in nearby_entries {
                 let payload = payloads.split_to(entry.records.range().len());
-                if !records::is_sound(&payload) || Fingerprint::of(&payload) != entry.records.fingerprint {
+                // The fingerprint detects a stale payload with a valid checksum, which a recycled file may contain.
+                let is_intact =
+                    records::is_sound(&payload) && Fingerprint::of(&payload) == entry.records.fingerprint;
+                if !is_intact {
                     return Ok(batches);
                 }
                 batches.push(entry.batch(payload));
@@ -88,7 +95,9 @@ impl SegmentLog {
         Ok(batches)
     }
 
-    /// Finds the batches of a read, from cached positions or from trailers. Only the first batch is worth a scan of its segment.
+    /// Locates the batches of a read, from cached positions or from trailers.
+    ///
+    /// If a segment has neither, it is scanned only for the first batch. Otherwise the read ends before that segment.
     fn select_batches(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
         let mut selected = Vec::new();
         let mut from = read.from;
@@ -113,9 +122,12 @@ impl SegmentLog {
             }
             for entry in next_entries {
                 let payload_bytes = entry.records.range().len();
+                // The simulator may lower this limit.
+                let batch_count_max = Knob::BatchesPerRead.or(BATCHES_PER_READ);
                 let fits = entry.end() <= read.until
                     && payload_bytes <= remaining_bytes
-                    && selected.len() < Knob::BatchesPerRead.or(BATCHES_PER_READ);
+                    && selected.len() < batch_count_max;
+                // The first batch is returned even if it does not fit.
                 if !fits && !selected.is_empty() {
                     return Ok(selected);
                 }
@@ -126,47 +138,46 @@ impl SegmentLog {
         }
     }
 
-    /// Reads the payloads of batches that follow each other in one segment. Returns them without what lies between.
+    /// Reads the payloads of batches that lie close together in one segment, and returns their concatenation.
     fn read_payloads(&mut self, nearby_entries: &[Entry<PayloadLocation>]) -> io::Result<Bytes> {
         let first = nearby_entries.first().expect("a chunk is not empty");
         let last = nearby_entries.last().expect("a chunk is not empty");
-        let PayloadLocation { segment, offset, .. } = first.records;
-        let mut bytes = vec![0; last.records.range().end - to_usize(offset)];
-        read_with_bad_blocks_zeroed(self.open_file(segment)?, offset, &mut bytes)?;
-        for correction in self.position_cache.get(segment).iter().flat_map(|positions| &positions.corrections)
-        {
-            if let Some(position) = correction.offset.checked_sub(offset)
-                && let Some(byte) = bytes.get_mut(to_usize(position))
-            {
-                *byte = correction.byte;
-            }
+        let PayloadLocation { segment, offset: start_offset, .. } = first.records;
+        let mut buffer = vec![0; last.records.range().end - to_usize(start_offset)];
+        read_with_bad_blocks_zeroed(self.open_file(segment)?, start_offset, &mut buffer)?;
+        if let Some(positions) = self.position_cache.get(segment) {
+            apply_corrections(&positions.corrections, start_offset, &mut buffer);
         }
+        // Moves the payloads to the front of the buffer, over the skipped bytes.
         let mut compacted_length = 0;
-        for payload in nearby_entries.iter().map(|entry| entry.records.range()) {
-            bytes.copy_within(
-                payload.start - to_usize(offset)..payload.end - to_usize(offset),
-                compacted_length,
-            );
-            compacted_length += payload.len();
+        for entry in nearby_entries {
+            let file_range = entry.records.range();
+            let start_in_buffer = file_range.start - to_usize(start_offset);
+            buffer.copy_within(start_in_buffer..start_in_buffer + file_range.len(), compacted_length);
+            compacted_length += file_range.len();
         }
-        bytes.truncate(compacted_length);
-        Ok(bytes.into_boxed_slice().into())
+        buffer.truncate(compacted_length);
+        // The conversion to a box frees the memory of the skipped bytes.
+        Ok(buffer.into_boxed_slice().into())
     }
 
-    fn open_file(&mut self, segment: u64) -> io::Result<&dyn DynFile> {
-        if segment == self.current.header.number {
+    /// Returns the file of a segment. The file of a full segment stays open until another one is read.
+    fn open_file(&mut self, segment_number: u64) -> io::Result<&dyn DynFile> {
+        if segment_number == self.current.header.number {
             return Ok(&*self.current.file);
         }
         let open_segment = match self.last_read_segment.take() {
-            Some(open_segment) if open_segment.number == segment => open_segment,
+            Some(open_segment) if open_segment.number == segment_number => open_segment,
             Some(_) | None => {
-                OpenSegment { number: segment, file: self.folder.open(&segment_name(segment))? }
+                OpenSegment { number: segment_number, file: self.folder.open(&segment_name(segment_number))? }
             }
         };
         Ok(&*self.last_read_segment.insert(open_segment).file)
     }
 
-    /// Returns the positions of a partition's batches from the trailer of a segment, unless the segment must be scanned.
+    /// Returns the positions of a partition's batches from the trailer of a segment, and caches them.
+    ///
+    /// Returns `None` if the segment has no usable trailer, and must be scanned.
     fn load_section(&mut self, segment_number: u64, partition: PartitionId) -> Option<&BatchPositions> {
         if segment_number == self.current.header.number || self.scrub.has_holes(segment_number) {
             return None;
@@ -174,8 +185,8 @@ impl SegmentLog {
         if self.position_cache.section(segment_number, partition).is_none() {
             let info = self.segment_info(segment_number)?;
             let owner_hash = self.owner_hash;
-            let positions =
-                trailer::read(self.open_file(segment_number).ok()?, owner_hash, &info, partition)?;
+            let file = self.open_file(segment_number).ok()?;
+            let positions = trailer::read(file, owner_hash, &info, partition)?;
             self.position_cache.add_section(segment_number, partition, positions);
         }
         self.position_cache.section(segment_number, partition)
@@ -189,8 +200,26 @@ impl SegmentLog {
 
     /// Returns the description of a segment, unless it was released.
     pub(super) fn segment_info(&self, number: u64) -> Option<SegmentInfo> {
-        let position = self.full_segments.partition_point(|info| info.number < number);
-        let candidate = self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info());
+        let older_count = self.full_segments.partition_point(|info| info.number < number);
+        let candidate = self.full_segments.get(older_count).copied().unwrap_or_else(|| self.current.info());
         (candidate.number == number).then_some(candidate)
+    }
+}
+
+/// Returns whether `next` follows `previous` so closely that one system call should read both.
+fn can_read_together(previous: PayloadLocation, next: PayloadLocation) -> bool {
+    let follows_in_file = previous.segment == next.segment && previous.range().end <= next.range().start;
+    let skipped_bytes_max = SKIPPED_BYTES_MAX.min(next.range().len() + SKIP_ALLOWANCE_BYTES);
+    follows_in_file && next.range().start <= previous.range().end + skipped_bytes_max
+}
+
+/// Applies those corrections of a segment that lie in `buffer`, which has the segment's bytes from `start_offset` on.
+fn apply_corrections(corrections: &[Correction], start_offset: u64, buffer: &mut [u8]) {
+    for correction in corrections {
+        if let Some(offset_in_buffer) = correction.offset.checked_sub(start_offset)
+            && let Some(byte) = buffer.get_mut(to_usize(offset_in_buffer))
+        {
+            *byte = correction.byte;
+        }
     }
 }

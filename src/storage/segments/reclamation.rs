@@ -2,16 +2,19 @@
 //!
 //! ```text
 //!   oldest                                    newest
-//!   │ deleted │ a little alive │ … │ … │ current │      released in this order only, behind a snapshot
-//!        │            └── moved to the end ──► ▲
-//!        └─► spare ─► the next segment ────────┘
+//!   │ deleted │ partly live │ … │ … │ current │      released oldest first, once a snapshot covers them
+//!        │            └── moved ─────────► ▲
+//!        └─► spare ─► the next segment ────┘
 //! ```
 //!
-//! This work piggybacks on write batches, and proceeds in small steps while the store is idle. A batch with partition
-//! records that needs a new file waits for it if no file is free.
+//! This work piggybacks on write batches, and proceeds in small steps while the store is idle. If a write batch with partition
+//! records needs a new segment and no file is free, it waits until one is reclaimed.
 //!
-//! Two kinds of space are held back for a full disk. The *reserve* consists of [spare files](super::spares) that partition
-//! records may not use. The *margin* is the end of the last segment, which Raft entries leave for the next start and its deletions.
+//! Two kinds of space are held back for a full disk:
+//!
+//! - The *reserve* consists of [spare files](super::spares) that partition records may not use.
+//! - The *margin* is the end of the current segment. Raft entries may not use it, so that the node can still restart and
+//!   delete data.
 //!
 //! # The size of a data directory
 //!
@@ -51,21 +54,22 @@ const WASTE_DIVISOR: u64 = 16;
 const RELEASES_PER_STEP_MAX: usize = 8;
 /// The margin is the size of a segment divided by this.
 const MARGIN_DIVISOR: u64 = 16;
-
-/// Like [`MARGIN_DIVISOR`], after the log has reported a full disk near its margin. The node then limits the entries itself.
+/// Replaces [`MARGIN_DIVISOR`] while [`SegmentLog::is_margin_reduced`] is set.
 const REDUCED_MARGIN_DIVISOR: u64 = 1024;
+/// Number of files beyond the reserve for which the log asks when it reports a full disk.
+const HEADROOM_FILES: usize = 2;
 /// Upper bound on the size of the empty record that confirms a batch, in bytes.
 const CONFIRMATION_BYTES: u64 = 64;
 /// The index of a snapshot that would replace the entries of all segments.
 const INDEX_COVERING_ALL_ENTRIES: u64 = u64::MAX;
-/// Maximum size of an entry or a change in a record without its payload, in bytes.
+/// Maximum encoded size of a Raft entry or of a change of a partition log, without its payload, in bytes.
 const ITEM_OVERHEAD_BYTES_MAX: usize = 128;
 
 impl SegmentLog {
-    /// Releases old segments that a snapshot replaces and that contain no live batch of a partition.
+    /// Releases the oldest segments, as long as the snapshot covers their Raft entries and they have no live batches.
     ///
-    /// If only batches of partitions keep the oldest segment in use, this may start to move them. Returns whether more
-    /// segments can be released.
+    /// If only live batches keep the oldest segment in use, this may start to move them. Returns whether it has stopped at
+    /// [`RELEASES_PER_STEP_MAX`], with more segments to release.
     pub(super) fn release_segments(&mut self) -> io::Result<bool> {
         let Some(snapshot) = &self.state.snapshot else { return Ok(false) };
         let snapshot_index = snapshot.at.index.value();
@@ -93,6 +97,7 @@ impl SegmentLog {
             } else if is_damaged {
                 self.discard_damaged_segment(oldest_segment.number)?;
             } else if oldest_segment.length > self.segment_bytes {
+                // An oversized file was created for one large write, and is not reused.
                 self.folder.remove(&segment_name(oldest_segment.number))?;
             } else {
                 self.spares.recycle(&*self.folder, oldest_segment.number, oldest_segment.length)?;
@@ -112,7 +117,7 @@ impl SegmentLog {
         self.last_read_segment.take_if(|open_segment| open_segment.number == number);
     }
 
-    /// Returns the usage of the oldest segments, up to the first one with an entry after `snapshot_index`.
+    /// Returns the usage of the oldest segments whose Raft entries a snapshot at `snapshot_index` covers.
     fn prefix_usage(&self, snapshot_index: u64) -> PrefixUsage {
         let mut last_segment_number = 0;
         let mut written_bytes = 0;
@@ -132,23 +137,22 @@ impl SegmentLog {
         PrefixUsage { last_segment_number, written_bytes, segment_bytes: self.segment_bytes, pressure }
     }
 
-    /// Makes sure that the records of a batch leave the reserve of files untouched.
-    ///
-    /// If another program has taken the space since the node measured it, the records may use one file of a complete reserve.
+    /// Returns an error unless a write batch with partition records fits without the reserve. Reclaims space if necessary.
     pub(super) fn ensure_space_for_records(&mut self, batch: &WriteBatch) -> io::Result<()> {
         let change_sizes = batch.logs.iter().map(|change| match &change.what {
-            What::Append(batch) => batch.records.len() + ITEM_OVERHEAD_BYTES_MAX,
+            What::Append(appended) => appended.records.len() + ITEM_OVERHEAD_BYTES_MAX,
             What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Committed(_) | What::Remove => {
                 ITEM_OVERHEAD_BYTES_MAX
             }
         });
         let entry_sizes = batch.entries.iter().map(|entry| entry.length() + ITEM_OVERHEAD_BYTES_MAX);
         let needed_bytes = padded_record_bytes(change_sizes.chain(entry_sizes).sum());
-        if self.current.end + needed_bytes <= self.current.length {
+        if self.current.has_space_for(needed_bytes) || self.reclaim_until_next_file()? {
             return Ok(());
         }
-        let has_next_file = self.reclaim_until_next_file()?;
-        if has_next_file || (self.is_space_monitored && self.spares.count() >= RESERVED_FILES_MAX) {
+        // If the node monitors the space, another program has taken it since the last measurement. The records that the node has
+        // accepted meanwhile may use one file of a complete reserve.
+        if self.is_space_monitored && self.spares.count() >= RESERVED_FILES_MAX {
             return Ok(());
         }
         let reason = "the disk is full: free some space, or restart the node and delete a topic";
@@ -158,10 +162,12 @@ impl SegmentLog {
     /// Frees space until there is a file for the next segment beyond the reserve. Returns whether there is one.
     pub(super) fn reclaim_until_next_file(&mut self) -> io::Result<bool> {
         while !self.try_ensure_next_file()? {
+            // Creating files is tried again only after a released segment has become a spare.
             let spare_count_before = self.spares.count();
             while self.spares.count() <= spare_count_before {
-                if !self.reclaim_step()? {
-                    return Ok(self.spares.count() > self.reserved_file_count());
+                let has_more_work = self.reclaim_step()?;
+                if !has_more_work {
+                    return Ok(self.spares.count() >= self.spare_count_with_next_file());
                 }
             }
         }
@@ -173,13 +179,17 @@ impl SegmentLog {
         self.full_segments.len().min(RESERVED_FILES_MAX)
     }
 
-    /// Makes sure that the record in the buffer leaves the margin of this segment, unless there is a file for the next one.
+    /// Returns the number of spare files that the reserve and the next segment need together.
+    fn spare_count_with_next_file(&self) -> usize {
+        self.reserved_file_count() + 1
+    }
+
+    /// Returns an error if the record in the buffer would use the margin, and there is no file for the next segment.
     pub(super) fn ensure_margin(&mut self) -> io::Result<()> {
-        let leaves_margin = match self.remaining_segment_bytes().checked_sub(to_u64(self.buffer.len())) {
-            Some(remaining_bytes) => remaining_bytes >= self.margin_bytes(),
-            // The record goes to the next segment.
-            None => true,
-        };
+        let record_bytes = to_u64(self.buffer.len());
+        let remaining_bytes = self.remaining_segment_bytes();
+        let goes_to_next_segment = record_bytes > remaining_bytes;
+        let leaves_margin = goes_to_next_segment || record_bytes + self.margin_bytes() <= remaining_bytes;
         if self.is_margin_reduced || leaves_margin {
             return Ok(());
         }
@@ -195,7 +205,7 @@ impl SegmentLog {
 
     /// Returns whether a segment is being emptied, and there is space to finish that.
     ///
-    /// A move that cannot be finished would only take space, because the old segment is released at its end.
+    /// A move that cannot be finished would only take space, because the old segment is released only when it is empty.
     pub(super) fn can_continue_moving(&self) -> bool {
         if self.mover.is_idle() {
             return false;
@@ -204,47 +214,51 @@ impl SegmentLog {
             return true;
         }
         let remaining_bytes = self.remaining_segment_bytes();
-        let margin = self.margin_bytes().min(remaining_bytes / 2);
-        let fits_in_current = self.index.live_bytes_in(self.mover.segment) + margin <= remaining_bytes;
+        // A move frees space, so it may use a part of the margin, but leaves at least half of what remains.
+        let kept_bytes = self.margin_bytes().min(remaining_bytes / 2);
+        let fits_in_current = self.index.live_bytes_in(self.mover.segment) + kept_bytes <= remaining_bytes;
+        // A disk that does not report its free space is assumed to have space for a new file.
         fits_in_current || self.folder.free_bytes().is_none_or(|free_bytes| free_bytes >= self.segment_bytes)
     }
 
-    /// Returns the bytes at the end of the last segment on a full disk that Raft entries leave for the next start.
-    pub(super) fn margin_bytes(&self) -> u64 {
+    /// Returns the size of the margin.
+    fn margin_bytes(&self) -> u64 {
         self.segment_bytes / MARGIN_DIVISOR
     }
 
+    /// Returns the number of remaining bytes at which the current segment counts as nearly full.
+    pub(super) fn nearly_full_threshold_bytes(&self) -> u64 {
+        2 * self.margin_bytes()
+    }
+
+    /// Returns the unused bytes of the current segment.
     pub(super) fn remaining_segment_bytes(&self) -> u64 {
         self.current.length.saturating_sub(self.current.end)
     }
 
-    /// Returns whether batches of these lengths can be written without the reserve.
+    /// Returns whether these payloads can be written without the reserve. Creates the file of the next segment if necessary.
     pub(super) fn try_ensure_space_for(
         &mut self,
         payload_lengths: impl Iterator<Item = usize>,
     ) -> io::Result<bool> {
         let needed_bytes =
             padded_record_bytes(payload_lengths.map(|length| length + ITEM_OVERHEAD_BYTES_MAX).sum());
-        Ok(self.current.end + needed_bytes <= self.current.length || self.try_ensure_next_file()?)
+        Ok(self.current.has_space_for(needed_bytes) || self.try_ensure_next_file()?)
     }
 
     /// Creates spare files until there is one for the next segment beyond the reserve. Returns whether the disk had space.
     pub(super) fn try_ensure_next_file(&mut self) -> io::Result<bool> {
-        self.try_ensure_spares(0)
+        self.try_ensure_spares(self.spare_count_with_next_file())
     }
 
-    /// Creates spare files until there is one for the next segment, and `extra_file_count`, beyond the reserve.
-    ///
-    /// Returns whether the disk had space for the files.
-    pub(super) fn try_ensure_spares(&mut self, extra_file_count: usize) -> io::Result<bool> {
-        let reserved_file_count = self.reserved_file_count() + extra_file_count;
-        if self.spares.count() <= reserved_file_count {
+    /// Creates spare files until there are `wanted_count`. Returns whether the disk had space for them.
+    fn try_ensure_spares(&mut self, wanted_count: usize) -> io::Result<bool> {
+        if self.spares.count() < wanted_count {
             self.preallocator.wait();
         }
-        while self.spares.count() <= reserved_file_count {
-            let length = self.segment_bytes;
+        while self.spares.count() < wanted_count {
             let current_segment = self.current.header.number;
-            match self.spares.create(&*self.folder, CreationMode::Now, length, current_segment) {
+            match self.spares.create(&*self.folder, CreationMode::Now, self.segment_bytes, current_segment) {
                 Ok(()) => {}
                 Err(error) if is_disk_full(&error) => {
                     self.is_out_of_space = true;
@@ -257,25 +271,25 @@ impl SegmentLog {
         Ok(true)
     }
 
-    /// Has the file of the next segment created as soon as half of this one is used.
+    /// Starts to create the file of the next segment in the background, once half of the current segment is used.
     pub(super) fn preallocate_if_due(&mut self) {
         let current_segment = self.current.header.number;
-        if self.preallocator.is_due(current_segment) && self.current.end > self.current.length / 2 {
+        if self.preallocator.is_due(current_segment) && self.current.is_half_used() {
             let reserved_file_count = self.reserved_file_count();
             self.preallocator.start(&self.spares, self.segment_bytes, current_segment, reserved_file_count);
         }
     }
 
-    /// Returns how many bytes have to be deleted before there is space for records, or `None` if there is space.
+    /// Checks whether the disk is full for partition records. If so, marks it as full and returns how many bytes must be deleted.
     ///
-    /// A log with only one segment has space until that is nearly full.
+    /// A log with only one segment has space until that segment is nearly full.
     pub(super) fn detect_full_disk(&mut self) -> io::Result<Option<u64>> {
-        let is_near_margin = self.remaining_segment_bytes() <= 2 * self.margin_bytes();
-        if self.full_segments.is_empty() && !is_near_margin {
+        let is_nearly_full = self.remaining_segment_bytes() <= self.nearly_full_threshold_bytes();
+        if self.full_segments.is_empty() && !is_nearly_full {
             return Ok(None);
         }
         let has_space = match self.try_ensure_next_file() {
-            // A reader on a read-only file system writes nothing.
+            // A process that opens the log on a read-only file system writes nothing, and so needs no space.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => true,
             result => result?,
         };
@@ -285,9 +299,10 @@ impl SegmentLog {
         let place = self.folder.place();
         tracing::warn!("{place} is full: this node accepts no records until there is room");
         self.has_reported_full_disk = true;
-        self.is_margin_reduced = is_near_margin;
-        // `recheck_space` needs the reserve and further files before it reports space again.
-        let missing_file_count = to_u64(RESERVED_FILES_MAX + 2 - self.spares.count().min(RESERVED_FILES_MAX));
+        self.is_margin_reduced = is_nearly_full;
+        let present_reserve_count = self.spares.count().min(RESERVED_FILES_MAX);
+        let missing_file_count = to_u64(RESERVED_FILES_MAX + HEADROOM_FILES - present_reserve_count);
+        // Deletions free no files until they have made the full segments wasteful.
         let usage =
             PrefixUsage { pressure: DiskPressure::High, ..self.prefix_usage(INDEX_COVERING_ALL_ENTRIES) };
         Ok(Some(usage.bytes_until_wasteful(&self.index) + missing_file_count * self.segment_bytes))
@@ -297,8 +312,8 @@ impl SegmentLog {
     pub(super) fn reclaimable_bytes(&self) -> u64 {
         let usage = self.prefix_usage(self.state.snapshot_index());
         let live_bytes = self.index.live_bytes(usage.last_segment_number);
-        let allowed_waste = live_bytes.total / WASTE_DIVISOR + self.segment_bytes;
-        usage.written_bytes.saturating_sub(live_bytes.in_prefix + allowed_waste)
+        let allowed_waste_bytes = live_bytes.total / WASTE_DIVISOR + self.segment_bytes;
+        usage.written_bytes.saturating_sub(live_bytes.in_prefix + allowed_waste_bytes)
     }
 
     /// Returns the bytes that Raft entries may take, if they are to leave space for further starts and elections.
@@ -306,15 +321,15 @@ impl SegmentLog {
     /// Returns `None` if the file system does not report its free space.
     pub(super) fn space_for_entries(&self) -> Option<u64> {
         let free_segment_count = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
-        let free_bytes = free_segment_count
+        let usable_bytes = free_segment_count
             .saturating_mul(self.segment_bytes)
             .saturating_add(self.remaining_segment_bytes());
-        let reserved_bytes = if free_segment_count == 0 && self.is_margin_reduced {
+        let margin_bytes = if free_segment_count == 0 && self.is_margin_reduced {
             self.segment_bytes / REDUCED_MARGIN_DIVISOR
         } else {
             self.margin_bytes()
         };
-        Some(free_bytes.saturating_sub(reserved_bytes))
+        Some(usable_bytes.saturating_sub(margin_bytes))
     }
 
     /// Checks whether there is space again: for several segments if the log has reported a full disk, and otherwise for the
@@ -323,21 +338,11 @@ impl SegmentLog {
         let has_space = if self.has_reported_full_disk {
             // If all earlier segments are released, nothing more can be freed, and space for the next one is enough.
             let extra_file_count = if self.full_segments.is_empty() { 0 } else { RESERVED_FILES_MAX };
+            let wanted_count = self.spare_count_with_next_file() + extra_file_count;
             // An error counts as no space.
-            self.try_ensure_spares(extra_file_count).unwrap_or(false)
+            self.try_ensure_spares(wanted_count).unwrap_or(false)
         } else {
-            let reserved_bytes = to_u64(RESERVED_FILES_MAX) * self.segment_bytes;
-            let free_bytes =
-                self.folder.free_bytes().and_then(|free_bytes| free_bytes.checked_sub(reserved_bytes));
-            let mut snapshot_status = lock(&self.snapshot_status);
-            let snapshot_fits = match (snapshot_status.failed_snapshot_bytes, free_bytes) {
-                (Some(snapshot_bytes), Some(free_bytes)) => snapshot_bytes <= free_bytes,
-                (None, _) | (_, None) => false,
-            };
-            if snapshot_fits {
-                snapshot_status.failed_snapshot_bytes = None;
-            }
-            snapshot_fits
+            self.clear_snapshot_failure_if_it_fits()
         };
         if has_space {
             self.has_reported_full_disk = false;
@@ -347,27 +352,40 @@ impl SegmentLog {
         has_space
     }
 
+    /// Returns whether a snapshot has failed, and would now fit on the disk besides the reserve. If so, forgets the failure.
+    fn clear_snapshot_failure_if_it_fits(&self) -> bool {
+        let reserve_bytes = to_u64(RESERVED_FILES_MAX) * self.segment_bytes;
+        let Some(free_bytes) = self.folder.free_bytes() else { return false };
+        let mut snapshot_status = lock(&self.snapshot_status);
+        let Some(snapshot_bytes) = snapshot_status.failed_snapshot_bytes else { return false };
+        let fits = snapshot_bytes.saturating_add(reserve_bytes) <= free_bytes;
+        if fits {
+            snapshot_status.failed_snapshot_bytes = None;
+        }
+        fits
+    }
+
     /// Does a small part of the work that frees space. Returns whether there may be more to do.
     pub(super) fn reclaim_step(&mut self) -> io::Result<bool> {
-        // The current segment gets its state before any earlier one is released.
+        // The current segment must have its state record before any earlier segment is released.
         if self.current.lacks_state() || self.can_continue_moving() {
-            // Any write adds a missing state and moves some batches, even an empty one.
+            // Even an empty write adds a missing state record, and moves some batches.
             self.append(&WriteBatch::default())?;
             return Ok(true);
         }
-        let has_more = self.release_segments()? || self.can_continue_moving();
-        if !has_more {
+        let has_more_work = self.release_segments()? || self.can_continue_moving();
+        if !has_more_work {
             self.confirm_last_batch()?;
         }
-        Ok(has_more)
+        Ok(has_more_work)
     }
 
     /// Writes an empty record after the last batch, if there is space for it.
     ///
-    /// If the disk damages the last record, it looks like one whose write was not finished, and the next start would
-    /// return to the batch before. With a valid record after it, the damage is found.
+    /// A damaged last record looks like a torn write, so the next start would silently drop it. With a valid record after it,
+    /// recovery detects the damage.
     pub(super) fn confirm_last_batch(&mut self) -> io::Result<()> {
-        let has_space = self.current.end + CONFIRMATION_BYTES <= self.current.length;
+        let has_space = self.current.has_space_for(CONFIRMATION_BYTES);
         if self.is_last_batch_confirmed || !has_space || self.can_continue_moving() {
             return Ok(());
         }
@@ -377,13 +395,14 @@ impl SegmentLog {
     }
 }
 
-/// Use of the segments that could be released if they had no live batches.
+/// Usage of the *prefix* of the log: the oldest segments, which could be released if they had no live batches.
 #[derive(Clone, Copy, Debug)]
 struct PrefixUsage {
-    /// Number of the last of these segments.
+    /// Number of the last of these segments, or 0 if there is none. Segments count from 1.
     last_segment_number: u64,
     /// Bytes that were written to all of them.
     written_bytes: u64,
+    /// Configured length of one segment.
     segment_bytes: u64,
     pressure: DiskPressure,
 }
@@ -412,12 +431,13 @@ impl PrefixUsage {
     /// Returns how many more bytes have to be deleted until these segments are [wasteful](PrefixUsage::is_wasteful).
     fn bytes_until_wasteful(&self, index: &Index) -> u64 {
         let live_bytes = index.live_bytes(self.last_segment_number);
-        let allowed_waste = match self.pressure {
+        let allowed_waste_bytes = match self.pressure {
             DiskPressure::Low => live_bytes.total + SLACK_SEGMENTS * self.segment_bytes,
             DiskPressure::High => live_bytes.total / WASTE_DIVISOR + self.segment_bytes,
             DiskPressure::Severe => self.segment_bytes,
         };
         let deleted_bytes = self.written_bytes.saturating_sub(live_bytes.in_prefix);
-        (allowed_waste + 1).saturating_sub(deleted_bytes)
+        let wasteful_bytes_min = allowed_waste_bytes + 1;
+        wasteful_bytes_min.saturating_sub(deleted_bytes)
     }
 }

@@ -1,5 +1,7 @@
 //! Binary format of a segment: a header, then one record for each write batch.
 //!
+//! A *record* here is the unit of this write-ahead log, not a record of a partition.
+//!
 //! ```text
 //!   segment header                               record
 //!   offset  bytes  field                         offset  bytes  field
@@ -30,7 +32,7 @@ use crate::storage::Owner;
 
 /// First bytes of every segment.
 const MAGIC: [u8; 8] = *b"rivvenlg";
-/// Format that this build writes and reads.
+/// Version of the format that this build writes and reads.
 pub(super) const FORMAT: u32 = 4;
 /// Offset of the first record, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: u64 = 4096;
@@ -62,7 +64,7 @@ pub(super) const ALIGNMENT: u64 = 8;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct SegmentHeader {
     pub(super) number: u64,
-    /// Random number of the process that began the segment.
+    /// Random number that the process which created the segment drew at its start.
     pub(super) salt: u64,
     /// See [`hash_owner`].
     pub(super) owner_hash: u64,
@@ -73,7 +75,7 @@ pub(super) struct SegmentHeader {
 pub(super) enum HeaderError {
     /// The header is incomplete or damaged: it is too short, or its magic or its checksum is wrong.
     Torn,
-    /// Another release wrote it, in this format.
+    /// Another release wrote the segment, in this unsupported format version.
     Format(u32),
 }
 
@@ -132,8 +134,9 @@ impl SegmentHeader {
 
     /// Rebuilds the damaged header of a segment from its first record, if that is intact.
     ///
-    /// The salt may be damaged, too. So this solves for the bits of the stored salt that must flip for the first record's header
-    /// to be valid. The result has the same effect on all checksums as the original salt. The record's body confirms it.
+    /// `bytes` is the whole segment. The salt in it may be damaged, too. So this solves for a *mask*: the bits of the stored salt
+    /// that must flip for the first record's header to be valid. The resulting salt may differ from the original one, but has
+    /// the same effect on all checksums. The checksum of the record's body verifies it.
     pub(super) fn rebuild(bytes: &[u8], number: u64, owner_hash: u64) -> Option<SegmentHeader> {
         let record = bytes.get(to_usize(SEGMENT_HEADER_BYTES)..)?;
         let first_record_header = RecordHeader::decode(record)?;
@@ -143,13 +146,14 @@ impl SegmentHeader {
         let checksum_with_mask = |salt_mask| {
             header_with_mask(salt_mask).header_checksum(SEGMENT_HEADER_BYTES, &first_record_header)
         };
-        let checksum_difference = first_record_header.header_checksum ^ checksum_with_mask(0);
+        let checksum_with_stored_salt = checksum_with_mask(0);
+        let checksum_difference = first_record_header.header_checksum ^ checksum_with_stored_salt;
         let salt_mask = CrcSolver::new(checksum_with_mask).solve(checksum_difference);
         let rebuilt_header = header_with_mask(salt_mask);
 
         let body = &record[RECORD_HEADER_BYTES..][..first_record_header.body_length];
-        let is_confirmed = rebuilt_header.is_valid_body(SEGMENT_HEADER_BYTES, first_record_header, body);
-        is_confirmed.then_some(rebuilt_header)
+        let is_valid = rebuilt_header.is_valid_body(SEGMENT_HEADER_BYTES, first_record_header, body);
+        is_valid.then_some(rebuilt_header)
     }
 
     /// Returns the checksum of a record at `offset`.
@@ -157,19 +161,17 @@ impl SegmentHeader {
         crc32c_append(self.location_and_link_checksum(offset, serial, previous_checksum), body)
     }
 
-    /// Returns the part that both checksums of a record begin with: its location, and its link to the previous record.
+    /// Returns the CRC of a record's location and of its link to the previous record. Both checksums of the record extend it.
     fn location_and_link_checksum(&self, offset: u64, serial: u64, previous_checksum: u32) -> u32 {
-        let numbers = [self.number, self.salt, offset, serial, u64::from(previous_checksum)];
-        crc32c(numbers.map(u64::to_le_bytes).as_flattened())
+        let covered_fields = [self.number, self.salt, offset, serial, u64::from(previous_checksum)];
+        crc32c(covered_fields.map(u64::to_le_bytes).as_flattened())
     }
 
     /// Returns the checksum of a record's header at `offset`.
     fn header_checksum(&self, offset: u64, header: &RecordHeader) -> u32 {
-        let body_length = to_u64(header.body_length);
-        let location_and_link_checksum =
-            self.location_and_link_checksum(offset, header.serial, header.previous_checksum);
-        let checksum_with_length = crc32c_append(location_and_link_checksum, &body_length.to_le_bytes());
-        crc32c_append(checksum_with_length, &header.checksum.to_le_bytes())
+        let mut crc = self.location_and_link_checksum(offset, header.serial, header.previous_checksum);
+        crc = crc32c_append(crc, &to_u64(header.body_length).to_le_bytes());
+        crc32c_append(crc, &header.checksum.to_le_bytes())
     }
 
     /// Returns whether a record's header is valid at `offset`.
@@ -210,7 +212,7 @@ impl SegmentHeader {
         RecordHeader { header_checksum: self.header_checksum(offset, &header), ..header }
     }
 
-    /// Returns the number of the bit in `body` that makes its checksum match when it is flipped, if there is one.
+    /// Returns the index of the single bit in `body` whose flip explains the checksum mismatch, if there is one.
     ///
     /// The difference that a bit makes to a CRC depends only on its distance from the end.
     pub(super) fn find_flipped_bit(&self, offset: u64, header: RecordHeader, body: &[u8]) -> Option<usize> {
@@ -218,11 +220,11 @@ impl SegmentHeader {
         const POLYNOMIAL: u32 = 0x82F6_3B78;
         let observed_difference =
             header.checksum ^ self.record_checksum(offset, header.serial, header.previous_checksum, body);
-        // This starts with a single set bit in the register. Each round turns it into the difference that `bit` makes.
+        // Runs the CRC's shift register on a single set bit. After each step, the register holds the difference that `bit` makes.
         let mut difference = 1_u32;
         for bit in (0..body.len() * 8).rev() {
-            // One step of the CRC's shift register yields the difference that the next earlier bit makes.
-            difference = (difference >> 1) ^ ((difference & 1) * POLYNOMIAL);
+            let feedback = if difference & 1 == 1 { POLYNOMIAL } else { 0 };
+            difference = (difference >> 1) ^ feedback;
             if difference == observed_difference {
                 return Some(bit);
             }
@@ -237,7 +239,7 @@ impl SegmentHeader {
 }
 
 impl RecordHeader {
-    /// Decodes a possible header of a record. Returns `None` if its length is impossible.
+    /// Decodes a header without verifying its checksums. Returns `None` if the body would be empty, or extend beyond `bytes`.
     pub(super) fn decode(bytes: &[u8]) -> Option<RecordHeader> {
         let header = RecordHeader::decode_unchecked(bytes)?;
         let body_bytes_max = bytes.len() - RECORD_HEADER_BYTES;
@@ -271,10 +273,11 @@ impl RecordHeader {
         bytes
     }
 
-    /// Returns whether one of the two checksums of a damaged header confirms this one.
+    /// Returns whether a damaged header has one of the two checksums of this rebuilt one, which proves the rebuilt one right.
     pub(super) fn shares_checksum_with(&self, damaged_header: &RecordHeader) -> bool {
-        // The header checksum covers the length as 8 bytes, and then the record's checksum. If the body has 8 bytes, too, the
-        // location cancels out of it, and the header of a stale record in a recycled file would match.
+        // Both checksums extend the same CRC of the location: one by the body, and the other by the 8-byte length and then the
+        // first checksum. If the body has 8 bytes too, that CRC enters the header checksum twice and cancels out. The header of
+        // a stale record in a recycled file would then match.
         let header_checksum_covers_location = self.body_length != size_of::<u64>();
         self.checksum == damaged_header.checksum
             || (self.header_checksum == damaged_header.header_checksum && header_checksum_covers_location)
@@ -290,49 +293,55 @@ impl RecordHeader {
 ///
 /// A CRC is linear: each bit of its input always makes the same difference.
 struct CrcSolver {
-    /// Known differences, of which no two have the same highest bit in their checksum.
+    /// A basis in row echelon form: no two of these differences have the same highest bit in `checksum_bits`.
     basis: Vec<Difference>,
 }
 
-/// The bits of a checksum that flip if these bits of its input do.
+/// Flipping `input_bits` in the input of a CRC flips `checksum_bits` in its result.
 #[derive(Clone, Copy)]
 struct Difference {
-    checksum: u32,
-    input: u64,
+    checksum_bits: u32,
+    input_bits: u64,
+}
+
+impl Difference {
+    /// Returns the position of the highest bit in `checksum_bits`, counted from the top.
+    fn pivot(&self) -> u32 {
+        self.checksum_bits.leading_zeros()
+    }
 }
 
 impl CrcSolver {
     /// Creates a solver for the low 32 bits of the argument of `checksum_of`.
     fn new(checksum_of: impl Fn(u64) -> u32) -> CrcSolver {
         let mut solver = CrcSolver { basis: Vec::new() };
-        for input in (0..u32::BITS).map(|bit| 1 << bit) {
-            let difference = Difference { checksum: checksum_of(input) ^ checksum_of(0), input };
+        for bit in 0..u32::BITS {
+            let input_bits: u64 = 1 << bit;
+            let difference =
+                Difference { checksum_bits: checksum_of(input_bits) ^ checksum_of(0), input_bits };
             let basis_vector = solver.reduce(difference);
             solver.basis.push(basis_vector);
         }
         solver
     }
 
-    /// Cancels the highest bit of the checksum with a known difference for as long as there is one (Gaussian elimination).
+    /// Cancels the highest bit of `checksum_bits` for as long as a basis vector has the same one (Gaussian elimination).
     fn reduce(&self, mut difference: Difference) -> Difference {
-        while let Some(basis_vector) = self
-            .basis
-            .iter()
-            .find(|basis_vector| basis_vector.checksum.leading_zeros() == difference.checksum.leading_zeros())
-        {
-            difference.checksum ^= basis_vector.checksum;
-            difference.input ^= basis_vector.input;
+        while let Some(basis_vector) = self.basis.iter().find(|vector| vector.pivot() == difference.pivot()) {
+            difference.checksum_bits ^= basis_vector.checksum_bits;
+            difference.input_bits ^= basis_vector.input_bits;
         }
         difference
     }
 
     /// Returns the bits of the input that make this difference to the checksum.
     fn solve(&self, checksum_difference: u32) -> u64 {
-        self.reduce(Difference { checksum: checksum_difference, input: 0 }).input
+        // While the reduction cancels the checksum bits, it accumulates the input bits that cause them.
+        self.reduce(Difference { checksum_bits: checksum_difference, input_bits: 0 }).input_bits
     }
 }
 
-/// Finds the offset for which a record was written, wherever it lies now.
+/// Recovers the offset for which a record was written from its header checksum, which detects a misdirected write.
 pub(super) struct OffsetFinder<'a> {
     segment_header: &'a SegmentHeader,
     solver: CrcSolver,

@@ -5,14 +5,16 @@
 //! 1. Replay the segments, from the checkpoint if possible. Each must continue its predecessor, and no valid record may
 //!    follow the place at which the replay of a segment ends.
 //! 2. Check that no segment is missing that the log still needs.
-//! 3. Decide whether the node may start with the damaged payloads that the replay has passed.
+//! 3. Decide whether the node may start with the damaged payloads that the replay has met.
 //! 4. Remove what a crash has left behind, and make the last segment durable. A new log gets its first segment.
 //!
 //! # Terms
 //!
 //! - A *record* is one write to a segment. It may contain Raft *entries*, and *batches* of partitions with their *payloads*.
 //! - A record *continues* another one if it has the next serial number, and names the checksum of the other one.
-//! - A record is *unconfirmed* if a payload in it is damaged, and no [seal](super::logs) confirms the rest of it.
+//! - A *state record* begins each segment but the first, and holds all durable state except entries and batches.
+//! - A record is *unconfirmed* if a payload in it is damaged, and no [seal](super::logs) (a checksum without the payloads)
+//!   confirms the rest of it.
 //! - A [*gap*](gap) is a small file that replaces a damaged segment, under the same number.
 //! - A segment is *released* when the log no longer needs it, and its file is recycled or removed.
 //!
@@ -45,7 +47,7 @@ use super::position_cache::scan_content;
 use super::positions::BatchPositions;
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, padded_record_bytes};
 use super::replay::{RecordLocation, Replay, ReplayedSegment, Successor, apply_to_raft_entries};
-use super::spares::{Spares, segment_name, segment_numbers};
+use super::spares::{FIRST_SEGMENT_NUMBER, Spares, segment_name, segment_numbers};
 use super::{checkpoint, verification};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_usize;
@@ -87,7 +89,7 @@ pub(super) struct RecoveredLog {
     pub(super) replay: Replay,
     /// Number of corrections that were applied to the segments in memory.
     pub(super) corrected_bits: usize,
-    /// Damage in records of partitions, with which the node continues.
+    /// The first damage to partition batches that the recovery has tolerated, if any.
     pub(super) damage: Option<StorageError>,
 }
 
@@ -98,6 +100,7 @@ pub(super) fn recover(
     segment_bytes: u64,
     scope: &ReadScope<'_>,
 ) -> Result<RecoveredLog, StorageError> {
+    // The path of the directory, for error messages.
     let place = folder.place();
     let io_failure =
         |error: io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
@@ -120,8 +123,8 @@ pub(super) fn recover(
 
     // Step 2: check that nothing is missing.
     let damage = first_damage_error(&place, &replay);
-    if lacks_needed_data(&replay, &listing, first_header.number) {
-        // If the replay has passed a damaged record, the error names that record, which is more precise.
+    if lacks_needed_data(&replay, &listing) {
+        // If the replay has met a damaged record, the error names that record, which is more precise.
         return Err(damage.unwrap_or_else(|| missing_segment_error(&place)));
     }
 
@@ -142,7 +145,7 @@ pub(super) fn recover(
         None => create_first_segment(folder, first_header, segment_bytes, &replay).map_err(io_failure)?,
     };
 
-    // The positions of its batches are needed only if some of these batches are not deleted.
+    // The batch positions of the last segment are needed only if it has live batches.
     let positions = match last_segment {
         Some(last_segment) if replay.index.is_in_use(last_segment.info.number) => {
             scan_content(last_segment.content, last_segment.info.end)
@@ -207,7 +210,7 @@ struct LastSegment {
     last_record_offset: Option<u64>,
 }
 
-/// Replays a log to its end.
+/// Replays a log to its end. [`ReadScope::Everything`] always begins at the first segment, and ignores `replay_from`.
 fn replay_log(
     folder: &dyn DynFolder,
     owner_hash: u64,
@@ -217,7 +220,7 @@ fn replay_log(
 ) -> Result<ReplayedLog, StorageError> {
     let mut reader = LogReader { folder, owner_hash, replay: Replay::default(), corrected_bits: 0 };
     match (scope, replay_from) {
-        // The replay fills this list, instead of the summaries.
+        // With `all_batches` set, the replay collects each batch instead of a summary.
         (ReadScope::Everything, _) => reader.replay.all_batches = Some(Logs::default()),
         (ReadScope::SinceCheckpoint(_), ReplayFrom::Checkpoint) => {
             reader.resume_from_checkpoint(&listing.segment_numbers)?
@@ -275,7 +278,7 @@ impl EntryScan {
 #[derive(Eq, PartialEq)]
 enum Continuation {
     /// Its first record continues the last record of the previous segment.
-    Continues,
+    Linked,
     /// It was created, but the node crashed before it wrote the first record.
     Unused,
 }
@@ -289,7 +292,8 @@ impl LogReader<'_> {
             return Ok(());
         };
         let snapshot_index = replay.state.snapshot_index();
-        for segment in replay.full_segments.iter().filter(|segment| segment.highest_index > snapshot_index) {
+        let has_uncompacted_entries = |segment: &&SegmentInfo| segment.highest_index > snapshot_index;
+        for segment in replay.full_segments.iter().filter(has_uncompacted_entries) {
             let scan = self.read_raft_entries(segment, &mut replay.entries)?;
             if scan.has_lost_entries() {
                 // The loss is harmless only if a later snapshot covers these entries, which `lacks_needed_data` checks.
@@ -341,7 +345,7 @@ impl LogReader<'_> {
                 Record::Batch(_) => {
                     first_unconfirmed_offset.get_or_insert(offset);
                 }
-                // A state has no entries.
+                // A state record has no entries.
                 Record::State(_) => {}
             }
             offset += padded_record_bytes(decoded.header.body_length);
@@ -359,17 +363,18 @@ impl LogReader<'_> {
         scope: &ReadScope<'_>,
     ) -> Result<Option<LastSegment>, StorageError> {
         let mut last_segment: Option<LastSegment> = None;
-        for (position, &number) in segment_numbers.iter().enumerate() {
+        for (replayed_count, &number) in segment_numbers.iter().enumerate() {
             if let Some(gap) = self.load_gap(number)? {
                 self.apply_gap(number, &gap, last_segment.take())?;
                 continue;
             }
 
-            let is_last = position + 1 == segment_numbers.len();
+            let later_count = segment_numbers.len() - replayed_count - 1;
+            let is_last = later_count == 0;
             // The log ends in the last segment, or in the one before if the last is unused. In these two, zeros in place of a
             // bad block could look like the end of the log, so such a block is an error.
-            let is_near_end = position + 2 >= segment_numbers.len();
-            let mut content = if is_near_end || matches!(scope, ReadScope::Everything) {
+            let may_contain_log_end = later_count <= 1;
+            let mut content = if may_contain_log_end || matches!(scope, ReadScope::Everything) {
                 self.load(number)?
             } else {
                 self.load_with_bad_blocks_zeroed(number)?
@@ -379,8 +384,7 @@ impl LogReader<'_> {
                 self.replay.full_segments.push_back(previous.info);
                 let continuation = self.check_continuation(&previous, &mut content, is_last)?;
                 // The replay now covers all segments but the last, so this is the latest possible checkpoint.
-                if is_last && continuation == Continuation::Continues {
-                    let replayed_count = position;
+                if is_last && continuation == Continuation::Linked {
                     self.save_checkpoint_if_due(replayed_count);
                 }
             }
@@ -395,7 +399,7 @@ impl LogReader<'_> {
             last_segment = Some(LastSegment { content, info, last_record_offset });
 
             if let ReadScope::SinceCheckpoint(report_progress) = scope {
-                report_progress(Progress { read: position + 1, segments: segment_numbers.len() });
+                report_progress(Progress { read: replayed_count + 1, segments: segment_numbers.len() });
             }
         }
         Ok(last_segment)
@@ -427,12 +431,12 @@ impl LogReader<'_> {
     ) -> Result<Continuation, StorageError> {
         let SegmentInfo { number: previous_number, end: previous_end, .. } = previous.info;
         let missing_record_error = || self.missing_record_error_at(previous_number, previous_end);
-        let first_record = next.verify_or_correct_record(SEGMENT_HEADER_BYTES);
+        let first_record_header = next.verify_or_correct_record(SEGMENT_HEADER_BYTES);
         if next.segment_header.number != previous_number + 1 {
             return Err(missing_record_error());
         }
-        if first_record.is_some_and(|header| self.replay.is_continued_by(header)) {
-            return Ok(Continuation::Continues);
+        if first_record_header.is_some_and(|header| self.replay.is_continued_by(header)) {
+            return Ok(Continuation::Linked);
         }
 
         // The next segment does not continue the log, so it must be unused. Only the last segment can be.
@@ -459,19 +463,19 @@ impl LogReader<'_> {
         gap: &Gap,
         previous: Option<LastSegment>,
     ) -> Result<(), StorageError> {
-        if let Some(LastSegment { info: segment, .. }) = previous {
-            if segment.number + 1 != number || segment.end != gap.previous_end {
-                return Err(self.missing_record_error_at(segment.number, segment.end));
+        if let Some(previous) = previous {
+            if previous.info.number + 1 != number || previous.info.end != gap.previous_end {
+                return Err(self.missing_record_error_at(previous.info.number, previous.info.end));
             }
-            self.replay.full_segments.push_back(segment);
+            self.replay.full_segments.push_back(previous.info);
         }
         self.replay.apply_gap(number, gap);
         Ok(())
     }
 
-    /// Checks that the segment or gap with the next number follows each gap, and that a record follows the last gap.
+    /// Checks that each gap has a direct successor (a segment or another gap), and that a record follows the last gap.
     fn check_gaps(&self, last_segment: Option<&LastSegment>) -> Result<(), StorageError> {
-        // A gap makes the replay forget its last record. If it knows one again, a record with the state has followed.
+        // A gap makes the replay forget its last record. If the replay knows one again, a state record has followed the gap.
         let has_record_after_gaps = self.replay.knows_last_record();
         for (position, segment) in self.replay.full_segments.iter().enumerate() {
             if !segment.is_gap() {
@@ -524,7 +528,7 @@ fn mark_segments_replaced_by_gaps(replay: &mut Replay, listing: &DirectoryListin
     }
 }
 
-/// Describes the damage that a replay has passed: its first unconfirmed record, or else the first lost batch of a partition.
+/// Describes the damage that a replay has tolerated: its first unconfirmed record, or else the first lost batch of a partition.
 fn first_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
     if let Some(location) = replay.first_unconfirmed_record {
         return Some(damaged_record_error(place, location));
@@ -533,20 +537,20 @@ fn first_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
     Some(lost_records_error(place.to_owned(), lost_records.partition, lost_records.offsets))
 }
 
-/// Returns whether the log refers to data that none of its segments has. A new log begins with `first_number`.
-fn lacks_needed_data(replay: &Replay, listing: &DirectoryListing, first_number: u64) -> bool {
+/// Returns whether the log refers to data that none of its segments has.
+fn lacks_needed_data(replay: &Replay, listing: &DirectoryListing) -> bool {
     let oldest_number = listing.segment_numbers.first().copied();
     let lacks_state = match oldest_number {
-        // A segment is released only after a later one has the state. So if the first segment is gone, the replay must have
-        // read a record.
-        Some(oldest_number) => oldest_number > first_number && !replay.knows_last_record(),
+        // A segment is released only after a later one has a state record. So if the first segment is gone, the replay must
+        // have read a record.
+        Some(oldest_number) => oldest_number > FIRST_SEGMENT_NUMBER && !replay.knows_last_record(),
         // A directory without segments is a new log, unless it has other files of a log.
         None => listing.has_spare_or_snapshot(),
     };
     // Raft entries that are gone must be covered by the snapshot.
     let lacks_entries = replay.state.snapshot_index() < replay.required_snapshot_index;
     // The remaining segments must have every batch of each partition's log, and a gap has no batches.
-    let lacks_batches = !replay.index.is_complete_from(oldest_number.unwrap_or(0));
+    let lacks_batches = !replay.index.is_complete_from(oldest_number.unwrap_or(FIRST_SEGMENT_NUMBER));
     let expects_batches_in_gap = replay
         .full_segments
         .iter()
@@ -564,7 +568,7 @@ fn remove_leftovers(folder: &dyn DynFolder, listing: &DirectoryListing, replay: 
         if segment.is_gap() && listing.contains(&segment_name(segment.number)) {
             match gap::quarantine(folder, segment.number) {
                 Ok(()) => {}
-                // A reader on a read-only file system leaves all of these files in place.
+                // On a read-only file system, all of these files stay in place.
                 Err(error) if is_read_only(&error) => break,
                 Err(error) => return Err(error),
             }
@@ -583,7 +587,7 @@ fn reopen_last_segment(
     let mut file = folder.open(&segment_name(number))?;
     match rewrite_and_sync(folder, &mut file, last_segment) {
         Ok(()) => {}
-        // A reader on a read-only file system changes nothing and acknowledges nothing.
+        // On a read-only file system, the process only reads the log, and acknowledges nothing.
         Err(error) if is_read_only(&error) => {}
         Err(error) => return Err(error),
     }
@@ -591,7 +595,7 @@ fn reopen_last_segment(
         file,
         header: last_segment.content.segment_header,
         length,
-        // `written_bytes` counts the records after the state.
+        // `written_bytes` is the length of the records after the state record.
         records_start: end - written_bytes,
         end,
         last_serial: replay.serial,
@@ -613,6 +617,7 @@ fn rewrite_and_sync(
     file.write(start, &last_segment.content.bytes[to_usize(start)..to_usize(end)])?;
     file.sync()?;
     folder.sync()?;
+    // The name of the directory is an entry in its parent.
     folder.sync_name()
 }
 
@@ -656,8 +661,9 @@ fn damaged_record_error(place: &str, location: RecordLocation) -> StorageError {
 pub(super) fn lost_records_error(
     place: String,
     partition: PartitionId,
-    Range { start, end }: Range<Offset>,
+    offsets: Range<Offset>,
 ) -> StorageError {
+    let Range { start, end } = offsets;
     let record =
         format!("the batch at {start} of partition {} of topic {}", partition.number, partition.topic);
     let reason = format!("its checksum does not match; the log goes on at offset {end}");

@@ -1,13 +1,16 @@
 //! Replay: folds the records of segments into the store's in-memory state.
 //!
+//! A *record* is one write to a segment, and an *entry* belongs to the Raft log. [Recovery](super::recovery) defines the other
+//! terms.
+//!
 //! # Damaged payloads
 //!
-//! The [seal](super::logs) of a record with a damaged payload confirms the rest of it. The damaged batch stays in its log, and
-//! reading it fails until a repair has moved it.
+//! The [seal](super::logs) of a record is a checksum that omits the payloads. If a payload is damaged, the seal *confirms* the
+//! rest of the record. The damaged batch stays in its log, and reading it fails until a repair has replaced it.
 //!
 //! Records of earlier versions have no seal. If such a record is damaged, it is *unconfirmed*, and the Raft state in it is never
 //! used. The replay continues only if the record has no Raft state, or if valid data supersedes that state: a later hard state,
-//! the state at the beginning of the next segment, and for entries a snapshot.
+//! or the state record of the next segment. Skipped entries also need a snapshot that covers them.
 
 use core::ops::Range;
 use std::collections::VecDeque;
@@ -27,17 +30,19 @@ use crate::partition::log::{Logs, Stored, Summaries, What};
 use crate::partition::upkeep::Ranges;
 use crate::raft::Entry;
 
-/// A serial number that no record has, because they count from 1.
+/// Serial number of the first record of a log.
+const FIRST_SERIAL: u64 = 1;
+/// A serial number that no record has.
 const UNKNOWN_SERIAL: u64 = 0;
 
-/// Result of the records that were replayed so far. A checkpoint contains the fields that are not skipped.
+/// Result of the records that were replayed so far. A checkpoint is the serialized form of this struct.
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct Replay {
     /// The durable state of the node, apart from entries and batches.
     pub(super) state: State,
     /// The segments that contain each partition's log.
     pub(super) index: Index,
-    /// A summary of each partition's batches. It is not filled if `all_batches` is.
+    /// A summary of each partition's batches. Batches are added only if `all_batches` is `None`.
     pub(super) summaries: Summaries,
     /// The segments and gaps before the one that is being replayed, oldest first.
     pub(super) full_segments: VecDeque<SegmentInfo>,
@@ -49,7 +54,7 @@ pub(super) struct Replay {
     pub(super) payload_bytes_since_snapshot: u64,
     /// Index that the snapshot must cover, because entries up to it were in released segments or in damaged records.
     pub(super) required_snapshot_index: u64,
-    /// Entries after the snapshot.
+    /// Raft entries after the snapshot.
     #[serde(skip)]
     pub(super) entries: Vec<Entry>,
     /// All batches of each partition, or `None` if the replay keeps only `summaries`.
@@ -58,7 +63,7 @@ pub(super) struct Replay {
     /// Offsets of partition records whose last copy is damaged or is a placeholder. They may have been deleted since.
     #[serde(skip)]
     lost: Ranges,
-    /// The first damaged record without a seal that was passed.
+    /// The first damaged record without a seal that the replay has tolerated.
     #[serde(skip)]
     pub(super) first_unconfirmed_record: Option<RecordLocation>,
 }
@@ -66,7 +71,9 @@ pub(super) struct Replay {
 /// The place of a record in the log.
 #[derive(Clone, Copy)]
 pub(super) struct RecordLocation {
+    /// Number of the segment.
     pub(super) segment: u64,
+    /// Byte offset in the segment.
     pub(super) offset: u64,
 }
 
@@ -83,7 +90,7 @@ pub(super) struct LostRecords {
 struct SkippedRaftState {
     has_hard_state: bool,
     has_entries: bool,
-    /// A boot number, a formation state or a compaction.
+    /// Whether there was a boot number, a formation state (`standing`) or a compaction.
     has_other_state: bool,
 }
 
@@ -95,20 +102,21 @@ pub(super) enum Successor {
 }
 
 impl Successor {
-    /// Reads what follows the segment `number`, if that is valid.
+    /// Reads what follows the segment `number`. Returns `None` if nothing follows, or if it is damaged.
     pub(super) fn read_after(folder: &dyn DynFolder, number: u64, owner_hash: u64) -> Option<Successor> {
-        match Gap::load(folder, number + 1, owner_hash).ok()? {
-            Some(gap) => Some(Successor::Gap(gap)),
-            None => read_first_record(folder, number + 1, owner_hash)
-                .map(|first| Successor::Record(Box::new(first))),
+        let next_number = number + 1;
+        if let Some(gap) = Gap::load(folder, next_number, owner_hash).ok()? {
+            return Some(Successor::Gap(gap));
         }
+        let first_record = read_first_record(folder, next_number, owner_hash)?;
+        Some(Successor::Record(Box::new(first_record)))
     }
 }
 
 /// A segment that was replayed.
 pub(super) struct ReplayedSegment {
     pub(super) info: SegmentInfo,
-    /// `None` if it has no record.
+    /// Offset at which its last record begins, or `None` if it has no record.
     pub(super) last_record_offset: Option<u64>,
 }
 
@@ -118,24 +126,26 @@ impl Replay {
         self.serial != UNKNOWN_SERIAL
     }
 
-    /// Returns whether a record continues after the last replayed one.
+    /// Returns whether a record is the direct successor of the last replayed one.
     pub(super) fn is_continued_by(&self, header: RecordHeader) -> bool {
-        (header.serial, header.previous_checksum) == (self.serial + 1, self.checksum)
+        header.serial == self.serial + 1 && header.previous_checksum == self.checksum
     }
 
-    /// Replays a segment up to the first offset without a record that continues it. `read_successor` reads what follows it.
+    /// Replays a segment up to the first offset without a record that continues the log.
+    ///
+    /// `read_successor` reads what follows the segment, which is needed only if a record is damaged.
     pub(super) fn replay_segment(
         &mut self,
         content: &mut LoadedSegment,
         read_successor: impl Fn() -> Option<Successor>,
     ) -> Result<ReplayedSegment, SegmentError> {
-        let mut records_start = SEGMENT_HEADER_BYTES;
+        let mut state_record_end = SEGMENT_HEADER_BYTES;
         let mut end = SEGMENT_HEADER_BYTES;
         let mut last_record_offset = None;
+        // The highest index of a Raft entry in this segment, or 0 if it has none.
         let mut highest_index = 0;
         let mut skipped = SkippedRaftState::default();
-        loop {
-            let Some(decoded) = self.decode_next_record(content, end, &read_successor)? else { break };
+        while let Some(decoded) = self.decode_next_record(content, end, &read_successor)? {
             let header = decoded.header;
             let offset = end;
             last_record_offset = Some(offset);
@@ -147,9 +157,9 @@ impl Replay {
                 continue;
             }
             match &decoded.record {
-                Record::State(_) => records_start = end,
-                // Only the very first record of a log can do without a state before it.
-                Record::Batch(_) if !self.knows_last_record() && header.serial > 1 => {
+                Record::State(_) => state_record_end = end,
+                // Only the very first record of a log needs no state record before it.
+                Record::Batch(_) if !self.knows_last_record() && header.serial > FIRST_SERIAL => {
                     return Err(SegmentError::Damaged(
                         "the records before its first record are missing".to_owned(),
                     ));
@@ -168,12 +178,12 @@ impl Replay {
         }
         let has_skipped_state = skipped.has_hard_state || skipped.has_entries || skipped.has_other_state;
         if has_skipped_state {
-            self.check_superseded(skipped, read_successor())?;
+            self.supersede_skipped_state(skipped, read_successor())?;
         }
         let number = content.segment_header.number;
         let length = content.length();
         Ok(ReplayedSegment {
-            info: SegmentInfo { number, length, written_bytes: end - records_start, end, highest_index },
+            info: SegmentInfo { number, length, written_bytes: end - state_record_end, end, highest_index },
             last_record_offset,
         })
     }
@@ -194,7 +204,7 @@ impl Replay {
         Ok(self.decode_durable_damaged_record(content, offset, read_successor))
     }
 
-    /// Passes a gap. The next segment supplies the state.
+    /// Applies the gap that replaces the segment `number`. The state record of the next segment supplies the lost state.
     pub(super) fn apply_gap(&mut self, number: u64, gap: &Gap) {
         for partition in self.index.partitions().collect::<Vec<_>>() {
             self.apply_log_change(&LocatedChange::Changed(partition, &gap.change_for(partition)));
@@ -218,15 +228,14 @@ impl Replay {
         }
         let RecordHeader { body_length, serial, checksum, .. } = decoded.header;
         let is_next_record =
-            |header: RecordHeader| (header.serial, header.previous_checksum) == (serial + 1, checksum);
+            |header: RecordHeader| header.serial == serial + 1 && header.previous_checksum == checksum;
         let proves_durability = |successor: Successor| match successor {
             Successor::Record(first_record) => is_next_record(first_record.header),
             Successor::Gap(gap) => offset < gap.previous_end,
         };
-        let was_durable = content
-            .intact_record_header(offset + padded_record_bytes(body_length))
-            .is_some_and(is_next_record)
-            || read_successor().is_some_and(proves_durability);
+        let next_offset = offset + padded_record_bytes(body_length);
+        let is_continued_in_segment = content.intact_record_header(next_offset).is_some_and(is_next_record);
+        let was_durable = is_continued_in_segment || read_successor().is_some_and(proves_durability);
         was_durable.then_some(decoded)
     }
 
@@ -240,8 +249,8 @@ impl Replay {
             match &change {
                 // The high watermarks of an unconfirmed record may be wrong.
                 LocatedChange::Changed(_, What::Committed(_)) => {}
-                LocatedChange::Appended(partition, entry)
-                    if !self.index.is_continued_by(*partition, entry) =>
+                LocatedChange::Appended(partition, batch)
+                    if !self.index.is_continued_by(*partition, batch) =>
                 {
                     return Err(SegmentError::Damaged(
                         "a damaged record does not continue the log of a partition".to_owned(),
@@ -265,7 +274,9 @@ impl Replay {
     }
 
     /// Checks that the first record of the next segment replaces the state of Raft that was skipped.
-    fn check_superseded(
+    ///
+    /// If entries were skipped, it also raises `required_snapshot_index`, so that a snapshot must cover them.
+    fn supersede_skipped_state(
         &mut self,
         skipped: SkippedRaftState,
         successor: Option<Successor>,
@@ -293,12 +304,13 @@ impl Replay {
     fn apply_confirmed(&mut self, decoded: DecodedRecord) {
         for change in decoded.changes() {
             self.apply_log_change(&change);
-            match change.batch() {
-                Some((partition, entry)) if decoded.lacks_payload_of(entry) => {
-                    self.lost.insert(partition, entry.first..entry.end())
+            if let Some((partition, batch)) = change.batch() {
+                let offsets = batch.first..batch.end();
+                if decoded.lacks_payload_of(batch) {
+                    self.lost.insert(partition, offsets);
+                } else {
+                    self.lost.remove(partition, offsets);
                 }
-                Some((partition, entry)) => self.lost.remove(partition, entry.first..entry.end()),
-                None => {}
             }
         }
         self.payload_bytes_since_snapshot += decoded.payload_bytes;
@@ -307,14 +319,14 @@ impl Replay {
                 if !self.knows_last_record() {
                     // The records before this one are gone, so the snapshot must cover their entries.
                     self.required_snapshot_index = state.last_index.value();
-                    for log in &state.logs {
-                        self.set_log_bounds(*log);
+                    for bounds in &state.logs {
+                        self.set_log_bounds(*bounds);
                     }
                 }
-                // A damaged record may have truncated the log.
-                self.entries
-                    .truncate(self.entries.partition_point(|entry| entry.at.index <= state.last_index));
-                // From here on, the index has the bounds of the logs.
+                // A damaged record may have truncated the Raft log.
+                let kept_count = self.entries.partition_point(|entry| entry.at.index <= state.last_index);
+                self.entries.truncate(kept_count);
+                // `self.index` tracks the bounds of the partition logs, so the state need not keep them.
                 self.state = State { logs: Vec::new(), ..state.into_owned() };
             }
             Record::Batch(write_batch) => {
@@ -330,41 +342,43 @@ impl Replay {
         self.checksum = decoded.header.checksum;
     }
 
-    /// Sets the bounds of a log from the state that follows released segments.
-    fn set_log_bounds(&mut self, log: LogBounds) {
-        let LogBounds { partition, start, end, high_watermark } = log;
-        self.index.set_bounds(log);
+    /// Sets the bounds of a partition log from the state record that follows released segments.
+    fn set_log_bounds(&mut self, bounds: LogBounds) {
+        let LogBounds { partition, start, end, high_watermark } = bounds;
+        self.index.set_bounds(bounds);
         if let Some(all_batches) = &mut self.all_batches {
             all_batches.extend_to(partition, start..end, high_watermark);
         }
         self.summaries.change(partition, &What::Trim(start));
     }
 
+    /// Applies a change of a partition log to the index, and to either `all_batches` or `summaries`.
     fn apply_log_change(&mut self, change: &LocatedChange<'_>) {
         self.index.apply(change);
         if let Some(all_batches) = &mut self.all_batches {
-            return logs::apply_change(all_batches, change);
+            logs::apply_change(all_batches, change);
+            return;
         }
         match change {
-            LocatedChange::Appended(partition, entry) => self.summaries.add(*partition, entry),
-            LocatedChange::Moved(partition, entry) => {
+            LocatedChange::Appended(partition, batch) => self.summaries.add(*partition, batch),
+            LocatedChange::Moved(partition, batch) => {
                 let high_watermark = self.index.high_watermark(*partition).unwrap_or_default();
-                self.summaries.add_with_watermark(*partition, entry, high_watermark);
+                self.summaries.add_with_watermark(*partition, batch, high_watermark);
                 // A batch is moved whole, even if its first records were trimmed.
                 if let Some(start) = self.index.log_start(*partition)
-                    && entry.first < start
+                    && batch.first < start
                 {
                     self.summaries.change(*partition, &What::Trim(start));
                 }
             }
-            LocatedChange::Changed(partition, what) => self.summaries.change(*partition, what),
+            LocatedChange::Changed(partition, operation) => self.summaries.change(*partition, operation),
         }
     }
 
-    /// Trims the summaries to the starts of their logs. A checkpoint of 0.1.3 may include trimmed records of a moved batch.
+    /// Trims the summaries to the starts of their logs. A checkpoint from release 0.1.3 may include trimmed records.
     pub(super) fn trim_summaries(&mut self) {
-        for log in self.index.log_bounds() {
-            self.summaries.change(log.partition, &What::Trim(log.start));
+        for bounds in self.index.log_bounds() {
+            self.summaries.change(bounds.partition, &What::Trim(bounds.start));
         }
     }
 
@@ -381,11 +395,15 @@ impl Replay {
 
     /// Returns the lost records that are still a part of their logs.
     pub(super) fn lost_records(&self) -> impl Iterator<Item = LostRecords> {
-        self.lost.iter_from(None).filter_map(|(partition, offsets)| {
-            let extent = self.index.extents(partition, offsets.start).next()?;
-            let is_still_in_log = extent.first < offsets.end;
-            is_still_in_log.then_some(LostRecords { partition, offsets, segment: extent.segment })
-        })
+        let all_lost_ranges = self.lost.iter_from(None);
+        all_lost_ranges.filter_map(|(partition, offsets)| self.locate_if_still_in_log(partition, offsets))
+    }
+
+    /// Finds the segment of lost records. Returns `None` if they have been trimmed or truncated since.
+    fn locate_if_still_in_log(&self, partition: PartitionId, offsets: Range<Offset>) -> Option<LostRecords> {
+        let extent = self.index.extents(partition, offsets.start).next()?;
+        let is_still_in_log = extent.first < offsets.end;
+        is_still_in_log.then_some(LostRecords { partition, offsets, segment: extent.segment })
     }
 
     /// Returns the segments in which damage was found.
@@ -400,23 +418,26 @@ impl Replay {
         if let Some(all_batches) = self.all_batches.take() {
             return all_batches;
         }
-        let logs = logs::empty_logs_with_bounds(&self.index.log_bounds());
-        let summaries = core::mem::take(&mut self.summaries);
-        let mut stored_logs: Vec<Stored> = logs.stored();
-        for log in &mut stored_logs {
-            summaries.fill(log);
+        let empty_logs = logs::empty_logs_with_bounds(&self.index.log_bounds());
+        let replayed_summaries = core::mem::take(&mut self.summaries);
+        // Each log's summary begins with only its bounds, and is then filled with the replayed batches.
+        let mut log_summaries: Vec<Stored> = empty_logs.stored();
+        for summary in &mut log_summaries {
+            replayed_summaries.fill(summary);
         }
-        logs.with_summaries(stored_logs)
+        empty_logs.with_summaries(log_summaries)
     }
 }
 
 /// Applies the changes of a write batch to the entries of Raft.
 pub(super) fn apply_to_raft_entries(entries: &mut Vec<Entry>, write_batch: StoredWriteBatch<'_>) {
+    // An installed snapshot replaces the whole Raft log.
     if write_batch.snapshot.is_some() {
         entries.clear();
     }
     if let Some(first_entry) = write_batch.entries.first() {
-        entries.truncate(entries.partition_point(|entry| entry.at.index < first_entry.at.index));
+        let kept_count = entries.partition_point(|entry| entry.at.index < first_entry.at.index);
+        entries.truncate(kept_count);
         entries.extend(write_batch.entries.into_owned());
     }
 }

@@ -5,10 +5,11 @@ use super::format::{Record, State};
 use super::gap::Gap;
 use super::logs::{LocatedChange, PayloadLocation};
 use super::record::hash_owner;
+use super::recovery::lost_records_error;
 use super::replay::apply_to_raft_entries;
 use super::snapshots::{SharedSnapshotStatus, SnapshotFiles};
 use super::spares::{Spares, segment_name, segment_numbers};
-use crate::base::id::{Offset, PartitionId};
+use crate::base::id::PartitionId;
 use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
 use crate::node::{Durable, WriteBatch};
@@ -21,24 +22,32 @@ use crate::storage::{Owner, Storage, StorageError};
 
 /// A read-only view of the intact parts of a damaged segment log.
 ///
-/// As a [`Storage`], it exposes the Raft log and each partition log up to its first gap, and rejects writes. Use it to
-/// take a [backup](crate::storage::backup). A node must not start from it, because it may lack votes and acknowledged
-/// entries. It keeps about 100 bytes per batch in memory.
+/// As a [`Storage`], it exposes the Raft log and each partition log up to its first lost entry or batch, and rejects writes.
+/// Use it to take a [backup](crate::storage::backup). A node must not start from it, because it may lack votes and
+/// acknowledged entries. It keeps about 100 bytes per batch in memory.
 pub struct Salvage<F> {
     folder: F,
     /// Prefix of the names of the files, such as `damaged.1.`.
     file_prefix: String,
+    /// The node's durable state apart from entries and batches, as far as it could be read.
     state: State,
     /// The Raft entries after the snapshot. Some may be missing.
     entries: Vec<Entry>,
-    /// The batches of each partition, with gaps.
+    /// The intact batches of each partition. Some may be missing.
     logs: Logs<PayloadLocation>,
-    /// The correct values of the bytes that are wrong in the files, by segment and offset.
-    corrections: SortedMap<(u64, u64), u8>,
+    /// The correct values of the bytes that are wrong in the files.
+    corrections: SortedMap<ByteLocation, u8>,
     /// Serial number of the last valid record. `None` before the first one, and after a segment that a [`Gap`] replaces.
     last_serial: Option<u64>,
     /// See [`Salvage::lost_writes`].
     lost_writes: u64,
+}
+
+/// The place of a byte in the log.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct ByteLocation {
+    segment: u64,
+    offset: u64,
 }
 
 impl<F: Folder> Salvage<F> {
@@ -51,9 +60,10 @@ impl<F: Folder> Salvage<F> {
     ///
     /// [`StorageError`] if there is no such log, if it belongs to another node, or if the whole disk fails.
     pub fn read(folder: F, owner: &Owner, prefix: &str) -> Result<Salvage<F>, StorageError> {
-        let names = folder.list().map_err(|error| folder_error(&folder, &error))?;
-        let names: Vec<String> =
-            names.iter().filter_map(|name| Some(name.strip_prefix(prefix)?.to_owned())).collect();
+        let file_names = folder.list().map_err(|error| folder_error(&folder, &error))?;
+        let unprefixed_names: Vec<String> =
+            file_names.iter().filter_map(|name| name.strip_prefix(prefix)).map(str::to_owned).collect();
+        let owner_hash = hash_owner(owner);
         let place = folder.place();
         let mut salvage = Salvage {
             folder,
@@ -66,25 +76,21 @@ impl<F: Folder> Salvage<F> {
             lost_writes: 0,
         };
         let mut has_records = false;
-        for number in segment_numbers(&names) {
-            if let Ok(Some(gap)) =
-                Gap::load_with_prefix(&salvage.folder, &salvage.file_prefix, number, hash_owner(owner))
-            {
+        for number in segment_numbers(&unprefixed_names) {
+            // A gap is a small file that replaces a damaged segment. If it is damaged too, the segment is tried.
+            if let Ok(Some(gap)) = Gap::load_with_prefix(&salvage.folder, prefix, number, owner_hash) {
                 salvage.apply_gap(&gap);
                 continue;
             }
             let name = salvage.file_name(number);
-            match LoadedSegment::load_file_with_bad_blocks_zeroed(
-                &salvage.folder,
-                &name,
-                number,
-                hash_owner(owner),
-            ) {
+            match LoadedSegment::load_file_with_bad_blocks_zeroed(&salvage.folder, &name, number, owner_hash)
+            {
                 Ok(mut content) => {
-                    content.scan(content.length(), |decoded, _| salvage.apply(decoded));
+                    content.scan(content.length(), |decoded, _file_bytes| salvage.apply_record(decoded));
                     has_records |= salvage.last_serial.is_some();
                     for correction in &content.corrections {
-                        salvage.corrections.insert((number, correction.offset), correction.byte);
+                        let location = ByteLocation { segment: number, offset: correction.offset };
+                        salvage.corrections.insert(location, correction.byte);
                     }
                 }
                 Err(SegmentError::Io(error)) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -111,39 +117,43 @@ impl<F: Folder> Salvage<F> {
         self.lost_writes
     }
 
-    /// Returns the extent and all intact batches of each partition log, including those after a gap.
+    /// Returns the bounds and all intact batches of each partition log, including the batches after a lost one.
     ///
     /// [`Storage::read`] can read all of these batches.
     #[must_use]
     pub fn logs(&self) -> Logs<()> {
-        self.logs.map(|_| ()).without_tombstones()
+        // A tombstone log is an internal log with the headers of a partition's deleted batches.
+        self.logs.map(|_location| ()).without_tombstones()
     }
 
     fn apply_gap(&mut self, gap: &Gap) {
-        for partition in self.logs.iter().map(|(partition, _)| partition).collect::<Vec<_>>() {
+        let partitions: Vec<PartitionId> = self.logs.iter().map(|(partition, _)| partition).collect();
+        for partition in partitions {
             self.logs.change(partition, &gap.change_for(partition));
         }
         self.last_serial = None;
     }
 
-    fn apply(&mut self, decoded: DecodedRecord) {
+    fn apply_record(&mut self, decoded: DecodedRecord) {
         let serial = decoded.header.serial;
         if let Some(previous_serial) = self.last_serial {
-            self.lost_writes += serial.saturating_sub(previous_serial + 1);
+            let skipped_serial_count = serial.saturating_sub(previous_serial + 1);
+            self.lost_writes += skipped_serial_count;
         }
         self.last_serial = Some(serial);
         if !decoded.damaged_payloads.is_empty() {
             self.lost_writes += 1;
         }
         for change in decoded.changes() {
-            let is_lost = change.batch().is_some_and(|(_, entry)| decoded.lacks_payload_of(entry));
-            self.apply_log_change(change, is_lost);
+            let is_payload_lost = change.batch().is_some_and(|(_, batch)| decoded.lacks_payload_of(batch));
+            self.apply_log_change(change, is_payload_lost);
         }
         match decoded.record {
             Record::State(state) => {
-                for log in &state.logs {
-                    self.logs.change(log.partition, &What::Truncate(log.end));
-                    self.logs.extend_to(log.partition, log.start..log.end, log.high_watermark);
+                // The state record has the true bounds, which lost records may have changed.
+                for bounds in &state.logs {
+                    self.logs.change(bounds.partition, &What::Truncate(bounds.end));
+                    self.logs.extend_to(bounds.partition, bounds.start..bounds.end, bounds.high_watermark);
                 }
                 self.state = state.into_owned();
             }
@@ -157,66 +167,66 @@ impl<F: Folder> Salvage<F> {
         self.entries.drain(..compacted_count);
     }
 
-    fn apply_log_change(&mut self, change: LocatedChange<'_>, is_lost: bool) {
+    fn apply_log_change(&mut self, change: LocatedChange<'_>, is_payload_lost: bool) {
         match change {
-            LocatedChange::Appended(partition, entry) => {
+            LocatedChange::Appended(partition, batch) => {
                 // The record that has truncated the log may be lost.
-                self.logs.change(partition, &What::Truncate(entry.first));
-                if is_lost {
-                    // The log grows without the batch, which leaves a gap.
+                self.logs.change(partition, &What::Truncate(batch.first));
+                if is_payload_lost {
+                    // The end of the log advances, but the batch is not added.
                     let log = self.logs.get(partition);
                     let start = log.map(|log| log.start()).unwrap_or_default();
                     let high_watermark = log.map(|log| log.high_watermark()).unwrap_or_default();
-                    self.logs.extend_to(partition, start..entry.end(), high_watermark);
+                    self.logs.extend_to(partition, start..batch.end(), high_watermark);
                 } else {
-                    self.logs.append(partition, entry);
+                    self.logs.append(partition, batch);
                 }
             }
-            LocatedChange::Moved(partition, entry) => {
-                if !is_lost && let Some(log) = self.logs.get_mut(partition) {
+            LocatedChange::Moved(partition, batch) => {
+                if !is_payload_lost && let Some(log) = self.logs.get_mut(partition) {
                     // The log may still have obsolete batches at these offsets, if the record that replaced them is lost.
-                    log.replace(entry);
+                    log.replace(batch);
                 }
             }
-            LocatedChange::Changed(partition, what) => self.logs.change(partition, what),
+            LocatedChange::Changed(partition, operation) => self.logs.change(partition, operation),
         }
     }
 
-    /// Returns the logs up to their first gaps.
+    /// Returns each partition log up to its first missing batch.
     fn contiguous_logs(&self) -> Logs<()> {
         let mut logs = self.logs();
-        let extend_coverage = |covered_end: Offset, next: &log::Entry<_>| {
-            if next.first <= covered_end { next.end() } else { covered_end }
-        };
         for (partition, log) in self.logs.iter() {
-            logs.change(partition, &What::Truncate(log.batches().fold(log.start(), extend_coverage)));
+            let mut contiguous_end = log.start();
+            for batch in log.batches() {
+                if batch.first <= contiguous_end {
+                    contiguous_end = batch.end();
+                }
+            }
+            logs.change(partition, &What::Truncate(contiguous_end));
         }
         logs
     }
 
+    /// Reads and verifies the payload of the batch that `header` describes.
     fn read_batch(
         &self,
         partition: PartitionId,
-        entry: &log::Entry<PayloadLocation>,
+        header: &log::Entry<PayloadLocation>,
     ) -> Result<Batch, StorageError> {
-        let PayloadLocation { segment, offset: payload_offset, length, .. } = entry.records;
-        let mut bytes = vec![0; entry.records.range().len()];
-        let file = self.folder.open(&self.file_name(segment));
-        file.and_then(|file| read_with_bad_blocks_zeroed(&file, payload_offset, &mut bytes))
-            .map_err(|error| folder_error(&self.folder, &error))?;
-        for ((_, offset), correct_byte) in
-            self.corrections.range((segment, payload_offset)..(segment, payload_offset + u64::from(length)))
-        {
-            bytes[to_usize(offset - payload_offset)] = *correct_byte;
+        let PayloadLocation { segment, offset, length, .. } = header.records;
+        let mut payload = vec![0; to_usize(length)];
+        let io_failure = |error: std::io::Error| folder_error(&self.folder, &error);
+        let file = self.folder.open(&self.file_name(segment)).map_err(io_failure)?;
+        read_with_bad_blocks_zeroed(&file, offset, &mut payload).map_err(io_failure)?;
+        let start = ByteLocation { segment, offset };
+        let end = ByteLocation { segment, offset: offset + u64::from(length) };
+        for (location, correct_byte) in self.corrections.range(start..end) {
+            payload[to_usize(location.offset - offset)] = *correct_byte;
         }
-        if !records::is_sound(&bytes) {
-            return Err(super::recovery::lost_records_error(
-                self.folder.place(),
-                partition,
-                entry.first..entry.end(),
-            ));
+        if !records::is_sound(&payload) {
+            return Err(lost_records_error(self.folder.place(), partition, header.first..header.end()));
         }
-        Ok(entry.batch(bytes.into()))
+        Ok(header.batch(payload.into()))
     }
 
     fn file_name(&self, segment: u64) -> String {
@@ -230,6 +240,7 @@ impl<F: Folder> Salvage<F> {
 
 impl<F: Folder> Storage for Salvage<F> {
     fn recover(&mut self) -> Result<Durable, StorageError> {
+        // The snapshot is only read, so its status and the spare files play no part.
         let snapshot_files = SnapshotFiles::new(
             Box::new(self.folder.share()),
             SharedSnapshotStatus::default(),
@@ -242,22 +253,26 @@ impl<F: Folder> Storage for Salvage<F> {
             }
             None => None,
         };
-        let indexed_entries = self.entries.iter().zip(self.state.snapshot_index() + 1..);
-        let consecutive_entries =
-            indexed_entries.take_while(|(entry, index)| entry.at.index.value() == *index);
-        let entries: Vec<Entry> = consecutive_entries.map(|(entry, _)| entry.clone()).collect();
+        // The Raft log ends before its first missing entry.
+        let mut entries: Vec<Entry> = Vec::new();
+        for (entry, expected_index) in self.entries.iter().zip(self.state.snapshot_index() + 1..) {
+            if entry.at.index.value() != expected_index {
+                break;
+            }
+            entries.push(entry.clone());
+        }
         // The hard state may be older or newer than the entries that are left.
-        if let Some(snapshot_position) = snapshot.as_ref().map(|snapshot| snapshot.at) {
-            let last_position = entries.last().map_or(snapshot_position, |entry| entry.at);
-            hard_state.commit = hard_state.commit.clamp(snapshot_position.index, last_position.index);
+        if let Some(snapshot) = &snapshot {
+            let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
+            hard_state.commit = hard_state.commit.clamp(snapshot.at.index, last_position.index);
             hard_state.term = hard_state.term.max(last_position.term);
         }
         Ok(Durable { boot, standing, snapshot, entries, hard_state, logs: self.contiguous_logs() })
     }
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
-        let entries = self.logs.get(read.partition).into_iter().flat_map(|log| log.select(read));
-        entries.map(|entry| self.read_batch(read.partition, entry)).collect()
+        let Some(log) = self.logs.get(read.partition) else { return Ok(Vec::new()) };
+        log.select(read).map(|header| self.read_batch(read.partition, header)).collect()
     }
 
     fn write(&mut self, _batch: &WriteBatch) -> Result<(), StorageError> {

@@ -1,13 +1,14 @@
 //! The store's part of the [scrub and the repair](crate::partition::upkeep).
 //!
-//! A step of the scrub verifies one segment, and a chunk of the snapshot. A pass begins at a random segment, so that a node which
-//! restarts often still reads all of them. Segments in which a read has failed come first.
+//! The scrub is a background verification of all checksums. A *step* verifies one segment, and a part of the snapshot. A *pass*
+//! covers all segments. It begins at a random one, so that a node which restarts often still reads all of them. *Suspects*,
+//! which are segments in which a read has failed, come first.
 //!
 //! | damage | remedy |
 //! |---|---|
 //! | a flipped bit in a payload, or a damaged header | The right bytes are written back. |
-//! | other damage to a payload | The batch of another replica is appended, as if it was moved. The old bytes are dead. |
-//! | a hole: anything else | The same for the batches in the hole. Then a [gap](super::gap) replaces the segment. |
+//! | other damage to a payload | Another replica's copy is appended like a [moved](super::mover) batch. |
+//! | a *hole*: other damage to a segment | Its batches are repaired like that. Then a [gap](super::gap) replaces the segment. |
 //! | any damage to a gap | It is written again. |
 //! | any damage to the snapshot | The node saves it again. |
 
@@ -31,58 +32,54 @@ use crate::partition::upkeep::{Scrubbed, UpkeepResult};
 const DAMAGED_RANGES_MAX: usize = 4096;
 
 impl SegmentLog {
-    /// Verifies the next segment. Fails only if a write fails.
+    /// Takes one step of the scrub. Fails only if a write fails.
     pub(super) fn scrub_next(&mut self) -> io::Result<Scrubbed> {
         let mut report = Scrubbed::default();
-        let segment_number = match self.scrub.suspect_queue.pop_first() {
-            Some(suspect) => Some(suspect),
+        let next_number = match self.scrub.suspect_queue.pop_first() {
+            Some(suspect_number) => Some(suspect_number),
             None => self.advance_pass(&mut report),
         };
-        let next_segment = segment_number.and_then(|segment_number| self.segment_info(segment_number));
-        // The background job may have verified the segment already. That does not count if a read has found damage in it.
-        let is_intact = segment_number.is_some_and(|segment_number| {
-            self.scrub_ahead.confirms_intact(segment_number)
-                && !self.scrub.suspected_in_pass.contains(&segment_number)
-        });
-        match next_segment {
-            Some(segment) if segment.is_gap() => self.scrub_gap(segment.number)?,
-            Some(segment) if is_intact => report.bytes += segment.length,
-            Some(segment) => {
-                report.bytes += segment.length;
-                match scan_segment(&*self.folder, self.owner_hash, &segment) {
-                    Ok(positions) => report.damaged = self.handle_scan(&segment, &positions)?,
-                    Err(error) => {
-                        tracing::warn!(%error, "the scrub cannot read {}", segment_name(segment.number))
-                    }
-                }
-            }
-            None => {}
+        if let Some(segment_number) = next_number {
+            self.scrub_segment(segment_number, &mut report)?;
         }
-        if self.scrub.has_holes(self.current.header.number) {
-            // Only a full segment can be replaced. Any write ends a segment with holes, even an empty one.
-            if self.try_ensure_next_file()? {
-                self.append(&WriteBatch::default())?;
-            }
+        // A gap cannot replace the current segment. If that has holes, an empty write makes the log rotate to the next one.
+        if self.scrub.has_holes(self.current.header.number) && self.try_ensure_next_file()? {
+            self.append(&WriteBatch::default())?;
         }
         self.replace_segments_with_holes()?;
-        let remaining_segments = self
-            .scrub
-            .pending_segments
-            .iter()
-            .filter_map(|segment_number| self.segment_info(*segment_number));
+        let remaining_segments =
+            self.scrub.pending_segments.iter().filter_map(|number| self.segment_info(*number));
         report.remaining_bytes += remaining_segments.map(|segment| segment.length).sum::<u64>();
         report.has_suspects = !self.scrub.suspect_queue.is_empty();
-        report.wants_snapshot = self
-            .scrub
-            .segments_with_holes
-            .keys()
-            .next_back()
-            .is_some_and(|last_number| self.has_uncompacted_entries_up_to(*last_number));
+        // A gap can replace a segment only after a snapshot has covered the Raft entries up to it.
+        if let Some(segment_number) = self.scrub.newest_with_holes() {
+            report.wants_snapshot = self.has_uncompacted_entries_up_to(segment_number);
+        }
         self.verify_ahead();
         Ok(report)
     }
 
-    /// Starts to verify the segment of the next step, unless it can still change.
+    /// Verifies a segment or a gap, unless it has been released.
+    fn scrub_segment(&mut self, segment_number: u64, report: &mut Scrubbed) -> io::Result<()> {
+        // The background job may have verified the segment already. That does not count if a read has found damage in it.
+        let is_verified = self.scrub_ahead.confirms_intact(segment_number)
+            && !self.scrub.suspected_in_pass.contains(&segment_number);
+        let Some(segment) = self.segment_info(segment_number) else { return Ok(()) };
+        if segment.is_gap() {
+            return self.scrub_gap(segment_number);
+        }
+        report.bytes += segment.length;
+        if is_verified {
+            return Ok(());
+        }
+        match scan_segment(&*self.folder, self.owner_hash, &segment) {
+            Ok(positions) => report.damaged = self.handle_scan(&segment, &positions)?,
+            Err(error) => tracing::warn!(%error, "the scrub cannot read {}", segment_name(segment.number)),
+        }
+        Ok(())
+    }
+
+    /// Starts to verify the segment of the next step in the background, unless it is the current one, which can still change.
     fn verify_ahead(&mut self) {
         if let Some(&segment_number) = self.scrub.pending_segments.front()
             && segment_number < self.current.header.number
@@ -93,38 +90,40 @@ impl SegmentLog {
         }
     }
 
-    /// Verifies the next chunk of the snapshot, and returns the next segment of the pass, if one is left.
+    /// Verifies the next part of the snapshot, and returns the number of the next segment of the pass, if one is left.
     fn advance_pass(&mut self, report: &mut Scrubbed) -> Option<u64> {
-        let next_number = self.pop_next_in_pass();
+        if self.scrub.is_pass_finished() {
+            self.begin_pass();
+        }
+        let next_number = self.scrub.pending_segments.pop_front();
         if let Some(check) = self.scrub.snapshot_check.take() {
             self.scrub.snapshot_check = self.snapshot_files.continue_check(check, report);
         }
-        report.ends_pass = self.scrub.pending_segments.is_empty() && self.scrub.snapshot_check.is_none();
+        report.ends_pass = self.scrub.is_pass_finished();
         next_number
     }
 
-    /// Returns the next segment of the pass. Begins a new pass if the last one has ended.
-    fn pop_next_in_pass(&mut self) -> Option<u64> {
-        if self.scrub.pending_segments.is_empty() && self.scrub.snapshot_check.is_none() {
-            let last_number = self.current.header.number;
-            let scrub = &mut self.scrub;
-            let first_number = self.full_segments.front().map_or(last_number, |segment| segment.number);
-            scrub.pending_segments = (first_number..=last_number).collect();
-            // The salt is random, and differs with each start.
-            scrub.pending_segments.rotate_left(to_usize(self.salt % (last_number - first_number + 1)));
-            scrub.suspected_in_pass.clear();
-            scrub.snapshot_check = self.snapshot_files.begin_check();
-        }
-        self.scrub.pending_segments.pop_front()
+    /// Queues all segments and the snapshot for verification.
+    fn begin_pass(&mut self) {
+        let last_number = self.current.header.number;
+        let first_number = self.full_segments.front().map_or(last_number, |segment| segment.number);
+        let segment_count = last_number - first_number + 1;
+        // The salt is random, and differs with each start.
+        let random_start = to_usize(self.salt % segment_count);
+        self.scrub.pending_segments = (first_number..=last_number).collect();
+        self.scrub.pending_segments.rotate_left(random_start);
+        self.scrub.suspected_in_pass.clear();
+        self.scrub.snapshot_check = self.snapshot_files.begin_check();
     }
 
-    /// Acts on what a scan has found. Returns the live records that are lost.
+    /// Writes back the corrections of a scan, and records the holes that it has found. Returns the live records that are lost.
     fn handle_scan(
         &mut self,
         segment: &SegmentInfo,
         positions: &BatchPositions,
     ) -> io::Result<Vec<(PartitionId, Range<Offset>)>> {
         let name = segment_name(segment.number);
+        // A segment with holes will be replaced anyway.
         if !positions.corrections.is_empty() && !positions.has_holes {
             let mut file = self.folder.open(&name)?;
             for correction in &positions.corrections {
@@ -152,12 +151,13 @@ impl SegmentLog {
             self.position_cache.remove(segment.number);
         }
         if positions.has_holes {
-            self.scrub.record_holes(segment.number, !lost_ranges.is_empty());
+            let has_lost_batches = !lost_ranges.is_empty();
+            self.scrub.record_holes(segment.number, has_lost_batches);
         }
         Ok(lost_ranges)
     }
 
-    /// Appends those of these batches that cannot be read. Fails only if a write fails.
+    /// Appends each of `batches`, which come from another replica, if the local copy is unreadable. Fails only if a write fails.
     pub(super) fn repair(&mut self, partition: PartitionId, batches: &[Batch]) -> io::Result<UpkeepResult> {
         let mut log_writes = LogWrites::default();
         let mut repaired_count = 0;
@@ -168,18 +168,21 @@ impl SegmentLog {
                 continue;
             }
             let from = batch.first.max(extent.first);
-            // A read without a budget returns just the first batch, if that is intact.
-            let read_result = self.read_intact_prefix(&Read { partition, from, until: from, bytes: 0 });
+            // A read always returns its first batch if that is intact, even with an empty range and no bytes.
+            let first_batch_only = Read { partition, from, until: from, bytes: 0 };
+            let local_read = self.read_intact_prefix(&first_batch_only);
+            // With another leader epoch at these offsets, the local log does not contain this batch.
             if extent.epoch != batch.epoch {
                 return Ok(UpkeepResult::Declined);
             }
-            if read_result.is_ok_and(|intact_batches| !intact_batches.is_empty()) {
+            let is_readable = local_read.is_ok_and(|intact_batches| !intact_batches.is_empty());
+            if is_readable {
                 continue;
             }
             // This log may have been truncated within the batch.
-            let kept_record_count = saturating_u32(extent.end.value() - batch.first.value());
-            log_writes
-                .push_moved(partition, Batch { count: batch.count.min(kept_record_count), ..batch.clone() });
+            let count_until_extent_end = saturating_u32(extent.end.value() - batch.first.value());
+            let count = batch.count.min(count_until_extent_end);
+            log_writes.push_moved(partition, Batch { count, ..batch.clone() });
             repaired_count += 1;
         }
         if repaired_count > 0 {

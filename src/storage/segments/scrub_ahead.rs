@@ -1,7 +1,8 @@
-//! Reads the next segment of a [scrub](super::scrub) pass in the background, during the pause before its step.
+//! Verifies the next segment of the [scrub](super::scrub) in a background job, during the pause between two scrub steps.
 //!
-//! Writes wait for a step, and reading a segment takes as long as dozens of them. So a step skips a segment that the job has
-//! found intact. It reads any other one again, because it must not act on an old finding while the disk is failing.
+//! A step blocks all writes, and reading a segment takes as long as dozens of writes. So a step skips a segment that the job has
+//! found intact. If the job has found damage, the step reads the segment again, because the finding may be outdated on a failing
+//! disk.
 
 use std::sync::mpsc;
 
@@ -10,7 +11,7 @@ use super::folder::DynFolder;
 use super::position_cache::scan_segment;
 use super::positions::BatchPositions;
 
-/// Runs one such job at a time.
+/// Verifies one segment at a time in the background.
 pub(super) struct ScrubAhead {
     folder: Box<dyn DynFolder>,
     job: Option<Job>,
@@ -18,8 +19,8 @@ pub(super) struct ScrubAhead {
 
 struct Job {
     segment_number: u64,
-    /// Receives whether the segment is intact, when the job has released the directory.
-    is_intact: mpsc::Receiver<bool>,
+    /// Receives whether the segment is intact, after the job has dropped its handle to the directory.
+    result_receiver: mpsc::Receiver<bool>,
 }
 
 impl ScrubAhead {
@@ -27,44 +28,49 @@ impl ScrubAhead {
         ScrubAhead { folder, job: None }
     }
 
-    /// Starts to read a segment, unless that was begun already.
+    /// Starts a job for a segment, unless there is one for it. First waits for any other job, and discards its result.
     pub(super) fn start(&mut self, owner_hash: u64, segment: SegmentInfo) {
-        if self.is_reading(segment.number) {
+        if self.has_job_for(segment.number) {
             return;
         }
         self.join();
-        let (sender, receiver) = mpsc::channel();
+        let (result_sender, result_receiver) = mpsc::channel();
         let folder = self.folder.share();
-        self.job = Some(Job { segment_number: segment.number, is_intact: receiver });
+        self.job = Some(Job { segment_number: segment.number, result_receiver });
         self.folder.run(Box::new(move || {
-            let positions = scan_segment(&*folder, owner_hash, &segment);
+            let scan_result = scan_segment(&*folder, owner_hash, &segment);
+            // The handle must be gone when `join` returns.
             drop(folder);
-            let _ = sender.send(positions.is_ok_and(|positions| is_intact(&positions)));
+            let _ = result_sender.send(scan_result.is_ok_and(|positions| is_intact(&positions)));
         }));
     }
 
-    /// Returns whether the job finds a segment intact. Waits for it if it reads that one.
+    /// Waits for the job for this segment, and returns whether it has found the segment intact.
+    ///
+    /// Returns `false` at once if there is no such job.
     pub(super) fn confirms_intact(&mut self, segment_number: u64) -> bool {
-        self.is_reading(segment_number) && self.join() == Some(true)
+        self.has_job_for(segment_number) && self.join()
     }
 
-    fn is_reading(&self, segment_number: u64) -> bool {
+    fn has_job_for(&self, segment_number: u64) -> bool {
         self.job.as_ref().is_some_and(|job| job.segment_number == segment_number)
     }
 
-    /// Waits for the job, and returns whether it has found its segment intact. Returns `None` if no job has run.
-    fn join(&mut self) -> Option<bool> {
-        let job = self.job.take()?;
+    /// Waits for the job, if there is one. Returns whether it has found its segment intact.
+    fn join(&mut self) -> bool {
+        let Some(job) = self.job.take() else { return false };
         self.folder.wait_for_jobs();
-        job.is_intact.recv().ok()
+        // A job that has ended without a result has verified nothing.
+        job.result_receiver.recv().unwrap_or(false)
     }
 }
 
+/// Returns whether a scan has found nothing to repair: no flipped bits, no other damage, and no batches without a payload.
 fn is_intact(positions: &BatchPositions) -> bool {
     positions.corrections.is_empty() && !positions.has_damage && !positions.has_placeholders
 }
 
-/// Releases the directory, so that it can be opened again at once.
+/// Waits for the job, whose handle would keep the directory locked.
 impl Drop for ScrubAhead {
     fn drop(&mut self) {
         self.join();

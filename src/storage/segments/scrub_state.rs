@@ -1,4 +1,7 @@
 //! What the [scrub](super::scrub) remembers between its steps.
+//!
+//! A *pass* verifies all segments and the snapshot. A *suspect* is a segment in which damage was noticed outside of the pass, for
+//! example by a read. A *hole* is damage outside of payloads, for which a [gap](super::gap) file replaces the whole segment.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,20 +11,33 @@ use crate::base::sorted_map::SortedMap;
 /// Progress of the scrub, and the segments that it has found to be damaged.
 #[derive(Debug, Default)]
 pub(super) struct ScrubState {
-    /// Segments that are left of this pass.
+    /// Numbers of the segments that this pass has yet to verify.
     pub(super) pending_segments: VecDeque<u64>,
-    /// The snapshot, if a part of it is left of this pass.
+    /// Progress through the snapshot, or `None` if this pass has no part of it left to verify.
     pub(super) snapshot_check: Option<SnapshotCheck>,
-    /// Segments that are read before the rest of the pass.
+    /// Numbers of the segments that are verified before the rest of the pass.
     pub(super) suspect_queue: BTreeSet<u64>,
-    /// Segments that were suspects during this pass. Reads that keep failing must not stall it.
+    /// Numbers of all suspects during this pass. Each is queued only once, so that failing reads cannot stall the pass.
     pub(super) suspected_in_pass: BTreeSet<u64>,
-    /// Segments with holes. The value says whether a gap may replace the segment now, because the repair has had its chance.
-    pub(super) segments_with_holes: SortedMap<u64, bool>,
+    /// The segments with holes, by number.
+    segments_with_holes: SortedMap<u64, Replacement>,
+}
+
+/// When a gap may replace a segment with holes.
+#[derive(Debug, Eq, PartialEq)]
+enum Replacement {
+    /// After the next scan. Until then, the node can repair the lost batches from other replicas.
+    AwaitingRepair,
+    /// Now. Batches that are still lost become placeholders without a payload.
+    Due,
 }
 
 impl ScrubState {
-    /// Makes the next steps read a segment first, unless it was a suspect in this pass already.
+    pub(super) fn is_pass_finished(&self) -> bool {
+        self.pending_segments.is_empty() && self.snapshot_check.is_none()
+    }
+
+    /// Queues a segment ahead of the pass, unless it was a suspect in this pass already.
     pub(super) fn mark_suspect(&mut self, segment_number: u64) {
         if self.suspected_in_pass.insert(segment_number) {
             self.suspect_queue.insert(segment_number);
@@ -32,12 +48,19 @@ impl ScrubState {
         self.segments_with_holes.contains_key(&segment_number)
     }
 
-    /// Returns the first segment that a gap is to replace.
+    /// Returns the number of the newest segment with holes.
+    pub(super) fn newest_with_holes(&self) -> Option<u64> {
+        self.segments_with_holes.keys().next_back().copied()
+    }
+
+    /// Returns the number of the oldest segment whose replacement by a gap is due.
     pub(super) fn next_to_replace(&self) -> Option<u64> {
-        self.segments_with_holes
-            .iter()
-            .find(|(_, is_due)| **is_due)
-            .map(|(segment_number, _)| *segment_number)
+        for (segment_number, replacement) in self.segments_with_holes.iter() {
+            if *replacement == Replacement::Due {
+                return Some(*segment_number);
+            }
+        }
+        None
     }
 
     /// Forgets a segment that was released.
@@ -46,11 +69,15 @@ impl ScrubState {
         self.segments_with_holes.remove(&segment_number);
     }
 
-    /// Records holes in a segment. Its lost batches have one more step to be repaired before placeholders stand for them.
+    /// Records that a scan has found holes in a segment.
+    ///
+    /// If the holes are new and have cost batches, the segment is queued for a second scan, which gives the repair time.
     pub(super) fn record_holes(&mut self, segment_number: u64, has_lost_batches: bool) {
-        let is_due = !has_lost_batches || self.has_holes(segment_number);
-        self.segments_with_holes.insert(segment_number, is_due);
-        if !is_due {
+        let is_first_finding = !self.has_holes(segment_number);
+        let awaits_repair = has_lost_batches && is_first_finding;
+        let replacement = if awaits_repair { Replacement::AwaitingRepair } else { Replacement::Due };
+        self.segments_with_holes.insert(segment_number, replacement);
+        if awaits_repair {
             self.suspect_queue.insert(segment_number);
         }
     }

@@ -27,45 +27,58 @@ const POSITION_CACHE_BYTES: usize = 64 * 1024 * 1024;
 /// A [`SegmentStorage`](super::SegmentStorage) without the type of its directory, so that it is compiled only once.
 pub(super) struct SegmentLog {
     pub(super) folder: Box<dyn DynFolder>,
+    /// Hash of this node and its cluster, which each segment has in its header.
     pub(super) owner_hash: u64,
+    /// Random number of this start, which is mixed into the checksums of new segments.
     pub(super) salt: u64,
+    /// Configured length of one segment.
     pub(super) segment_bytes: u64,
     /// Segments before the current one, oldest first.
     pub(super) full_segments: VecDeque<SegmentInfo>,
+    /// Files for future segments.
     pub(super) spares: Spares,
     pub(super) preallocator: Preallocator,
     pub(super) checkpointer: Checkpointer,
-    /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
+    /// Number of the segment that was the current one at the last Raft snapshot, or else at the start.
     pub(super) last_compaction_segment: u64,
-    /// Whether the disk had no space for the last new file.
+    /// Whether the last attempt to create a spare file has failed for lack of space.
     pub(super) is_out_of_space: bool,
-    /// Whether the log has reported a full disk, and has not found space since.
+    /// Whether the log has told the node that the disk is full, and has not told it of new space since.
     pub(super) has_reported_full_disk: bool,
-    /// Whether the node measures the space, and so stops writing records by itself.
+    /// Whether the node [measures](super::space) the free space, and so stops writing records by itself.
     pub(super) is_space_monitored: bool,
-    /// Whether Raft entries may use the margin of the current segment, because the node rations it.
+    /// Whether Raft entries may use most of the [margin](super::reclamation) at the end of the current segment.
+    ///
+    /// This is set if the disk is reported full when the segment is nearly full. The node then limits its entries itself.
     pub(super) is_margin_reduced: bool,
+    /// The segment to which new records are written.
     pub(super) current: CurrentSegment,
+    /// The node's durable state as of the last write, apart from Raft entries and partition batches.
     pub(super) state: State,
-    /// The state that was read at the start, until the node takes it.
+    /// Everything that was read at the start, until the node takes it.
     pub(super) recovered_state: Option<Durable>,
     pub(super) snapshot_files: SnapshotFiles,
+    /// Which snapshots are current and saved. It is shared with the thread that saves them.
     pub(super) snapshot_status: SharedSnapshotStatus,
     /// Segments that contain each partition's log.
     pub(super) index: Index,
     /// Positions of the batches in the segments that were read last.
     pub(super) position_cache: PositionCache,
+    /// Progress of moving the live batches out of an old segment.
     pub(super) mover: MoveProgress,
+    /// Progress of the background verification of checksums.
     pub(super) scrub: ScrubState,
+    /// Verifies the segment of the next scrub step in advance.
     pub(super) scrub_ahead: ScrubAhead,
-    /// The full segment that was read last.
+    /// The full segment that was read last, whose file is kept open.
     pub(super) last_read_segment: Option<OpenSegment>,
     /// Buffer for the next record, kept to reuse its memory.
     pub(super) buffer: Vec<u8>,
-    /// Whether an empty record follows the last batch.
+    /// Whether an empty record follows the last write batch, so that damage to that batch cannot pass for a torn write.
     pub(super) is_last_batch_confirmed: bool,
     /// Number of reads that have met damage in a segment whose positions were cached.
     pub(super) failed_read_count: u64,
+    /// Number of flipped bits that were corrected in memory at the start.
     pub(super) corrected_bits: usize,
 }
 
@@ -76,6 +89,7 @@ pub(super) struct OpenSegment {
 }
 
 impl SegmentLog {
+    /// Recovers the log in `folder`, or creates one.
     pub(super) fn open(
         folder: Box<dyn DynFolder>,
         owner: &Owner,
@@ -87,7 +101,7 @@ impl SegmentLog {
         let first_header = SegmentHeader { number: FIRST_SEGMENT_NUMBER, salt, owner_hash };
         let recovered_log = recovery::recover(&*folder, first_header, segment_bytes, scope)?;
         let mut replay = recovered_log.replay;
-        let logs = replay.take_logs();
+        let partition_logs = replay.take_logs();
         let mut scrub = ScrubState::default();
         for segment in replay.damaged_segments() {
             scrub.mark_suspect(segment);
@@ -126,6 +140,7 @@ impl SegmentLog {
             snapshot_files,
             snapshot_status,
             index: replay.index,
+            // The simulator may lower this limit.
             position_cache: PositionCache::new(Knob::IndexBytes.or(POSITION_CACHE_BYTES)),
             mover: MoveProgress::default(),
             scrub,
@@ -139,9 +154,10 @@ impl SegmentLog {
         let disk_space = log
             .check_space_at_start(replay.payload_bytes_since_snapshot)
             .map_err(|error| log.storage_error(&error))?;
+        // The disk counts as full if it lacks space for records, or had none for the last snapshot.
         let is_disk_full = disk_space.missing.is_some() || disk_space.lacks_snapshot;
-        let mut logs =
-            logs.with_room(disk_space).with_damage(recovered_log.damage.map(|error| error.to_string()));
+        let damage_description = recovered_log.damage.map(|error| error.to_string());
+        let mut logs = partition_logs.with_room(disk_space).with_damage(damage_description);
         if is_disk_full {
             logs.space_for_entries = log.space_for_entries();
         }
@@ -149,7 +165,7 @@ impl SegmentLog {
         Ok(log)
     }
 
-    /// Finds out whether the disk is full, and removes the obsolete snapshots if it is.
+    /// Returns the state of the disk space for the node. Removes the obsolete snapshots if the disk is full.
     fn check_space_at_start(&mut self, payload_bytes_since_snapshot: u64) -> io::Result<Room> {
         let missing_bytes = self.detect_full_disk()?;
         if missing_bytes.is_some() {

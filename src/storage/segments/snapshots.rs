@@ -1,8 +1,10 @@
 //! Snapshots, each in its own file next to the segments.
 //!
 //! ```text
-//!   snapshot-<index>-<term>:   length of the state 8 │ XXH3-64 of it 8 │ the state
+//!   snapshot-<index>-<term>:   length of the state (8 bytes) │ XXH3-64 of the state (8 bytes) │ the state
 //! ```
+//!
+//! The *state* is the serialized state machine.
 //!
 //! A file is written under another name, synced, and then renamed. So a file with the name of a snapshot is
 //! complete. The log records which snapshot is the current one.
@@ -28,7 +30,7 @@ const SNAPSHOT_HEADER_BYTES: usize = 16;
 const CHECK_STEP_BYTES: u64 = 16 * 1024 * 1024;
 /// Prefix of the names of complete snapshots.
 const COMPLETE_FILES_PREFIX: &str = "snapshot-";
-/// Prefix that also covers [`TEMPORARY_NAME`] and [`DISK_FULL_MARKER`].
+/// Prefix of the names of complete snapshots, of [`TEMPORARY_NAME`] and of [`DISK_FULL_MARKER`].
 const ALL_FILES_PREFIX: &str = "snapshot";
 /// Name of a file that is not complete yet.
 pub(super) const TEMPORARY_NAME: &str = "snapshot.new";
@@ -40,6 +42,7 @@ const DISK_FULL_MARKER: &str = "snapshot.full";
 pub(super) struct SnapshotFiles {
     folder: Box<dyn DynFolder>,
     snapshot_status: SharedSnapshotStatus,
+    /// Files for future segments, which are removed if a snapshot needs their space.
     spares: Spares,
 }
 
@@ -52,7 +55,7 @@ impl SnapshotFiles {
         SnapshotFiles { folder, snapshot_status, spares }
     }
 
-    /// Reads the snapshot at `position`. `prefix` precedes the name of its file, as it does after a quarantine.
+    /// Reads the snapshot at `position`. `prefix` is empty, or the `damaged.<n>.` before the names of a quarantined store.
     pub(super) fn load(
         &self,
         prefix: &str,
@@ -69,9 +72,11 @@ impl SnapshotFiles {
             let file = self.folder.open(&name)?;
             let mut bytes = BytesMut::zeroed(to_usize(file.length()?));
             file.read(0, &mut bytes)?;
-            let state = bytes.split_off(SNAPSHOT_HEADER_BYTES.min(bytes.len())).freeze();
-            // Only the header is left in `bytes`.
-            let is_intact = bytes == header_for(&state)[..];
+            // A truncated file may be shorter than a header.
+            let header_end = SNAPSHOT_HEADER_BYTES.min(bytes.len());
+            let stored_header = bytes.split_to(header_end);
+            let state = bytes.freeze();
+            let is_intact = stored_header[..] == header_for(&state)[..];
             Ok(is_intact.then_some(state))
         };
         match read_if_intact() {
@@ -94,7 +99,9 @@ impl SnapshotFiles {
         })
     }
 
-    /// Verifies the next chunk. Returns `None` if the check has ended, or if another snapshot has become the current one.
+    /// Verifies the next part of the snapshot, and adds the findings to `report`.
+    ///
+    /// Returns the check to continue with, or `None` if it has ended or another snapshot has become the current one.
     pub(super) fn continue_check(
         &self,
         mut check: SnapshotCheck,
@@ -123,6 +130,7 @@ impl SnapshotFiles {
         None
     }
 
+    /// Hashes up to [`CHECK_STEP_BYTES`] more of the state. At its end, compares the result with the header.
     fn check_next_part(
         &self,
         name: &str,
@@ -130,6 +138,7 @@ impl SnapshotFiles {
         report: &mut Scrubbed,
     ) -> io::Result<CheckOutcome> {
         let file = self.folder.open(name)?;
+        // A file that is shorter than its header is damaged.
         let Some(state_length) = file.length()?.checked_sub(to_u64(SNAPSHOT_HEADER_BYTES)) else {
             return Ok(CheckOutcome::Damaged);
         };
@@ -167,15 +176,16 @@ impl SnapshotFiles {
 
     /// Removes the complete snapshots other than the current one, which otherwise stay until the next save.
     ///
-    /// No saved snapshot may be waiting for the batch that makes it the current one.
+    /// The caller must make sure that no newer snapshot is saved and still waits for the write batch that makes it current.
     pub(super) fn remove_obsolete(&self) -> io::Result<()> {
         self.remove_all_but_current(COMPLETE_FILES_PREFIX)
     }
 
+    /// Writes a snapshot to its file. It becomes the current one only when a write batch refers to it.
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let result = self.write_freeing_spares(snapshot);
         if result.is_err() {
-            // Whatever the cause, a node that has been full waits for a report of space before it tries again.
+            // After a full disk, the node retries only when `recheck_space` finds this much space, whatever caused the failure.
             lock(&self.snapshot_status).failed_snapshot_bytes = Some(to_u64(snapshot.state.len()));
         }
         result
@@ -194,7 +204,7 @@ impl SnapshotFiles {
             let has_freed_spare =
                 self.spares.remove_one(&*self.folder).map_err(|error| self.storage_error(&error))?;
             if !has_freed_spare {
-                // The space of the unfinished file is free again, so there is space for an empty one.
+                // Removing the unfinished file makes space for the marker.
                 self.remove_all_but_current(ALL_FILES_PREFIX).map_err(|error| self.storage_error(&error))?;
                 self.folder.create(DISK_FULL_MARKER).map_err(|error| self.storage_error(&error))?;
                 return Err(StorageError::Failed {
@@ -231,7 +241,8 @@ impl SnapshotFiles {
     fn remove_all_but_current(&self, prefix: &str) -> io::Result<()> {
         let current_name = lock(&self.snapshot_status).current.map(snapshot_name);
         for file_name in self.folder.list()? {
-            if file_name.starts_with(prefix) && Some(&file_name) != current_name.as_ref() {
+            let is_current = current_name.as_ref() == Some(&file_name);
+            if file_name.starts_with(prefix) && !is_current {
                 self.folder.remove(&file_name)?;
             }
         }
@@ -259,12 +270,13 @@ fn header_for(state: &[u8]) -> [u8; SNAPSHOT_HEADER_BYTES] {
 
 fn encode_header(state_length: u64, checksum: u64) -> [u8; SNAPSHOT_HEADER_BYTES] {
     let mut header = [0; SNAPSHOT_HEADER_BYTES];
-    header[..8].copy_from_slice(&state_length.to_le_bytes());
-    header[8..].copy_from_slice(&checksum.to_le_bytes());
+    let (length_field, checksum_field) = header.split_at_mut(size_of::<u64>());
+    length_field.copy_from_slice(&state_length.to_le_bytes());
+    checksum_field.copy_from_slice(&checksum.to_le_bytes());
     header
 }
 
-/// The result of verifying a chunk of a snapshot.
+/// The result of verifying a part of a snapshot.
 enum CheckOutcome {
     Unfinished,
     Intact,
@@ -273,6 +285,7 @@ enum CheckOutcome {
 
 /// The progress of the scrub through a snapshot.
 pub(super) struct SnapshotCheck {
+    /// Index and term of the snapshot.
     position: Position,
     /// Bytes of the state that the hasher has seen.
     hashed_bytes: u64,
@@ -288,12 +301,12 @@ impl fmt::Debug for SnapshotCheck {
     }
 }
 
-/// What the storage thread and the saver share about the snapshots.
+/// The status that the storage thread shares with the thread of the [`SnapshotSaver`].
 pub(super) type SharedSnapshotStatus = Arc<Mutex<SnapshotStatus>>;
 
 #[derive(Debug, Default)]
 pub(super) struct SnapshotStatus {
-    /// Position of the current snapshot. Saving another snapshot must not remove it.
+    /// Position of the current snapshot, which is the one that the log refers to. Saving another snapshot must not remove it.
     pub(super) current: Option<Position>,
     /// Position of the last snapshot that this process has saved.
     pub(super) last_saved: Option<Position>,

@@ -1,4 +1,6 @@
 //! Tells the node how many records the disk can take, so that it stops accepting them before a write fails.
+//!
+//! The *reserve* is the spare files that partition records may not use: see [reclamation](super::reclamation).
 
 use std::io;
 
@@ -12,31 +14,14 @@ use crate::partition::upkeep::{Capacity, Shortage, Space};
 const MEASUREMENTS_PER_SEGMENT: u64 = 4;
 
 impl SegmentLog {
-    /// Measures the space for records, and the sizes of these `partitions`. Fails only if a write fails.
+    /// Measures the space for records, and the sizes of these `partitions`. Reclaims space first if it is short.
+    ///
+    /// Fails only if a write fails.
     pub(super) fn measure(&mut self, partitions: &[PartitionId]) -> io::Result<Space> {
         self.is_space_monitored = true;
-        // The file of the next segment is created when half of this one is used.
-        let has_only_reserve = self.available_file_count() <= to_u64(self.reserved_file_count());
-        let is_half_used = self.current.end > self.current.length / 2;
-        let lacks_next_file = has_only_reserve && is_half_used;
-        let mut missing_space = None;
-        if self.is_out_of_space || lacks_next_file {
-            let has_next_file = self.reclaim_until_next_file()?;
-            if !has_next_file {
-                missing_space = self.detect_full_disk()?;
-            }
-        }
-        let shortage = missing_space
-            .map(|missing_bytes| Shortage { missing_bytes, space_for_entries: self.space_for_entries() });
-        // The rest of the next segment is for the records that the node has accepted when it learns of a full disk.
-        let writable_bytes = match self.bytes_beyond_reserve(self.reserved_file_count()) {
-            Some(bytes) => bytes.saturating_add(self.segment_bytes / 2),
-            None => self.remaining_segment_bytes().saturating_sub(2 * self.margin_bytes()).max(1),
-        };
-        // All these bytes may come in one write, and a write that exceeds a segment cannot use the spare files.
-        let largest_file_bytes = self.folder.free_bytes().unwrap_or(0).saturating_sub(self.segment_bytes);
+        let shortage = self.reclaim_or_report_shortage()?;
         Ok(Space {
-            writable_bytes: writable_bytes.min(largest_file_bytes.max(self.segment_bytes / 2)),
+            writable_bytes: self.writable_bytes(),
             step_bytes: self.segment_bytes / MEASUREMENTS_PER_SEGMENT,
             capacity: self.capacity(),
             shortage,
@@ -47,24 +32,65 @@ impl SegmentLog {
         })
     }
 
+    /// Reclaims space if the next segment lacks a file. Returns the shortage if the disk is still full then.
+    fn reclaim_or_report_shortage(&mut self) -> io::Result<Option<Shortage>> {
+        let has_only_reserve = self.available_file_count() <= to_u64(self.reserved_file_count());
+        // The file of the next segment is due when half of the current segment is used.
+        let lacks_next_file = has_only_reserve && self.current.is_half_used();
+        if !self.is_out_of_space && !lacks_next_file {
+            return Ok(None);
+        }
+        let has_next_file = self.reclaim_until_next_file()?;
+        if has_next_file {
+            return Ok(None);
+        }
+        let Some(missing_bytes) = self.detect_full_disk()? else { return Ok(None) };
+        Ok(Some(Shortage { missing_bytes, space_for_entries: self.space_for_entries() }))
+    }
+
+    /// Returns the bytes of records that the node may write without another measurement.
+    fn writable_bytes(&self) -> u64 {
+        let half_segment_bytes = self.segment_bytes / 2;
+        let total_bytes = match self.bytes_beyond_reserve_and_next_file(self.reserved_file_count()) {
+            // The other half of the next file is for the records that are in flight when the node learns of a full disk.
+            Some(bytes) => bytes.saturating_add(half_segment_bytes),
+            // Only the current segment is left. At least one byte is granted, so that the node can still make progress.
+            None => self.remaining_segment_bytes().saturating_sub(self.nearly_full_threshold_bytes()).max(1),
+        };
+        // All these bytes may come in one write. Half a segment fits into a spare file, but a larger write may need a new file.
+        let new_file_bytes_max = self.known_free_bytes().saturating_sub(self.segment_bytes);
+        let single_write_bytes_max = new_file_bytes_max.max(half_segment_bytes);
+        total_bytes.min(single_write_bytes_max)
+    }
+
+    /// Returns the free and the used space for records, or `None` if the file system does not report its free space.
     fn capacity(&self) -> Option<Capacity> {
-        // The capacity is unknown unless the file system reports its free space.
-        self.folder.free_bytes()?;
-        let free_bytes = self
-            .bytes_beyond_reserve(RESERVED_FILES_MAX)
-            .unwrap_or(0)
-            .saturating_add(self.reclaimable_bytes());
+        let reports_free_space = self.folder.free_bytes().is_some();
+        if !reports_free_space {
+            return None;
+        }
+        let unused_bytes = self.bytes_beyond_reserve_and_next_file(RESERVED_FILES_MAX).unwrap_or(0);
+        let free_bytes = unused_bytes.saturating_add(self.reclaimable_bytes());
         Some(Capacity { free_bytes, used_bytes: self.index.total_live_bytes() })
     }
 
-    /// Returns the bytes that can be written while `reserved_file_count` files and one for the next segment are left, if there are that many.
-    fn bytes_beyond_reserve(&self, reserved_file_count: usize) -> Option<u64> {
-        let file_count = self.available_file_count().checked_sub(to_u64(reserved_file_count) + 1)?;
-        Some(file_count.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes()))
+    /// Returns the bytes that can be written without using `reserved_file_count` files and one more for the next segment.
+    ///
+    /// Returns `None` if fewer files than that are available.
+    fn bytes_beyond_reserve_and_next_file(&self, reserved_file_count: usize) -> Option<u64> {
+        let withheld_file_count = to_u64(reserved_file_count) + 1;
+        let usable_file_count = self.available_file_count().checked_sub(withheld_file_count)?;
+        let usable_file_bytes = usable_file_count.saturating_mul(self.segment_bytes);
+        Some(usable_file_bytes.saturating_add(self.remaining_segment_bytes()))
     }
 
-    /// Returns the number of spare files, and of those for which the disk is known to have space.
+    /// Returns the number of spare files, plus the number of new files for which the disk has space.
     fn available_file_count(&self) -> u64 {
-        to_u64(self.spares.count()) + self.folder.free_bytes().unwrap_or(0) / self.segment_bytes
+        to_u64(self.spares.count()) + self.known_free_bytes() / self.segment_bytes
+    }
+
+    /// Returns the free space of the disk, or 0 if the file system does not report it.
+    fn known_free_bytes(&self) -> u64 {
+        self.folder.free_bytes().unwrap_or(0)
     }
 }

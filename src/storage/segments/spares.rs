@@ -12,12 +12,15 @@ use crate::base::primitives::{lock, to_u64, to_usize};
 
 /// Number of the first segment of a new log.
 pub(super) const FIRST_SEGMENT_NUMBER: u64 = 1;
-/// Number of spare files that are reserved for data other than records of partitions.
+/// Number of spare files that are reserved for data other than partition records. A log with fewer full segments reserves fewer.
 pub(super) const RESERVED_FILES_MAX: usize = 2;
 /// Minimum capacity of the pool of spare files. The files of released segments that exceed the capacity are removed.
 const POOL_CAPACITY_MIN: usize = 6;
-/// A file that is written in the background is synced after this many bytes, so that the sync of a write batch never waits
-/// for more.
+/// Files that the pool keeps besides those it expects to need: one for the next segment, and one because the demand varies.
+const POOL_SLACK_FILES: usize = 2;
+/// Unit in which large files are read and written in the background, in bytes.
+///
+/// Each written chunk is synced, so that the sync of a write batch never waits for more than one.
 pub(super) const IO_CHUNK_BYTES: usize = 256 * 1024;
 /// Advice when there is no space for a snapshot or for Raft entries.
 pub(super) const DISK_FULL_ADVICE: &str =
@@ -26,9 +29,9 @@ pub(super) const DISK_FULL_ADVICE: &str =
 /// When a file of zeros is created.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum CreationMode {
-    /// While a batch waits for it.
+    /// While a write batch waits for it. The file is synced once, at the end.
     Now,
-    /// In parallel to the batches.
+    /// In the background. The file is synced after each [`IO_CHUNK_BYTES`].
     InAdvance,
 }
 
@@ -38,14 +41,6 @@ impl CreationMode {
         match self {
             CreationMode::Now => "new",
             CreationMode::InAdvance => "new-in-advance",
-        }
-    }
-
-    /// Returns the number of bytes after which the file is synced.
-    fn sync_interval_bytes(self) -> usize {
-        match self {
-            CreationMode::Now => usize::MAX,
-            CreationMode::InAdvance => IO_CHUNK_BYTES,
         }
     }
 }
@@ -66,28 +61,39 @@ struct Pool {
     files: Vec<Spare>,
     /// Number of segments that were begun between the last two snapshots.
     segments_per_snapshot: usize,
-    /// Name of the file that was taken last, or an empty string. The file keeps this name until it is renamed to that of a
-    /// segment, so no other file may be given the name.
-    last_taken_name: String,
+    /// Name of the file that was taken last. The file keeps this name until it is renamed to that of a segment, so no other
+    /// file may be given the name.
+    last_taken_name: Option<String>,
 }
 
 impl Pool {
     /// Returns whether the log has enough files until the next snapshot releases some.
-    ///
-    /// It needs the files for the segments between two snapshots, the reserve, and two more: one for the next segment, and one
-    /// because the number of segments varies.
     fn is_full(&self) -> bool {
-        self.files.len() >= POOL_CAPACITY_MIN.max(self.segments_per_snapshot + RESERVED_FILES_MAX + 2)
+        let needed_count = self.segments_per_snapshot + RESERVED_FILES_MAX + POOL_SLACK_FILES;
+        self.files.len() >= needed_count.max(POOL_CAPACITY_MIN)
+    }
+
+    /// Returns a name for a new spare file that no other file has.
+    fn unused_name(&self, current_segment: u64) -> String {
+        let is_taken = |name: &String| {
+            self.last_taken_name.as_ref() == Some(name) || self.files.iter().any(|spare| spare.name == *name)
+        };
+        // Each file of the pool, and the one that was taken last, can occupy one name. So one more candidate is enough.
+        let taken_count_max = self.files.len() + 1;
+        let mut candidates =
+            (0..=taken_count_max).map(|position| format!("spare-after-{current_segment:016x}-{position}"));
+        candidates.find(|name| !is_taken(name)).expect("there is a name more than files")
     }
 }
 
 impl Spares {
     /// Finds the spare files among `names`.
     pub(super) fn find(folder: &dyn DynFolder, names: &[String]) -> io::Result<Spares> {
-        let open_spare =
-            |name: &String| Ok(Spare { name: name.clone(), length: folder.open(name)?.length()? });
-        let spares = names.iter().filter(|name| name.starts_with("spare-")).map(open_spare);
-        let pool = Pool { files: spares.collect::<io::Result<_>>()?, ..Pool::default() };
+        let mut pool = Pool::default();
+        for name in names.iter().filter(|name| name.starts_with("spare-")) {
+            let length = folder.open(name)?.length()?;
+            pool.files.push(Spare { name: name.clone(), length });
+        }
         Ok(Spares(Arc::new(Mutex::new(pool))))
     }
 
@@ -109,12 +115,13 @@ impl Spares {
         let mut pool = self.lock();
         let position = pool.files.iter().rposition(|spare| spare.length >= length)?;
         let spare = pool.files.remove(position);
-        pool.last_taken_name.clone_from(&spare.name);
+        pool.last_taken_name = Some(spare.name.clone());
         Some(spare)
     }
 
-    /// Creates a spare file of zeros. `current_segment` is the number of the current segment, which makes the name
-    /// unique.
+    /// Creates a spare file of `length` zeros, and discards it if the pool is full by then.
+    ///
+    /// `current_segment` is the number of the current segment, which becomes a part of the name.
     pub(super) fn create(
         &self,
         folder: &dyn DynFolder,
@@ -122,18 +129,13 @@ impl Spares {
         length: u64,
         current_segment: u64,
     ) -> io::Result<()> {
-        let (_, temporary_name) = create_zeroed(folder, mode, length)?;
+        create_zeroed(folder, mode, length)?;
+        let temporary_name = mode.temporary_name();
         let mut pool = self.lock();
         if pool.is_full() {
             return folder.remove(temporary_name);
         }
-        // Each file of the pool, and the one that was taken last, can occupy one of these names. So one name is always free.
-        let mut names = (0..pool.files.len() + 2)
-            .map(|position| format!("spare-after-{current_segment:016x}-{position}"));
-        let is_free = |name: &String| {
-            *name != pool.last_taken_name && pool.files.iter().all(|spare| spare.name != *name)
-        };
-        let name = names.find(is_free).expect("there is a name more than files");
+        let name = pool.unused_name(current_segment);
         folder.rename(temporary_name, &name)?;
         pool.files.push(Spare { name, length });
         Ok(())
@@ -156,7 +158,7 @@ impl Spares {
     pub(super) fn remove_one(&self, folder: &dyn DynFolder) -> io::Result<bool> {
         let mut pool = self.lock();
         let Some(spare) = pool.files.pop() else { return Ok(false) };
-        // Until the file is removed, no other one may be given its name.
+        // The lock is held until the file is removed, so that no other file is given its name.
         folder.remove(&spare.name)?;
         drop(pool);
         folder.sync()?;
@@ -169,20 +171,20 @@ impl Spares {
 /// Otherwise a batch waits until a file of zeros is written and synced, on all nodes at the same time.
 pub(super) struct Preallocator {
     folder: Box<dyn DynFolder>,
-    /// Closes when the running job has ended and has released the directory.
-    job: Option<mpsc::Receiver<()>>,
-    /// Number of the segment that was the current one at the last call of `start`, or 0 before the first call.
-    segment: u64,
+    /// A channel without messages, which closes when the running job has ended and has dropped its handle to the directory.
+    done_receiver: Option<mpsc::Receiver<()>>,
+    /// Number of the segment that was the current one at the last call of `start`.
+    started_for_segment: Option<u64>,
 }
 
 impl Preallocator {
     pub(super) fn new(folder: Box<dyn DynFolder>) -> Preallocator {
-        Preallocator { folder, job: None, segment: 0 }
+        Preallocator { folder, done_receiver: None, started_for_segment: None }
     }
 
-    /// Returns whether no job was started for this segment yet.
+    /// Returns whether `start` has not been called since this segment became the current one.
     pub(super) fn is_due(&self, current_segment: u64) -> bool {
-        self.segment < current_segment
+        self.started_for_segment.is_none_or(|started_for| started_for < current_segment)
     }
 
     /// Starts to create files of `length` bytes until there are more than `reserved_file_count`.
@@ -194,14 +196,14 @@ impl Preallocator {
         reserved_file_count: usize,
     ) {
         self.wait();
-        self.segment = current_segment;
+        self.started_for_segment = Some(current_segment);
         if spares.count() > reserved_file_count {
             return;
         }
         let (done_sender, done_receiver) = mpsc::channel::<()>();
         let folder = self.folder.share();
         let spares = spares.clone();
-        self.job = Some(done_receiver);
+        self.done_receiver = Some(done_receiver);
         self.folder.run(Box::new(move || {
             while spares.count() <= reserved_file_count {
                 if let Err(error) = spares.create(&*folder, CreationMode::InAdvance, length, current_segment)
@@ -211,6 +213,7 @@ impl Preallocator {
                     break;
                 }
             }
+            // The handle must be gone when `wait` returns.
             drop(folder);
             drop(done_sender);
         }));
@@ -218,37 +221,37 @@ impl Preallocator {
 
     /// Waits until the running job has ended.
     pub(super) fn wait(&mut self) {
-        if let Some(job) = self.job.take() {
+        if let Some(done_receiver) = self.done_receiver.take() {
             self.folder.wait_for_jobs();
-            let _ = job.recv();
+            let _ = done_receiver.recv();
         }
     }
 }
 
-/// Releases the directory, so that it can be opened again at once.
+/// Waits for the job, whose handle would keep the directory locked.
 impl Drop for Preallocator {
     fn drop(&mut self) {
         self.wait();
     }
 }
 
-/// Creates a file of zeros, and returns it with its temporary name, which is not durable yet.
+/// Creates a file of zeros under the temporary name of `mode`. That name is not durable yet.
 ///
 /// If the disk is full, the file is removed again.
 pub(super) fn create_zeroed(
     folder: &dyn DynFolder,
     mode: CreationMode,
     length: u64,
-) -> io::Result<(BoxedFile, &'static str)> {
+) -> io::Result<BoxedFile> {
     let result = write_zeros(folder, mode, length);
-    if result.as_ref().is_err_and(is_disk_full) {
-        // A file can be removed from a disk that is only full. If this fails, there is another problem.
-        match folder.remove(mode.temporary_name()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(removal_error(&error)),
-            Ok(()) | Err(_) => {}
-        }
+    // A full disk does not prevent a removal. So if the removal fails, the disk has another problem, which is reported instead.
+    if result.as_ref().is_err_and(is_disk_full)
+        && let Err(error) = folder.remove(mode.temporary_name())
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(removal_error(&error));
     }
-    Ok((result?, mode.temporary_name()))
+    result
 }
 
 fn write_zeros(folder: &dyn DynFolder, mode: CreationMode, length: u64) -> io::Result<BoxedFile> {
@@ -257,11 +260,12 @@ fn write_zeros(folder: &dyn DynFolder, mode: CreationMode, length: u64) -> io::R
     let mut written_bytes = 0;
     let mut unsynced_bytes = 0;
     while written_bytes < length {
-        let chunk_bytes = to_usize(length - written_bytes).min(ZEROS.len());
-        file.write(written_bytes, &ZEROS[..chunk_bytes])?;
-        written_bytes += to_u64(chunk_bytes);
-        unsynced_bytes += chunk_bytes;
-        if written_bytes == length || unsynced_bytes >= mode.sync_interval_bytes() {
+        let write_length = to_usize(length - written_bytes).min(ZEROS.len());
+        file.write(written_bytes, &ZEROS[..write_length])?;
+        written_bytes += to_u64(write_length);
+        unsynced_bytes += write_length;
+        let has_filled_chunk = mode == CreationMode::InAdvance && unsynced_bytes >= IO_CHUNK_BYTES;
+        if written_bytes == length || has_filled_chunk {
             file.sync()?;
             unsynced_bytes = 0;
         }
@@ -285,17 +289,24 @@ pub(super) fn segment_name(number: u64) -> String {
 /// The empty prefix of the names of the files that are in use, as opposed to `damaged.<n>.` for quarantined ones.
 pub(super) const LIVE_FILE_PREFIX: &str = "";
 
-/// End of the name of a gap. It begins like the name of its segment, so that every version quarantines it.
+/// Suffix that turns the name of a segment into that of its [gap](super::gap).
+///
+/// Releases that know no gaps recognize such a name too, and quarantine the file with the rest of the store.
 pub(super) const GAP_SUFFIX: &str = ".gap";
 
 /// Returns the numbers of the segments and [gaps](super::gap) among these files, in ascending order.
 pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
-    let parse_number =
-        |name: &String| u64::from_str_radix(name.strip_prefix("log-")?.trim_end_matches(GAP_SUFFIX), 16).ok();
-    let mut numbers: Vec<u64> = names.iter().filter_map(parse_number).collect();
+    let mut numbers: Vec<u64> = names.iter().filter_map(|name| parse_segment_number(name)).collect();
     numbers.sort_unstable();
+    // After a crash, a segment and its gap can both exist.
     numbers.dedup();
     numbers
+}
+
+/// Returns the number in the name of a segment or a gap, or `None` for any other file.
+fn parse_segment_number(name: &str) -> Option<u64> {
+    let hex_digits = name.strip_prefix("log-")?.trim_end_matches(GAP_SUFFIX);
+    u64::from_str_radix(hex_digits, 16).ok()
 }
 
 #[cfg(test)]

@@ -1,8 +1,11 @@
 //! Reads all partition logs in the order of the segments, with one segment in memory at a time.
 //!
 //! Each log must be read in the order of its offsets, but the [mover](super::mover) puts old batches into new segments. So the
-//! segments are visited like the floors of an elevator: a log that continues in an earlier segment waits for the next round. A
-//! store without moved batches needs one round.
+//! segments are visited in rounds, each in ascending order: a log that continues in an earlier segment waits for the next round.
+//! A store without moved batches needs one round.
+//!
+//! An *extent* is the part of a partition's log that is in one segment. A *placeholder* is a batch without a payload, which
+//! stands for lost records.
 
 use std::collections::BTreeMap;
 
@@ -15,20 +18,22 @@ use super::logs::placeholder_batch;
 use super::positions::BatchPositions;
 use super::recovery::lost_records_error;
 use super::segment_log::SegmentLog;
-use super::spares::segment_name;
+use super::spares::{FIRST_SEGMENT_NUMBER, segment_name};
 use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
-
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
 use crate::storage::StorageError;
+
+/// An offset that is not after the start of any partition log.
+const LOWEST_OFFSET: Offset = Offset::new(0);
 
 /// The result of reading a whole segment log: see [`SegmentStorage::survey`](super::SegmentStorage::survey).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Survey {
-    /// Number of batches and bytes of records in each partition log that has any.
+    /// The pair (number of batches, bytes of records) for each partition log that is not empty.
     pub sizes: BTreeMap<PartitionId, (u64, u64)>,
     /// Number of flipped bits that were corrected. They are not repaired on disk.
     pub corrected_bits: usize,
@@ -39,7 +44,8 @@ pub struct Survey {
 /// A segment in memory, with the positions of its batches.
 #[derive(Default)]
 struct ScannedSegment {
-    bytes: Bytes,
+    /// Content of the file.
+    file_bytes: Bytes,
     positions: BatchPositions,
     /// The first damage outside of payloads, if there is any.
     damage: Option<StorageError>,
@@ -48,37 +54,43 @@ struct ScannedSegment {
 /// Receives a batch, and returns whether to continue.
 type Visitor<'a> = &'a mut dyn FnMut(PartitionId, Batch) -> bool;
 
+/// Extents with their partitions, by the number of the segment that contains them.
+type ExtentsBySegment = SortedMap<u64, Vec<(PartitionId, LogExtent)>>;
+
 impl SegmentLog {
+    /// Verifies every segment, and counts the batches and bytes of each partition log. Fails at the first damage.
     pub(super) fn survey(&self) -> Result<Survey, StorageError> {
         let mut survey = Survey::default();
-        let mut extents_by_segment = SortedMap::<u64, Vec<_>>::new();
+        let mut extents_by_segment = ExtentsBySegment::new();
         for partition in self.index.partitions() {
-            for extent in self.index.extents(partition, Offset::default()) {
+            for extent in self.index.extents(partition, LOWEST_OFFSET) {
                 extents_by_segment.entry(extent.segment).or_default().push((partition, extent));
             }
         }
         let full_segments = self.full_segments.iter().copied().filter(|segment| !segment.is_gap());
         for segment in full_segments.chain([self.current.info()]) {
             let scanned_segment = self.load_and_scan(&segment)?;
-            let mut first_lost = None;
+            let mut first_lost_batch = None;
             for (partition, extent) in extents_by_segment.remove(&segment.number).unwrap_or_default() {
                 scanned_segment.visit_extent(partition, &extent, &mut |partition, batch| {
-                    if batch.records.is_empty() {
-                        first_lost.get_or_insert((partition, batch.first..batch.end()));
+                    if is_placeholder(&batch) {
+                        first_lost_batch.get_or_insert((partition, batch.first..batch.end()));
                     }
-                    let (batch_count, bytes) = survey.sizes.entry(partition).or_default();
+                    let (batch_count, payload_bytes) = survey.sizes.entry(partition).or_default();
                     *batch_count += 1;
-                    *bytes += to_u64(batch.records.len());
+                    *payload_bytes += to_u64(batch.records.len());
+                    // Continues with the next batch.
                     true
                 });
             }
             if let Some(damage) = scanned_segment.damage {
                 return Err(damage);
             }
-            if let Some((partition, offsets)) = first_lost {
+            if let Some((partition, offsets)) = first_lost_batch {
                 return Err(lost_records_error(self.folder.place(), partition, offsets));
             }
             survey.corrected_bits += scanned_segment.positions.corrections.len();
+            // No live batch is lost, so any damage is in payloads that are no longer needed.
             survey.has_dead_damage |= scanned_segment.positions.has_damage;
         }
         Ok(survey)
@@ -87,22 +99,20 @@ impl SegmentLog {
     /// Passes every batch to `visit`, as [`Storage::read_all`](crate::storage::Storage::read_all) describes it.
     pub(super) fn sweep(&self, visit: Visitor<'_>) -> Result<(), StorageError> {
         let next_extent = |partition, from| self.index.extents(partition, from).next();
-        // The next extent of each log that is not finished, by the segment that contains it.
-        let mut extents_by_segment = SortedMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
+        // The next extent of each log that is not finished.
+        let mut extents_by_segment = ExtentsBySegment::new();
         for partition in self.index.partitions() {
-            if let Some(first_extent) = next_extent(partition, Offset::default()) {
+            if let Some(first_extent) = next_extent(partition, LOWEST_OFFSET) {
                 extents_by_segment.entry(first_extent.segment).or_default().push((partition, first_extent));
             }
         }
-        let mut segment_number = 0;
-        // Continues with the next segment that has such an extent, and wraps around to the lowest one.
-        while let Some((number, _)) =
-            extents_by_segment.range(segment_number..).next().or_else(|| extents_by_segment.first_key_value())
-        {
-            segment_number = *number;
-            let position = self.full_segments.partition_point(|segment| segment.number < segment_number);
-            let segment = self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info());
+        let mut search_from = FIRST_SEGMENT_NUMBER;
+        while let Some(segment_number) = next_segment_number(&extents_by_segment, search_from) {
+            search_from = segment_number;
+            let older_count = self.full_segments.partition_point(|segment| segment.number < segment_number);
+            let segment = self.full_segments.get(older_count).copied().unwrap_or_else(|| self.current.info());
             let scanned_segment = self.load_and_scan(&segment)?;
+            // The next extent of a log may be in this segment again.
             while let Some(extents) = extents_by_segment.remove(&segment_number) {
                 for (partition, extent) in extents {
                     let wants_more = scanned_segment.visit_extent(partition, &extent, visit);
@@ -121,6 +131,7 @@ impl SegmentLog {
         Ok(())
     }
 
+    /// Reads a segment, and finds its batches. Only an I/O error fails; damage is reported in the result.
     fn load_and_scan(&self, segment: &SegmentInfo) -> Result<ScannedSegment, StorageError> {
         let name = segment_name(segment.number);
         let place = self.folder.place();
@@ -139,25 +150,22 @@ impl SegmentLog {
             }
         };
         let mut positions = BatchPositions::default();
-        let first_hole = content.scan(segment.end, |decoded, bytes| {
+        let first_damage_offset = content.scan(segment.end, |decoded, file_bytes| {
             positions.has_damage |= !decoded.damaged_payloads.is_empty();
             for change in decoded.changes() {
                 if let Some((partition, entry)) = change.batch() {
-                    positions.add_batch(
-                        partition,
-                        entry,
-                        bytes.get(entry.records.range()).unwrap_or_default(),
-                    );
+                    let payload = file_bytes.get(entry.records.range()).unwrap_or_default();
+                    positions.add_batch(partition, entry, payload);
                 }
             }
         });
         positions.corrections = content.corrections;
-        let damage = first_hole.map(|offset| StorageError::Damaged {
+        let damage = first_damage_offset.map(|offset| StorageError::Damaged {
             place,
             record: format!("{name} at byte {offset}"),
             reason: "the record there is missing or damaged, but later records exist".to_owned(),
         });
-        Ok(ScannedSegment { bytes: content.bytes.into(), positions, damage })
+        Ok(ScannedSegment { file_bytes: content.bytes.into(), positions, damage })
     }
 }
 
@@ -176,11 +184,15 @@ impl ScannedSegment {
                 }
             }
             for entry in entries {
-                let payload = self.bytes.get(entry.records.range()).filter(|bytes| records::is_sound(bytes));
-                // A copy, so that a batch which the visitor keeps does not hold the whole segment.
-                let mut batch = entry.batch(payload.map(Bytes::copy_from_slice).unwrap_or_default());
-                // The first of the lost records may have been repaired, and visited at their new place.
-                if batch.records.is_empty() && batch.first < from {
+                let payload = match self.file_bytes.get(entry.records.range()) {
+                    // A copy, so that a batch which the visitor keeps does not hold the whole segment.
+                    Some(bytes) if records::is_sound(bytes) => Bytes::copy_from_slice(bytes),
+                    // The payload is damaged, so the batch becomes a placeholder.
+                    Some(_) | None => Bytes::new(),
+                };
+                let mut batch = entry.batch(payload);
+                // A placeholder must not cover records before `from`. They may have been repaired, and visited at their new place.
+                if is_placeholder(&batch) && batch.first < from {
                     batch = placeholder_batch(from..batch.end(), extent.epoch);
                 }
                 from = batch.end();
@@ -191,4 +203,15 @@ impl ScannedSegment {
         }
         true
     }
+}
+
+/// Returns the lowest number from `search_from` on whose segment has extents. If there is none, begins the next round.
+fn next_segment_number(extents_by_segment: &ExtentsBySegment, search_from: u64) -> Option<u64> {
+    let next_in_round = extents_by_segment.range(search_from..).next();
+    let (segment_number, _) = next_in_round.or_else(|| extents_by_segment.first_key_value())?;
+    Some(*segment_number)
+}
+
+fn is_placeholder(batch: &Batch) -> bool {
+    batch.records.is_empty()
 }

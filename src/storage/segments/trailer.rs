@@ -6,11 +6,12 @@
 //!   directory:   for each partition, in ascending order:  topic 8 │ number 4 │ offset of its section 8 │ length 4
 //! ```
 //!
-//! A read finds its section by a binary search in the file, so its cost does not depend on the other partitions.
+//! The numbers are sizes in bytes. A read finds its section by a binary search in the directory, so it need not load the
+//! sections of other partitions.
 //!
 //! The trailer holds nothing that the records lack. If it is missing or damaged, the segment is scanned. The checksums are
-//! seeded with the segment's number and end, which rules out the trailer of a recycled file. Earlier releases take a trailer
-//! for such old bytes, too.
+//! seeded with the segment's number and the end of its records, so a stale trailer in a recycled file is invalid. Releases
+//! without trailers ignore one, as they ignore all stale bytes after the last record.
 
 use core::cmp::Ordering;
 
@@ -27,37 +28,45 @@ const CHECKSUM_BYTES: usize = 8;
 const DIRECTORY_ENTRY_BYTES: usize = 24;
 const SECTION_COUNT_BYTES: usize = 4;
 
-/// An entry of the directory.
+/// An encoded trailer.
+pub(super) struct Trailer {
+    /// The byte offset at which it must be written, so that it ends with the file.
+    pub(super) offset: u64,
+    pub(super) bytes: Vec<u8>,
+}
+
+/// Location of one partition's section.
 struct DirectoryEntry {
     partition: PartitionId,
+    /// Byte offset of the section in the file.
     offset: u64,
+    /// Length of the section with its checksum, in bytes.
     length: u32,
 }
 
-/// Returns the trailer of a segment and its offset, or `None` if it does not fit behind the records.
-pub(super) fn encode(
-    positions: &BatchPositions,
-    owner_hash: u64,
-    segment: &SegmentInfo,
-) -> Option<(u64, Vec<u8>)> {
+/// Encodes the trailer of a segment. Returns `None` if it does not fit behind the records.
+pub(super) fn encode(positions: &BatchPositions, owner_hash: u64, segment: &SegmentInfo) -> Option<Trailer> {
     let mut bytes = Vec::new();
     let mut directory = Vec::new();
     for (partition, encoded_blocks) in positions.encode_sections() {
         let length = saturating_u32(CHECKSUM_BYTES + encoded_blocks.len());
+        // This offset is relative to the trailer, until the trailer's own offset is known.
         directory.push(DirectoryEntry { partition, offset: to_u64(bytes.len()), length });
         bytes.extend_from_slice(&section_checksum(&encoded_blocks, owner_hash, segment, partition));
         bytes.extend_from_slice(&encoded_blocks);
     }
-    let length = bytes.len() + directory.len() * DIRECTORY_ENTRY_BYTES + SECTION_COUNT_BYTES;
-    let start = segment.length.checked_sub(to_u64(length))?;
-    if start < segment.end {
+    let trailer_length = to_u64(bytes.len() + directory.len() * DIRECTORY_ENTRY_BYTES + SECTION_COUNT_BYTES);
+    let fits_behind_records = trailer_length <= segment.length.saturating_sub(segment.end);
+    if !fits_behind_records {
         return None;
     }
-    for entry in &directory {
-        DirectoryEntry { offset: start + entry.offset, ..*entry }.encode_into(&mut bytes);
+    let trailer_offset = segment.length - trailer_length;
+    for entry in &mut directory {
+        entry.offset += trailer_offset;
+        entry.encode_into(&mut bytes);
     }
     bytes.extend_from_slice(&saturating_u32(directory.len()).to_le_bytes());
-    Some((start, bytes))
+    Some(Trailer { offset: trailer_offset, bytes })
 }
 
 /// Reads the positions of one partition's batches. Returns `None` if the trailer has no intact section for it.
@@ -68,7 +77,9 @@ pub(super) fn read(
     partition: PartitionId,
 ) -> Option<BatchPositions> {
     let DirectoryEntry { offset, length, .. } = find_directory_entry(file, segment, partition)?;
-    if offset.checked_add(length.into())? > segment.length {
+    // The directory has no checksum, so the entry may be garbage.
+    let section_end = offset.checked_add(u64::from(length))?;
+    if section_end > segment.length {
         return None;
     }
     let mut bytes = vec![0; to_usize(length)];
@@ -80,6 +91,7 @@ pub(super) fn read(
     BatchPositions::decode_section(partition, encoded_blocks)
 }
 
+/// Searches the directory for a partition. Returns `None` if it has no entry, or if the directory is unreadable or impossible.
 fn find_directory_entry(
     file: &dyn DynFile,
     segment: &SegmentInfo,
@@ -90,11 +102,10 @@ fn find_directory_entry(
     let directory_start = directory_end.checked_sub(section_count * to_u64(DIRECTORY_ENTRY_BYTES))?;
     let mut candidates = 0..section_count;
     while !candidates.is_empty() {
-        let middle = candidates.start.midpoint(candidates.end - 1);
-        let entry = DirectoryEntry::decode(&read_array(
-            file,
-            directory_start + middle * to_u64(DIRECTORY_ENTRY_BYTES),
-        )?)?;
+        let last_candidate = candidates.end - 1;
+        let middle = candidates.start.midpoint(last_candidate);
+        let entry_offset = directory_start + middle * to_u64(DIRECTORY_ENTRY_BYTES);
+        let entry = DirectoryEntry::decode(&read_array(file, entry_offset)?)?;
         match entry.partition.cmp(&partition) {
             Ordering::Less => candidates.start = middle + 1,
             Ordering::Equal => return Some(entry),
@@ -130,13 +141,16 @@ impl DirectoryEntry {
 
     fn decode(bytes: &[u8; DIRECTORY_ENTRY_BYTES]) -> Option<DirectoryEntry> {
         let (topic, rest) = bytes.split_first_chunk()?;
-        let (number, rest) = rest.split_first_chunk()?;
+        let (partition_number, rest) = rest.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
-        let topic = TopicId::new(u64::from_le_bytes(*topic));
+        let length = rest.first_chunk()?;
         Some(DirectoryEntry {
-            partition: PartitionId { topic, number: u32::from_le_bytes(*number) },
+            partition: PartitionId {
+                topic: TopicId::new(u64::from_le_bytes(*topic)),
+                number: u32::from_le_bytes(*partition_number),
+            },
             offset: u64::from_le_bytes(*offset),
-            length: u32::from_le_bytes(*rest.first_chunk()?),
+            length: u32::from_le_bytes(*length),
         })
     }
 }
