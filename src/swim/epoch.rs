@@ -45,6 +45,10 @@ impl Epoch {
         Epoch(value)
     }
 
+    pub(super) fn from_parts(generation: u32, incarnation: u32) -> Epoch {
+        Epoch((u64::from(generation) << INCARNATION_BITS) | u64::from(incarnation))
+    }
+
     /// Returns the first epoch of a member that starts at `wall_clock`. It is higher than `remembered`, the last epoch
     /// that the member stored before it restarted.
     #[must_use]

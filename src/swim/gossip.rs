@@ -96,6 +96,10 @@ impl BroadcastQueue {
         self.length
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.length == 0
+    }
+
     pub(super) fn is_queued(&self, member: MemberIndex) -> bool {
         self.list_of(member).is_some()
     }

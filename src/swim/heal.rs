@@ -1,13 +1,14 @@
 //! Pings dead members, so that the two sides of a network partition find each other again.
 //!
 //! After a partition, each side considers the other dead, and members do not probe dead members. Every few seconds, a
-//! member may therefore ping one dead member, or the lost addresses of one [seed](super::seeds). In a cluster of n
-//! members, each does so with probability `10 / n`, so a large cluster makes about two attempts per second regardless of
-//! its size. An isolated member makes three attempts per second indefinitely. An attempt also resolves the names of the
-//! seeds again, if their addresses are old.
+//! member may therefore make a *heal attempt*: it pings one dead member, or the *lost* addresses of one
+//! [seed](super::seeds), which are those at which it knows no live member. In a cluster of n members, each does so with
+//! probability `10 / n`, so a large cluster makes about two attempts per second regardless of its size. An isolated
+//! member makes three attempts per second indefinitely. An attempt also resolves the names of the seeds again, if their
+//! addresses are old.
 //!
-//! The ping carries the state that the receiver has in the sender's table. A receiver that was wrongly declared
-//! dead refutes that with a higher epoch, and then the two compare their [tables](super::sync).
+//! The ping carries the sender's accusation against the receiver. A receiver that was wrongly declared dead refutes the
+//! accusation with a higher epoch, and then the two members compare their [tables](super::sync).
 
 use core::time::Duration;
 
@@ -16,16 +17,17 @@ use super::message::{Body, Header, Kind, NO_SEQUENCE};
 use super::seeds::Seed;
 use super::send::FirstItem;
 use super::state::Healing;
-use super::{Lifecycle, Output, Swim, Target, random_delay};
+use super::table::random_position;
+use super::{Lifecycle, Output, Swim, TIMER_DELAY_MIN, Target, random_delay};
 use crate::base::id::NodeId;
-use crate::base::primitives::{to_u64, to_usize};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 
-/// Each of n members makes an attempt with a probability of `CLUSTER_ATTEMPTS_PER_INTERVAL / n`.
+/// Expected number of attempts of all members together in one heal interval. Each member makes at most one.
 const CLUSTER_ATTEMPTS_PER_INTERVAL: u64 = 10;
 /// Interval between attempts of a member that knows no live member.
 const ISOLATED_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of attempts of such a member per interval.
+/// Number of attempts of an isolated member in each [`ISOLATED_INTERVAL`].
 const ISOLATED_ATTEMPTS_PER_INTERVAL: usize = 3;
 /// Members that died within this multiple of `Timing::recently_dead` are pinged more often than other dead ones.
 const RECENTLY_DEAD_FACTOR: u32 = 4;
@@ -42,21 +44,21 @@ impl Healing {
 impl Swim {
     /// Starts the timer if a member is dead or a seed may lead to unknown members, and stops it otherwise.
     pub(super) fn update_heal_timer(&mut self) {
-        let is_outside_cluster =
+        let is_healing_suspended =
             matches!(self.lifecycle, Lifecycle::Idle | Lifecycle::Joining | Lifecycle::Leaving);
         let may_find_members =
             |seed: &Seed| seed.may_resolve_to_new_addresses() || seed.has_lost_address(&self.table);
         let has_candidates = !self.table.dead().is_empty() || self.joining.seeds.iter().any(may_find_members);
-        if is_outside_cluster || !has_candidates {
+        if is_healing_suspended || !has_candidates {
             self.healing.next_attempt_at = None;
         } else if self.healing.next_attempt_at.is_none() {
             let interval = self.heal_interval();
             let delay = random_delay(&mut self.rngs.heal, interval);
-            self.healing.next_attempt_at = Some(self.now + delay.max(Duration::from_nanos(1)));
+            self.healing.next_attempt_at = Some(self.now + delay.max(TIMER_DELAY_MIN));
         }
     }
 
-    /// Stops the timer when no live member is left. `update_heal_timer` then restarts it with the short interval.
+    /// Stops the timer, so that `update_heal_timer` restarts it with the interval of the current lifecycle state.
     pub(super) fn stop_heal_timer(&mut self) {
         self.healing.next_attempt_at = None;
     }
@@ -86,47 +88,58 @@ impl Swim {
         }
     }
 
-    /// Pings one dead member or one lost seed.
+    /// Resolves the seed names that are due, and pings one dead member or the lost addresses of one seed.
     fn attempt_heal(&mut self) {
         for seed in self.joining.seeds.iter_mut().filter(|seed| seed.is_lookup_due(self.now)) {
             self.outputs.push(Output::Resolve(seed.begin_lookup(self.now)));
         }
-        // Dead members may be many, and seeds are few: half of the attempts go to a lost seed.
+        if let Some(seed_index) = self.choose_seed() {
+            self.ping_seed(seed_index);
+        } else if let Some(to) = self.choose_recently_dead_member().or_else(|| self.choose_dead_member()) {
+            self.send_heal_ping(to);
+        }
+    }
+
+    /// Returns the index of a random seed with a lost address, or `None` to leave the attempt to a dead member.
+    fn choose_seed(&mut self) -> Option<usize> {
         let seeds = &self.joining.seeds;
-        let lost_seeds: Vec<usize> =
-            (0..seeds.len()).filter(|seed| seeds[*seed].has_lost_address(&self.table)).collect();
-        if !lost_seeds.is_empty() && (self.table.dead().is_empty() || self.rngs.heal.chance(1, 2)) {
-            let bound = to_u64(lost_seeds.len());
-            let position = to_usize(self.rngs.heal.below(bound));
-            self.ping_seed(lost_seeds[position]);
-            return;
+        let candidates: Vec<usize> =
+            (0..seeds.len()).filter(|index| seeds[*index].has_lost_address(&self.table)).collect();
+        if candidates.is_empty() {
+            return None;
         }
-        // Members that died recently are more likely to be back, so they get half of the other attempts.
-        let recently_dead_count = self.tombstones.recently_dead_count(
-            self.now,
-            self.config.timing.recently_dead.saturating_mul(RECENTLY_DEAD_FACTOR),
-        );
-        if recently_dead_count > 0 && self.rngs.heal.chance(1, 2) {
-            let bound = to_u64(recently_dead_count);
-            let position = to_usize(self.rngs.heal.below(bound));
-            if let Some(id) = self.tombstones.nth_recently_dead(position)
-                && self.is_dead(id)
-                && let Some(to) = self.target_of(id)
-            {
-                self.send_heal_ping(to);
-                return;
-            }
+        // Seeds get half of the attempts, however many members are dead.
+        if !self.table.dead().is_empty() && !self.rngs.heal.chance(1, 2) {
+            return None;
         }
-        // Members that have left are not pinged. A few random draws look for one that is dead.
+        Some(candidates[random_position(&mut self.rngs.heal, candidates.len())])
+    }
+
+    /// Returns a random member that died recently in half of the calls, because such a member is more likely to be back.
+    fn choose_recently_dead_member(&mut self) -> Option<Target> {
+        let window = self.config.timing.recently_dead.saturating_mul(RECENTLY_DEAD_FACTOR);
+        let recently_dead_count = self.tombstones.recently_dead_count(self.now, window);
+        if recently_dead_count == 0 || !self.rngs.heal.chance(1, 2) {
+            return None;
+        }
+        let position = random_position(&mut self.rngs.heal, recently_dead_count);
+        let id = self.tombstones.nth_recently_dead(position)?;
+        // The member may have rejoined or left since it died.
+        if self.is_dead(id) { self.target_of(id) } else { None }
+    }
+
+    /// Returns a random dead member with a known address, if a few draws find one.
+    fn choose_dead_member(&mut self) -> Option<Target> {
         for _ in 0..DEAD_MEMBER_DRAWS_MAX {
-            let Some(index) = self.table.random_dead(&mut self.rngs.heal) else { return };
+            // The draw can also yield a member that has left, which is not pinged.
+            let index = self.table.random_dead(&mut self.rngs.heal)?;
             let to = self.target_at(index);
-            let has_address = to.address.port() != 0;
-            if self.table.entry(index).state == State::Dead && has_address {
-                self.send_heal_ping(to);
-                return;
+            let entry = self.table.entry(index);
+            if entry.state == State::Dead && !entry.is_address_unknown() {
+                return Some(to);
             }
         }
+        None
     }
 
     fn send_heal_ping(&mut self, to: Target) {

@@ -1,4 +1,7 @@
 //! Inputs and outputs of a member: datagrams, requests on streams, and events.
+//!
+//! A *call* is an RPC on a stream: its request is a [`Question`], and its response is an [`Answer`]. An [`Epoch`] is the
+//! incarnation number of the SWIM paper, extended by the member's start time.
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -65,10 +68,10 @@ pub enum Input {
         /// Addresses of the name, or an empty list if it cannot be resolved at present.
         addresses: Vec<SocketAddr>,
     },
-    /// The application discovered the gossip address of a member by other means.
+    /// The application discovered the gossip address of a peer outside of gossip.
     ///
-    /// This member sends it a join request, unless it already considers it alive at that address. This lets two parts of a
-    /// cluster merge even if they share no seed.
+    /// This member sends the peer a join request, unless the peer is already live at that address. This lets two parts
+    /// of a cluster merge even if they share no seed.
     Met {
         /// ID of the member, from its certificate.
         id: NodeId,
@@ -113,23 +116,23 @@ pub enum Output {
     },
     /// Resolve the name of a seed or of this member, and pass the result back in [`Input::Resolved`].
     ///
-    /// A wildcard such as `0.0.0.0:7946` stands for the address at which peers reach this member. It cannot be resolved
-    /// until the member knows a peer.
+    /// A wildcard such as `0.0.0.0:7946` stands for the address at which peers reach this member. The driver cannot
+    /// resolve a wildcard until the member knows a peer.
     Resolve(PeerName),
     /// Report an event to the application.
     Event(Event),
 }
 
-/// The record of a member, together with its metadata if that is small enough to be sent inline.
+/// A member's [`Record`] as it is sent on a stream, together with the metadata if that is small enough to be inline.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Card {
-    /// The record, as its owner published it.
+    /// The record, as the member itself published it.
     pub record: Record,
     /// Inline metadata. It is empty if the member has none, or if the metadata must be fetched separately.
     pub metadata: Vec<u8>,
 }
 
-/// Summary of a table entry, without the address.
+/// Summary of one entry in the sender's membership table, which anti-entropy compares with the receiver's entry.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Known {
     /// ID of the member.
@@ -138,8 +141,9 @@ pub struct Known {
     pub epoch: Epoch,
     /// State in the sender's table.
     pub state: State,
-    /// Hash of the record, or 0 if the sender has no record for this epoch. Two records with the same epoch differ only
-    /// if one is forged or two processes share an ID.
+    /// Hash of the member's [`Record`], or 0 if the sender has no record for this epoch.
+    ///
+    /// Two records with the same epoch differ only if one is forged or two processes share an ID.
     pub word: u32,
 }
 
@@ -150,7 +154,7 @@ pub enum Question {
     Join(Card),
     /// Fallback ping for a probe that got no ack, because some network paths lose only datagrams.
     Ping,
-    /// First step of anti-entropy: the hash of each bucket of the sender's table.
+    /// First step of anti-entropy: one hash for each bucket into which the sender's table is divided by member ID.
     Digest(Vec<u64>),
     /// Second step of anti-entropy: requests missing records, pushes records, and reports dead members.
     Exchange {
@@ -158,7 +162,7 @@ pub enum Question {
         wanted: Vec<NodeId>,
         /// Records that the receiver lacks.
         cards: Vec<Card>,
-        /// Members that the receiver considers alive and the sender dead, each with the epoch that the sender knows.
+        /// Members that are live in the receiver's table and dead in the sender's, each with its epoch in the sender's.
         accused: Vec<(NodeId, Epoch)>,
     },
     /// Asks for the metadata of the receiver.
@@ -170,9 +174,10 @@ pub enum Question {
 pub enum Answer {
     /// The join request was accepted.
     Welcome {
-        /// Record of the sender, and those of some other members.
+        /// Record of the responder, followed by the records of some other members.
         cards: Vec<Card>,
-        /// Epoch and boot number under which the joining member was previously known. It must choose a higher epoch.
+        /// Epoch and [boot number](Record::boot) of an earlier process with the joining member's ID, if the responder
+        /// knows one. The joining member must choose a higher epoch.
         known: Option<(Epoch, u32)>,
     },
     /// The request was rejected, because the requester exceeded the rate limit or uses the responder's ID.
@@ -183,17 +188,18 @@ pub enum Answer {
     Differences {
         /// Indexes of these buckets.
         buckets: Vec<u8>,
-        /// All entries in these buckets.
+        /// Summaries of all of the responder's entries in these buckets.
         known: Vec<Known>,
     },
     /// Response to [`Question::Exchange`].
     Exchanged {
         /// Requested records.
         cards: Vec<Card>,
-        /// Members that the requester considers alive and the responder dead, each with the responder's epoch for it.
+        /// Members that are live in the requester's table and dead in the responder's, each with its epoch in the
+        /// responder's.
         accused: Vec<(NodeId, Epoch)>,
     },
-    /// Metadata of the sender.
+    /// Response to [`Question::Metadata`]: the metadata of the responder.
     Metadata {
         /// Version of the metadata.
         version: u32,
@@ -234,28 +240,31 @@ pub enum Event {
     LinkDegraded(NodeId),
     /// So many members became suspects at once that a network failure is more likely than crashes.
     ///
-    /// Contains the failure domain of the latest suspect.
+    /// Contains the zone (failure domain) of the latest suspect.
     ZoneUnreachable(u16),
     /// No other member is alive or suspect.
     Isolated,
     /// Another member is live again after [`Event::Isolated`].
     Reconnected,
-    /// The local health score changed. It ranges from 0 (healthy) to 7 (slow), and is the LHM of Lifeguard §4.1.
+    /// The local health score changed. Contains the new score, from 0 (healthy) to 7 (slow).
+    ///
+    /// The score is the local health multiplier of Lifeguard §4.1.
     HealthChanged(u32),
-    /// After a period of disagreement, several consecutive datagrams carried this member's own membership hash.
-    /// Contains that hash.
+    /// The membership tables agree again: several consecutive datagrams from peers carried the same membership hash as
+    /// this member's table. Contains that hash.
     Converged(u64),
     /// More updates are queued than gossip can spread quickly. If this persists, members fall back to anti-entropy.
     /// Contains the length of the queue.
     BacklogHigh(usize),
     /// The member uses an incompatible protocol version.
     VersionMismatch(NodeId),
-    /// This process lost an ID conflict and was fenced. It sends no further gossip, but a node still votes in Raft, so
-    /// stop the process.
-    Fenced,
-    /// The member cannot connect to this address because of how one of the two is configured.
+    /// This process lost an ID conflict, and sends no further gossip.
     ///
-    /// The transport of a `SwimNode` reports this for each attempt, and the member keeps trying.
+    /// Stop the process: if it also runs Raft, it still votes.
+    Fenced,
+    /// This member cannot connect to the peer at this address, because one of them is misconfigured.
+    ///
+    /// The transport of a `SwimNode` reports this for each attempt, and this member keeps trying.
     DialFailed(SocketAddr, DialFailure),
 }
 
@@ -295,9 +304,9 @@ pub enum Lifecycle {
     Isolated,
     /// The member is announcing its departure.
     Leaving,
-    /// The member has left the cluster.
+    /// The member has finished leaving the cluster, and has stopped.
     Gone,
-    /// The member was fenced in favor of another process with the same ID.
+    /// The member lost an ID conflict with another process, and has stopped.
     Fenced,
 }
 
@@ -322,6 +331,6 @@ pub struct Member {
     pub record: Record,
     /// Current state.
     pub state: State,
-    /// Time of the last state change, in whole seconds on the driver's clock.
+    /// Time of the last state change, in whole seconds since the origin of the driver's monotonic clock.
     pub since: u32,
 }

@@ -23,7 +23,7 @@ use crate::base::time::Instant;
 
 /// Maximum number of other members in the answer to a join request.
 const WELCOME_PEERS_MAX: usize = 64;
-/// Average delay before a retry.
+/// Delay between two join attempts, before jitter.
 const JOIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
 
 impl Joining {
@@ -44,7 +44,7 @@ impl Joining {
 }
 
 impl Swim {
-    /// Requests the addresses of all seeds, to send join requests there.
+    /// Resolves all seeds, and schedules the next attempt. `handle_resolved` sends the join requests.
     pub(super) fn begin_join_attempt(&mut self) {
         if self.lifecycle != Lifecycle::Joining {
             return;
@@ -67,22 +67,17 @@ impl Swim {
     /// Stores the addresses of a seed, and contacts those at which no live member is known.
     pub(super) fn handle_resolved(&mut self, name: &PeerName, addresses: Vec<SocketAddr>) {
         let Some(seed_index) = self.joining.seeds.iter().position(|seed| seed.name == *name) else { return };
+        // A failed lookup keeps the previous addresses.
         if addresses.is_empty() {
             return;
         }
-        self.joining.seeds[seed_index].set_addresses(
-            addresses,
-            self.config.address,
-            &self.table,
-            &mut self.rngs.heal,
-        );
+        let seed = &mut self.joining.seeds[seed_index];
+        seed.set_addresses(addresses, self.config.address, &self.table, &mut self.rngs.heal);
         match self.lifecycle {
             Lifecycle::Joining => {
-                for address in
-                    self.joining.seeds[seed_index].sample_lost_addresses(&self.table, &mut self.rngs.heal)
-                {
-                    let card = self.own_card();
-                    self.start_call(Target { id: None, address }, Purpose::Join, Question::Join(card));
+                let lost_addresses = seed.sample_lost_addresses(&self.table, &mut self.rngs.heal);
+                for address in lost_addresses {
+                    self.send_join_request(Target { id: None, address });
                 }
             }
             Lifecycle::Active | Lifecycle::Isolated => self.ping_seed(seed_index),
@@ -90,28 +85,35 @@ impl Swim {
         }
     }
 
-    /// Sends a join request to a member that the application has discovered, unless it is considered alive at that address.
+    /// Sends a join request to a member that the application has discovered, unless it is live at that address.
     ///
-    /// Another address may be that of a clone without seeds, which would otherwise never be detected.
+    /// A live member is contacted at a different address too. A second process with its ID may run there, and if that
+    /// process has no seeds, nothing else would detect it.
     pub(super) fn handle_discovered(&mut self, id: NodeId, address: SocketAddr) {
-        let live_address =
-            self.member(id).filter(|member| member.state.is_live()).map(|member| member.record.address);
+        let live_address = match self.member(id) {
+            Some(member) if member.state.is_live() => Some(member.record.address),
+            Some(_) | None => None,
+        };
         let is_leaving = self.lifecycle == Lifecycle::Leaving;
         let is_known = id == self.config.id || live_address == Some(address);
         if is_known || is_leaving || self.has_open_join_call(id) {
             return;
         }
-        // With the ID, the transport would use its connection to the other address.
-        let id = if live_address.is_some() { None } else { Some(id) };
+        // Given the ID of a live member, the transport would reuse its connection to `live_address`.
+        let expected_id = if live_address.is_some() { None } else { Some(id) };
+        self.send_join_request(Target { id: expected_id, address });
+    }
+
+    fn send_join_request(&mut self, to: Target) {
         let card = self.own_card();
-        self.start_call(Target { id, address }, Purpose::Join, Question::Join(card));
+        self.start_call(to, Purpose::Join, Question::Join(card));
     }
 
     fn own_card(&self) -> Card {
         self.card(MemberIndex::OWN)
     }
 
-    /// Returns the record of a member, with its metadata if that is short.
+    /// Returns the [`Card`] of a member: its record, and its metadata if that is short enough to be sent inline.
     pub(super) fn card(&self, index: MemberIndex) -> Card {
         let record = self.table.record(index);
         let metadata = if index == MemberIndex::OWN {
@@ -122,14 +124,14 @@ impl Swim {
         Card { record, metadata: metadata.unwrap_or_default().to_vec() }
     }
 
-    /// Returns the record of a member, unless it is outdated.
+    /// Returns the card of a member, unless its record is outdated.
     ///
-    /// That is the case when the current epoch is known only from an accusation, and the record that belongs to
-    /// it has not arrived.
+    /// A record is outdated if an accusation has raised the member's epoch, and the record for that epoch has not arrived.
     pub(super) fn card_if_current(&self, index: MemberIndex) -> Option<Card> {
         (!self.table.entry(index).is_record_outdated).then(|| self.card(index))
     }
 
+    /// Applies a card as an Alive claim. The flags are those of [`Swim::apply_alive`].
     pub(super) fn apply_card(&mut self, card: &Card, is_first_hand: bool, should_gossip: bool) {
         let metadata = (!card.metadata.is_empty()).then_some(card.metadata.as_slice());
         self.apply_alive(&card.record, metadata, is_first_hand, should_gossip);
@@ -138,8 +140,11 @@ impl Swim {
     /// Answers a join request, and adds the new member to the table.
     pub(super) fn answer_join(&mut self, from: NodeId, card: &Card) -> Answer {
         let entry = self.table.find(from).map(|index| self.table.entry(index));
-        let earlier_run = entry.filter(|entry| entry.boot != card.record.boot);
-        let previous_epoch_and_boot = earlier_run.map(|entry| (entry.epoch, entry.boot));
+        // An entry with another boot number belongs to an earlier process, whose epoch the new one must exceed.
+        let previous_epoch_and_boot = match entry {
+            Some(entry) if entry.boot != card.record.boot => Some((entry.epoch, entry.boot)),
+            Some(_) | None => None,
+        };
         if card.record.id == from {
             let is_first_hand = true;
             let should_gossip = true;
@@ -173,7 +178,8 @@ impl Swim {
     ) {
         self.joining.record_responder(responder.address, from);
         if let Some((epoch, boot)) = previous_epoch_and_boot {
-            self.handle_claim_with_own_id(epoch, boot, None);
+            let claimed_address = None;
+            self.handle_claim_with_own_id(epoch, boot, claimed_address);
         }
         // The responder's own record comes in addition to those of the other members.
         for card in cards.iter().take(WELCOME_PEERS_MAX + 1) {
@@ -188,30 +194,27 @@ impl Swim {
     /// Updates the lifecycle state, which depends on whether live members are known.
     pub(super) fn update_lifecycle(&mut self) {
         let has_live_peers = !self.table.live_peers().is_empty();
-        match (self.lifecycle, has_live_peers) {
-            (Lifecycle::Idle | Lifecycle::Joining, true) => {
+        match self.lifecycle {
+            Lifecycle::Idle | Lifecycle::Joining if has_live_peers => {
                 self.lifecycle = Lifecycle::Active;
                 self.joining.retry_at = None;
             }
-            (Lifecycle::Active, false) => {
+            Lifecycle::Active if !has_live_peers => {
                 self.lifecycle = Lifecycle::Isolated;
                 self.stop_heal_timer();
                 self.emit(Event::Isolated);
             }
-            (Lifecycle::Isolated, true) => {
+            Lifecycle::Isolated if has_live_peers => {
                 self.lifecycle = Lifecycle::Active;
                 self.emit(Event::Reconnected);
             }
-            (
-                Lifecycle::Idle
-                | Lifecycle::Joining
-                | Lifecycle::Active
-                | Lifecycle::Isolated
-                | Lifecycle::Leaving
-                | Lifecycle::Gone
-                | Lifecycle::Fenced,
-                _,
-            ) => {}
+            Lifecycle::Idle
+            | Lifecycle::Joining
+            | Lifecycle::Active
+            | Lifecycle::Isolated
+            | Lifecycle::Leaving
+            | Lifecycle::Gone
+            | Lifecycle::Fenced => {}
         }
     }
 }

@@ -1,9 +1,11 @@
-//! Graceful leave, which the member announces itself and which is final for its generation.
+//! Graceful leave, which the member announces itself.
 //!
-//! No member may make another member leave. If a Left claim arrives indirectly, its subject therefore gets time to
-//! refute it. A leaving member sends the announcement directly to a few members and waits for their acks, then gossips
-//! for a few more rounds and stops. The members that it informed directly mark it as left immediately, and the others
-//! after a suspicion timeout.
+//! A leaving member sends its announcement, a Left claim, directly to a few members and waits for their acks. Then it
+//! gossips for a few more rounds and stops. It can rejoin only with a later [generation](super::Epoch::generation), as
+//! after a restart.
+//!
+//! The members that it informed directly mark it as left immediately. The others wait for a suspicion timeout, so that
+//! a member can refute a Left claim that another member has forged.
 
 use super::message::{Body, Kind};
 use super::send::FirstItem;
@@ -12,11 +14,11 @@ use super::{Event, Lifecycle, Swim};
 use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
 
-/// Number of acks that are enough.
+/// Number of acks after which the announcement is no longer sent directly.
 const ACKS_NEEDED: usize = 3;
-/// Maximum number of rounds, one per gossip interval.
+/// Maximum number of rounds in which the announcement is sent directly. A round takes one gossip interval.
 const ANNOUNCEMENT_ROUNDS_MAX: u32 = 15;
-/// Number of further rounds in which the remaining updates are sent.
+/// Number of rounds between the announcement and the stop, in which gossip sends the remaining updates.
 const FINAL_GOSSIP_ROUNDS: u32 = 3;
 
 impl LeaveState {
@@ -28,9 +30,10 @@ impl LeaveState {
 impl Swim {
     /// Starts to leave the cluster.
     pub(super) fn leave(&mut self) {
-        if matches!(self.lifecycle, Lifecycle::Leaving) {
+        if self.lifecycle == Lifecycle::Leaving {
             return;
         }
+        // The Left claim gets a new epoch, so that it wins over all earlier claims about this member.
         self.raise_epoch_above(self.own.record().epoch);
         self.lifecycle = Lifecycle::Leaving;
         self.leave_state = Some(LeaveState {
@@ -49,26 +52,32 @@ impl Swim {
         }
     }
 
-    /// Runs one round: sends the announcement to some random members, unless there are enough acks.
+    /// Sends the announcement until enough members have acknowledged it, then counts down the final rounds and stops.
     fn run_leave_round(&mut self) {
-        let fanout = to_usize(self.table.cluster_size().ilog2()).max(ACKS_NEEDED);
-        let acks_needed = ACKS_NEEDED.min(self.table.live_peers().len());
-        let interval = self.config.timing.gossip_interval;
+        let live_peer_count = self.table.live_peers().len();
         let Some(leave_state) = &mut self.leave_state else { return };
         leave_state.round_count += 1;
-        leave_state.next_round_at = self.now + interval;
-        if leave_state.ack_count >= acks_needed || leave_state.round_count > ANNOUNCEMENT_ROUNDS_MAX {
-            let rounds_left = leave_state.final_rounds_left.get_or_insert(FINAL_GOSSIP_ROUNDS);
-            if *rounds_left == 0 || acks_needed == 0 {
-                self.leave_state = None;
-                self.lifecycle = Lifecycle::Gone;
-                self.emit(Event::Left(self.config.id));
-                return;
-            }
+        leave_state.next_round_at = self.now + self.config.timing.gossip_interval;
+        let needs_more_acks = leave_state.ack_count < ACKS_NEEDED.min(live_peer_count);
+        if needs_more_acks && leave_state.round_count <= ANNOUNCEMENT_ROUNDS_MAX {
+            self.send_leave_announcements();
+            return;
+        }
+        let rounds_left = leave_state.final_rounds_left.get_or_insert(FINAL_GOSSIP_ROUNDS);
+        if *rounds_left > 0 && live_peer_count > 0 {
             *rounds_left -= 1;
             return;
         }
-        for index in self.random_alive_peers(fanout, self.config.id) {
+        self.leave_state = None;
+        self.lifecycle = Lifecycle::Gone;
+        self.emit(Event::Left(self.config.id));
+    }
+
+    /// Pings about log2(n) random members. While this member is leaving, its own record is sent as a Left claim.
+    fn send_leave_announcements(&mut self) {
+        let fanout = to_usize(self.table.cluster_size().ilog2()).max(ACKS_NEEDED);
+        let excluded = self.config.id;
+        for index in self.random_alive_peers(fanout, excluded) {
             let sequence = self.probing.allocate_sequence();
             if let Some(leave_state) = &mut self.leave_state {
                 leave_state.unacked_sequences.push(sequence);
@@ -78,6 +87,7 @@ impl Swim {
         }
     }
 
+    /// Counts an ack if it answers an announcement.
     pub(super) fn handle_leave_ack(&mut self, sequence: u32) {
         if let Some(leave_state) = &mut self.leave_state
             && let Some(position) = leave_state.unacked_sequences.iter().position(|sent| *sent == sequence)

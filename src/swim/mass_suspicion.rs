@@ -1,19 +1,19 @@
 //! Mass suspicion: many simultaneous suspects indicate a network failure rather than crashes.
 //!
-//! A mass suspicion begins when more than 5% of all members, or more than half of one failure domain, are suspects.
-//! While it lasts, no member that is suspected for a failed probe is declared dead, even if others report its death.
-//! The application is notified. A mass suspicion lasts for the maximum suspicion timeout, which gives a switch time to
-//! restart before the cluster begins to rebuild itself. The time for which that many members have not answered a
-//! [roll call](super::roll_call) counts toward it.
+//! A mass suspicion begins when more than 5% of all members, or more than half of one zone (failure domain), are
+//! suspects. The application is notified. Until the mass suspicion ends, no member that is suspected for a failed probe
+//! is declared dead, even if others report its death. It lasts for the maximum suspicion timeout, which gives a switch
+//! time to restart before the cluster begins to rebuild itself. If more than 5% of the members were already silent in a
+//! [roll call](super::roll_call), the time of their silence counts toward that timeout.
 //!
-//! All suspects share one deadline, including those that are suspected later. Without this protection, late suspects
-//! would be declared dead first. Members differ in which suspects are late, so together they would soon report all
-//! suspects dead. With individual deadlines, suspects would be declared dead one by one over a long time, some of them
-//! after the network has recovered.
+//! All suspects share one deadline, including those that are suspected after the mass suspicion began. If these late
+//! suspects had an ordinary timeout, they would be declared dead first. Each member has different late suspects, so
+//! together the members would soon report all suspects dead. If each suspect had a long timeout of its own, they would
+//! be declared dead one by one, some of them after the network has recovered.
 //!
-//! If a new suspicion finds no more suspects than there were at the beginning, the thresholds are checked again, and
-//! the mass suspicion ends or restarts. If a suspect responds shortly before the deadline, the network is recovering,
-//! and the deadline is extended once, by the minimum suspicion timeout.
+//! If the number of suspects has fallen back to its initial value when a new suspicion begins, the thresholds are
+//! checked again, and the mass suspicion ends or restarts. If a suspect responds shortly before the deadline, the
+//! network is recovering, and the deadline is extended once, by the minimum suspicion timeout.
 
 use core::time::Duration;
 
@@ -21,25 +21,27 @@ use super::state::MassSuspicion;
 use super::{Event, Swim};
 use crate::base::time::Instant;
 
-/// Maximum number of suspects that never counts as a mass suspicion.
+/// A mass suspicion needs more suspects than this, however small the cluster or the zone is.
 pub(super) const MASS_SUSPICION_THRESHOLD_MIN: usize = 3;
 
 impl MassSuspicion {
-    /// Postpones the end after a pause of this process, in which answers may have been missed.
+    /// Postpones the deadline after this process was paused for `stall`, because answers may have been missed.
     pub(super) fn extend(&mut self, stall: Duration) {
         self.until = self.until.map(|until| until + stall);
     }
 }
 
 impl Swim {
-    /// Checks for a mass suspicion when another member is about to become a suspect because it did not answer.
+    /// Begins, continues or ends a mass suspicion, just before a member in `zone` is suspected for not answering.
     ///
-    /// Returns the time before which no such suspect is declared dead, if there is a mass suspicion. The
-    /// application is notified when it begins.
+    /// Returns the deadline of the mass suspicion, if there is one.
     pub(super) fn update_mass_suspicion(&mut self, zone: u16) -> Option<Instant> {
+        // The counts include the new suspect, which is not in `suspicions` yet.
         let suspect_count = self.suspicions.len() + 1;
         if let Some(until) = self.mass_suspicion.until {
-            if self.now < until && suspect_count > self.mass_suspicion.initial_suspect_count {
+            let has_grown = suspect_count > self.mass_suspicion.initial_suspect_count;
+            if self.now < until && has_grown {
+                // `damped` counts the suspicions that join a mass suspicion.
                 self.stats.damped += 1;
                 return Some(until);
             }
@@ -49,36 +51,41 @@ impl Swim {
         let threshold = self.mass_suspicion_threshold();
         let is_zone_unreachable = suspects_in_zone > MASS_SUSPICION_THRESHOLD_MIN
             && suspects_in_zone * 2 > self.table.zone_size(zone);
-        if suspect_count > threshold || is_zone_unreachable {
-            let timing = &self.config.timing;
-            let cluster_size = self.table.cluster_size();
-            let elapsed = self.period() * self.roll_call.rounds_since_silent_count_exceeded(threshold);
-            let remaining = timing.max_suspicion_timeout(cluster_size).saturating_sub(elapsed);
-            let until = self.now + remaining.max(timing.min_suspicion_timeout(cluster_size));
-            self.mass_suspicion = MassSuspicion {
-                until: Some(until),
-                initial_suspect_count: suspect_count,
-                is_extended: false,
-            };
-            self.suspicions.hold_until(until);
-            self.emit(Event::ZoneUnreachable(zone));
+        if suspect_count <= threshold && !is_zone_unreachable {
+            return None;
         }
-        self.mass_suspicion.until
+        let timing = &self.config.timing;
+        let cluster_size = self.table.cluster_size();
+        let silent_for = self.period() * self.roll_call.rounds_since_silent_count_exceeded(threshold);
+        let remaining_timeout = timing.max_suspicion_timeout(cluster_size).saturating_sub(silent_for);
+        let until = self.now + remaining_timeout.max(timing.min_suspicion_timeout(cluster_size));
+        self.mass_suspicion =
+            MassSuspicion { until: Some(until), initial_suspect_count: suspect_count, is_extended: false };
+        self.suspicions.hold_until(until);
+        self.emit(Event::ZoneUnreachable(zone));
+        Some(until)
     }
 
-    /// Returns the number of suspects that is still normal for a cluster of this size: 5% of its members.
+    /// Returns the number of suspects above which a mass suspicion begins: 5% (a twentieth) of the members.
     pub(super) fn mass_suspicion_threshold(&self) -> usize {
         MASS_SUSPICION_THRESHOLD_MIN.max(self.table.cluster_size() / 20)
     }
 
-    /// Handles the answer of a suspect. Returns whether there is a mass suspicion.
+    /// Extends a mass suspicion, at most once, when a suspect answers shortly before its deadline.
+    ///
+    /// Returns whether a mass suspicion is in progress, extended or not.
     pub(super) fn extend_mass_suspicion_on_answer(&mut self) -> bool {
-        let Some(until) = self.mass_suspicion.until.filter(|until| self.now < *until) else { return false };
+        let Some(until) = self.mass_suspicion.until else { return false };
+        if self.now >= until {
+            return false;
+        }
         let timeout_min = self.config.timing.min_suspicion_timeout(self.table.cluster_size());
-        if until < self.now + timeout_min && !self.mass_suspicion.is_extended {
+        let ends_soon = until < self.now + timeout_min;
+        if ends_soon && !self.mass_suspicion.is_extended {
+            let extended_until = until + timeout_min;
             self.mass_suspicion.is_extended = true;
-            self.mass_suspicion.until = Some(until + timeout_min);
-            self.suspicions.hold_until(until + timeout_min);
+            self.mass_suspicion.until = Some(extended_until);
+            self.suspicions.hold_until(extended_until);
         }
         true
     }

@@ -1,14 +1,18 @@
 //! State of one member, and the rules that decide which claim about it wins.
 //!
-//! Claims are ordered by `(epoch, rank)`, with the ranks Alive, Suspect, Dead, Left. In general, a claim is accepted
+//! A *claim* says that a member has some state as of some [`Epoch`]. The epoch extends the paper's incarnation number by
+//! a *generation*, the start time of the member's process.
+//!
+//! Claims are ordered by epoch, and within one epoch as Alive < Suspect < Dead < Left. In general, a claim is accepted
 //! only if it is strictly greater than the known state. Four rules deliberately differ from the paper (SWIM §4.2):
 //!
-//! * In the paper, "confirm" overrides everything, regardless of its incarnation number. Here a Dead claim with a lower
-//!   epoch than the member's own record is ignored. Otherwise a stale claim from one side of a network partition would
-//!   kill a live member.
+//! * In the paper, a Dead claim overrides everything, regardless of its incarnation number. Here a Dead claim with a
+//!   lower epoch than the known one is ignored. Otherwise a stale claim from one side of a network partition would kill
+//!   a live member.
 //! * A Dead claim about a member that is considered alive is not accepted directly. In a connected network the
-//!   suspicion arrives seconds before the Dead claim. A node that still considers the member alive was therefore
-//!   probably on the other side of a partition, so it asks the member first (see [`sync`](super::sync)).
+//!   suspicion arrives seconds before the Dead claim. A receiver that has not seen the suspicion was therefore
+//!   probably on the other side of a partition, so it first gives the accused member a chance to refute the claim (see
+//!   [`sync`](super::sync)).
 //! * A claim about an unknown member is not ignored. A suspicion shows that the local table is incomplete. A Dead claim
 //!   is stored, so that older Alive claims cannot revive the member.
 //! * Left is final for the generation that announced it: no Alive claim of that generation revives the member.
@@ -62,7 +66,7 @@ pub struct Record {
     pub epoch: Epoch,
     /// Address that the member advertises.
     pub address: SocketAddr,
-    /// Boot number, which identifies the process that published the record.
+    /// Boot number, which differs on every start and so identifies the process that published the record.
     pub boot: u32,
     /// Failure domain of the member.
     pub zone: u16,
@@ -72,6 +76,9 @@ pub struct Record {
     pub metadata_hash: u32,
 }
 
+/// [`Record::metadata_version`] of a member that has published no metadata.
+pub(super) const NO_METADATA_VERSION: u32 = 0;
+
 /// Claim about the state of a member.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub(super) enum Claim {
@@ -79,7 +86,7 @@ pub(super) enum Claim {
     Alive,
     /// A probe got no answer.
     Suspect,
-    /// A suspicion ran out.
+    /// A suspicion timed out.
     Dead,
     /// The member announces that it leaves.
     Left,
@@ -90,40 +97,45 @@ pub(super) enum Claim {
 pub(super) enum Verdict {
     /// The claim is outdated or already known.
     Ignore,
-    /// The claim wins: take over its state and epoch.
+    /// The claim wins: its state and epoch replace the known ones.
     Accept,
-    /// The member is already a suspect. The claim may count as a further confirmation.
+    /// The member is already a suspect with this epoch. The claim may confirm the suspicion, which shortens its timeout
+    /// (Lifeguard §4.2).
     Confirm,
-    /// The claim reports the death of a member that was not suspected here. Ask the member itself first.
+    /// The claim reports the death of a member that is alive in the local table. The member may refute it first.
     Doubt,
-    /// The claim is about an unknown member, so the local table is incomplete.
+    /// The claim suspects an unknown member, so the local table is incomplete.
     Incomplete,
 }
 
-/// Decides about a claim of epoch `claimed_epoch`, given the known state and epoch of the member in `known`.
+/// Decides about a claim. `known` is the member's state and epoch in the local table, or `None` if it has no entry.
 pub(super) fn check_claim(claim: Claim, claimed_epoch: Epoch, known: Option<(State, Epoch)>) -> Verdict {
     let Some((known_state, known_epoch)) = known else {
         return if claim == Claim::Suspect { Verdict::Incomplete } else { Verdict::Accept };
     };
     let is_newer = claimed_epoch > known_epoch;
-    let is_accepted = match (claim, known_state) {
-        (Claim::Alive, State::Alive | State::Suspect | State::Dead) => is_newer,
-        (Claim::Alive, State::Left) => is_newer && claimed_epoch.generation() > known_epoch.generation(),
-        (Claim::Dead, State::Alive) if claimed_epoch >= known_epoch => return Verdict::Doubt,
-        (Claim::Dead, State::Alive) => false,
-        (Claim::Suspect, State::Alive)
-        | (Claim::Dead, State::Suspect)
-        | (Claim::Left, State::Alive | State::Suspect) => claimed_epoch >= known_epoch,
-        (Claim::Suspect, State::Suspect) if claimed_epoch == known_epoch => return Verdict::Confirm,
-        (Claim::Suspect, State::Suspect | State::Dead) | (Claim::Dead, State::Dead) => is_newer,
-        (Claim::Suspect | Claim::Dead, State::Left) => false,
-        (Claim::Left, State::Dead) => claimed_epoch >= known_epoch,
-        (Claim::Left, State::Left) => is_newer,
-    };
-    if is_accepted { Verdict::Accept } else { Verdict::Ignore }
+    let is_same_or_newer = claimed_epoch >= known_epoch;
+    let accept_if = |claim_wins| if claim_wins { Verdict::Accept } else { Verdict::Ignore };
+    match (claim, known_state) {
+        (Claim::Alive, State::Alive | State::Suspect | State::Dead) => accept_if(is_newer),
+        (Claim::Alive, State::Left) => accept_if(claimed_epoch.generation() > known_epoch.generation()),
+
+        (Claim::Suspect, State::Alive) => accept_if(is_same_or_newer),
+        (Claim::Suspect, State::Suspect) if claimed_epoch == known_epoch => Verdict::Confirm,
+        (Claim::Suspect, State::Suspect | State::Dead) => accept_if(is_newer),
+        (Claim::Suspect, State::Left) => Verdict::Ignore,
+
+        (Claim::Dead, State::Alive) if is_same_or_newer => Verdict::Doubt,
+        (Claim::Dead, State::Suspect) => accept_if(is_same_or_newer),
+        (Claim::Dead, State::Dead) => accept_if(is_newer),
+        (Claim::Dead, State::Alive | State::Left) => Verdict::Ignore,
+
+        (Claim::Left, State::Alive | State::Suspect | State::Dead) => accept_if(is_same_or_newer),
+        (Claim::Left, State::Left) => accept_if(is_newer),
+    }
 }
 
-/// Address in 18 bytes, where a `SocketAddr` takes 32.
+/// Socket address in 18 bytes, where a `SocketAddr` takes 32. An IPv4 address is stored in its IPv4-mapped form.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct CompactAddress {
     pub(super) ip: [u8; 16],
@@ -143,6 +155,11 @@ impl CompactAddress {
     pub(super) fn to_socket_addr(self) -> SocketAddr {
         SocketAddr::new(Ipv6Addr::from(self.ip).to_canonical(), self.port)
     }
+}
+
+/// Compares two addresses. A dual-stack socket reports an IPv4 address as an IPv4-mapped IPv6 address.
+pub(super) fn is_same_address(one: SocketAddr, other: SocketAddr) -> bool {
+    CompactAddress::of(one) == CompactAddress::of(other)
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Metadata of the members: application data such as a rack, further addresses or tags.
 //!
 //! The record of a member contains the version and the hash of its metadata. Short metadata is sent with the
-//! record. Longer metadata is fetched from its owner, and the previous value stays readable until then. Fetches begin
-//! with a protocol period, so that an owner does not receive the requests of all members at once. A few run at a time,
-//! and each answer starts the next one.
+//! record. Longer metadata is fetched from its *owner*, the member that it describes, and the previous value stays
+//! readable until then. Each member starts its fetches at the beginning of its own protocol period, so an owner does not
+//! receive all requests at once. A few fetches run at a time, and each answer starts the next one.
 //!
 //! An answer can be older or newer than the record, because the owner may change its metadata at any time. It is stored
 //! whenever it is newer than the stored value. So metadata that changes faster than gossip spreads still arrives, and a
@@ -11,7 +11,7 @@
 
 use core::ops::Bound;
 
-use super::member::Record;
+use super::member::{NO_METADATA_VERSION, Record};
 use super::message::{METADATA_INLINE_MAX, METADATA_MAX, hash_of};
 use super::state::{CachedMetadata, Fetch, MetadataCache, Purpose};
 use super::{Answer, Event, Question, Swim};
@@ -19,18 +19,20 @@ use crate::base::id::NodeId;
 
 /// Maximum number of fetches in progress.
 const FETCHES_MAX: usize = 8;
-/// Maximum number of wanted members that one step looks at. Some may be dead, or have a fetch in progress.
+/// Maximum number of members that one call of `fetch_metadata` examines. Some may be dead, or have a fetch in progress.
 const FETCH_CANDIDATES_MAX: usize = 64;
 
 impl MetadataCache {
+    /// Returns the cached metadata of a member, which is empty if there is none.
     pub(super) fn get(&self, id: NodeId) -> &[u8] {
         self.by_member.get(&id).map(|cached| cached.bytes.as_slice()).unwrap_or_default()
     }
 
-    /// Returns the metadata to send with a record: the one that belongs to it, if it has arrived and is short.
+    /// Returns the metadata to send with a record, if the cached value matches the record and is short enough.
     pub(super) fn inline_metadata(&self, record: &Record) -> Option<&[u8]> {
-        let cached = self.by_member.get(&record.id).filter(|cached| cached.hash == record.metadata_hash)?;
-        (cached.bytes.len() <= METADATA_INLINE_MAX).then_some(cached.bytes.as_slice())
+        let cached = self.by_member.get(&record.id)?;
+        let is_sendable = cached.hash == record.metadata_hash && cached.bytes.len() <= METADATA_INLINE_MAX;
+        is_sendable.then_some(cached.bytes.as_slice())
     }
 
     pub(super) fn remove(&mut self, id: NodeId) {
@@ -38,19 +40,19 @@ impl MetadataCache {
         self.to_fetch.remove(&id);
     }
 
-    /// Returns the stored version of a member's metadata, or 0 if there is none from the process with this boot number.
+    /// Returns the version that is cached from the process with this boot number, or else [`NO_METADATA_VERSION`].
     fn version(&self, id: NodeId, boot: u32) -> u32 {
-        self.by_member.get(&id).filter(|cached| cached.boot == boot).map_or(0, |cached| cached.version)
+        match self.by_member.get(&id) {
+            Some(cached) if cached.boot == boot => cached.version,
+            Some(_) | None => NO_METADATA_VERSION,
+        }
     }
 
+    /// Removes and returns the next member of `to_fetch`, in round-robin order.
     fn pop_next_to_fetch(&mut self) -> Option<NodeId> {
-        let after_last = self.last_requested.map_or(Bound::Unbounded, Bound::Excluded);
-        let next = self
-            .to_fetch
-            .range((after_last, Bound::Unbounded))
-            .next()
-            .or_else(|| self.to_fetch.first())
-            .copied()?;
+        let lower_bound = self.last_requested.map_or(Bound::Unbounded, Bound::Excluded);
+        let after_last_requested = self.to_fetch.range((lower_bound, Bound::Unbounded)).next();
+        let next = *after_last_requested.or_else(|| self.to_fetch.first())?;
         self.to_fetch.remove(&next);
         self.last_requested = Some(next);
         Some(next)
@@ -61,24 +63,28 @@ impl Swim {
     /// Stores the metadata that came with a record, or schedules a request for it.
     pub(super) fn store_metadata(&mut self, record: &Record, metadata: Option<&[u8]>) {
         let Record { id, boot, metadata_version: version, metadata_hash: hash, .. } = *record;
-        if version == 0 {
+        if version == NO_METADATA_VERSION {
             self.metadata_cache.remove(id);
             return;
         }
         let cached_version = self.metadata_cache.version(id, boot);
-        // Longer metadata is accepted only from its owner. Empty metadata is recognized by its hash.
-        let bytes = metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX).unwrap_or_default();
+        let inline_bytes: &[u8] = match metadata {
+            Some(bytes) if bytes.len() <= METADATA_INLINE_MAX => bytes,
+            // Longer metadata must be fetched from its owner. The empty slice matches the hash of empty metadata.
+            Some(_) | None => &[],
+        };
         if let Some(cached) = self.metadata_cache.by_member.get_mut(&id)
             && cached.hash == hash
         {
+            // The content is unchanged.
             cached.boot = boot;
             cached.version = version.max(cached_version);
-        } else if hash_of(bytes) == hash && version >= cached_version {
-            self.metadata_cache
-                .by_member
-                .insert(id, CachedMetadata { bytes: bytes.to_vec(), hash, boot, version });
+        } else if hash_of(inline_bytes) == hash && version >= cached_version {
+            let cached = CachedMetadata { bytes: inline_bytes.to_vec(), hash, boot, version };
+            self.metadata_cache.by_member.insert(id, cached);
         } else {
-            return self.schedule_metadata_fetch(id);
+            self.schedule_metadata_fetch(id);
+            return;
         }
         self.metadata_cache.to_fetch.remove(&id);
     }
@@ -91,7 +97,9 @@ impl Swim {
 
     /// Requests missing metadata, up to the limit on fetches in progress.
     pub(super) fn fetch_metadata(&mut self) {
-        for _ in 0..self.metadata_cache.to_fetch.len().min(FETCH_CANDIDATES_MAX) {
+        // A member whose fetch cannot start is scheduled again, so the set may never become empty.
+        let candidate_count = self.metadata_cache.to_fetch.len().min(FETCH_CANDIDATES_MAX);
+        for _ in 0..candidate_count {
             if self.calls.metadata_fetch_owners().count() >= FETCHES_MAX {
                 return;
             }
@@ -102,9 +110,14 @@ impl Swim {
             }
             let entry = self.table.entry(index);
             let purpose = Purpose::Metadata(Fetch { owner: id, epoch: entry.epoch, boot: entry.boot });
-            // With one fetch per owner, its answers arrive in order.
+            // Only one fetch per owner is open at a time, so that the owner's answers arrive in order.
             let has_open_fetch = self.calls.metadata_fetch_owners().any(|owner| owner == id);
-            if has_open_fetch || !self.start_call(self.target_at(index), purpose, Question::Metadata) {
+            if has_open_fetch {
+                self.schedule_metadata_fetch(id);
+                continue;
+            }
+            let has_started = self.start_call(self.target_at(index), purpose, Question::Metadata);
+            if !has_started {
                 self.schedule_metadata_fetch(id);
             }
         }
@@ -127,18 +140,18 @@ impl Swim {
         let record = self.table.record(index);
         let hash = hash_of(&bytes);
         let matches_record = record.metadata_version == version && record.metadata_hash == hash;
-        let is_newer = record.boot == fetch.boot && version > self.metadata_cache.version(id, record.boot);
-        if (matches_record || is_newer) && bytes.len() <= METADATA_MAX {
-            self.metadata_cache
-                .by_member
-                .insert(id, CachedMetadata { bytes, hash, boot: record.boot, version });
+        let is_newer_than_cached =
+            record.boot == fetch.boot && version > self.metadata_cache.version(id, record.boot);
+        if (matches_record || is_newer_than_cached) && bytes.len() <= METADATA_MAX {
+            let cached = CachedMetadata { bytes, hash, boot: record.boot, version };
+            self.metadata_cache.by_member.insert(id, cached);
             self.emit(Event::Updated(id));
         }
         if matches_record {
             self.metadata_cache.to_fetch.remove(&id);
         } else if version <= record.metadata_version && record.epoch == fetch.epoch {
-            // The owner answered after it had published this record, so another member altered the record on the way.
-            // The owner must publish it again with a higher epoch.
+            // The record predates the fetch, so the owner's answer must match it or be newer. It is neither, so a
+            // member that forwarded the record has altered it. An accusation makes the owner publish it again.
             self.accuse(id, record.epoch);
         }
         self.fetch_metadata();

@@ -21,8 +21,8 @@
 //!
 //! * *A slow member suspects healthy ones.* A member probes less often when its local health score is poor, a suspect
 //!   is notified of the suspicion as early as possible, and a suspicion lasts longer if no other member confirms it
-//!   (Lifeguard: Dadgar, Phillips, Currey 2017; see `probe` and `suspicion`). A member whose process was paused
-//!   discards the probe that was in progress.
+//!   (Lifeguard: Dadgar, Phillips, Currey 2017; see `probe` and `suspicion`). A member whose process was paused (a
+//!   *stall*) discards the probe that was in progress.
 //! * *After a network partition, each side considers the other dead forever.* Members keep pinging dead members
 //!   (`heal`). When one responds, the two compare their membership tables (`sync`), and each member that was wrongly
 //!   declared dead refutes the claim once.
@@ -40,7 +40,7 @@
 //!
 //! An incoming datagram passes through `receive`, `update` and `table`; `member` decides which of two conflicting
 //! claims wins. `send` packs the resulting updates into datagrams, in the order that `gossip` defines. `probe`
-//! implements the protocol period.
+//! implements the protocol period. A *step* is the handling of one input or one timeout.
 //!
 //! # Limitations
 //!
@@ -115,7 +115,7 @@ pub use crate::base::time::WallSeconds;
 ///
 /// # Duties of a driver
 ///
-/// Give each start a different `boot` number and seed, and pass `WallClock` every few seconds.
+/// Give each start a different [`Config::boot`] and [`Start::seed`], and pass `WallClock` every few seconds.
 ///
 /// | Output | What the driver does |
 /// |---|---|
@@ -128,8 +128,8 @@ pub use crate::base::time::WallSeconds;
 /// Datagrams alone are not enough. A member joins, compares member tables and fetches large metadata through `Ask` and
 /// `Answer`, so **a member whose driver ignores them never joins**. They can exceed the size of a datagram, so use
 /// streams.
-// The fields that nearly every step reads come first. With thousands of members in one process, as in a simulation,
-// none of the members is in a CPU cache.
+// `repr(C)` keeps the fields that nearly every step reads together at the front. In a simulation with thousands of
+// members, each step begins with a cold CPU cache.
 #[derive(Clone, Deserialize, Serialize)]
 #[repr(C)]
 pub struct Swim {
@@ -145,13 +145,18 @@ pub struct Swim {
     wall: WallSeconds,
     outputs: Outbox,
     table: Table,
+    /// The gossip queue.
     broadcasts: BroadcastQueue,
+    /// The gossip timer, and the buffers for outgoing datagrams.
     sender: Sender,
+    /// This member's own record.
     own: LocalMember,
     probing: Probing,
+    /// State of anti-entropy.
     syncing: Syncing,
     suspicions: Suspicions,
     rate_limit: RateLimit,
+    /// Indirect probes on behalf of other members.
     relays: Relays,
     roll_call: RollCall,
     healing: Healing,
@@ -161,6 +166,7 @@ pub struct Swim {
     tombstones: Tombstones,
     config: Config,
     stats: Stats,
+    /// Requests on streams that wait for a response.
     calls: Calls,
     mass_suspicion: MassSuspicion,
     metadata_cache: MetadataCache,
@@ -199,12 +205,14 @@ impl Swim {
     pub fn start(config: Config, start: Start, now: Instant) -> Result<Swim, ConfigError> {
         config.validate()?;
         let Start { wall, remembered, seed: rng_seed } = start;
+        // Each name has only one stream, with index 0.
+        let stream = |name: &str| rng_seed.stream(name, 0);
         let mut rngs = RandomStreams {
-            probe: rng_seed.stream("swim probe", 0),
-            gossip: rng_seed.stream("swim gossip", 0),
-            heal: rng_seed.stream("swim heal", 0),
-            order: rng_seed.stream("swim order", 0),
-            roll_call: rng_seed.stream("swim roll call", 0),
+            probe: stream("swim probe"),
+            gossip: stream("swim gossip"),
+            heal: stream("swim heal"),
+            order: stream("swim order"),
+            roll_call: stream("swim roll call"),
         };
         let own = LocalMember::new(&config, Epoch::at_start(wall, remembered));
         let first_probe_at = now + random_delay(&mut rngs.probe, config.timing.period);
@@ -248,9 +256,10 @@ impl Swim {
     /// Use this directly after [`start`](Swim::start), to begin with a known membership. It discards all queued
     /// outputs, including the initial requests to resolve the seeds.
     pub fn introduce(&mut self, record: &Record) {
+        let metadata = None;
         let is_first_hand = true;
         let should_gossip = false;
-        self.apply_alive(record, None, is_first_hand, should_gossip);
+        self.apply_alive(record, metadata, is_first_hand, should_gossip);
         self.finish_step();
         self.outputs.clear();
     }
@@ -296,7 +305,9 @@ impl Swim {
         self.table.hash()
     }
 
-    /// Returns the local health score, from 0 (healthy) to 7 (slow). This is the LHM of Lifeguard §4.1.
+    /// Returns the local health score, from 0 (healthy) to 7 (slow).
+    ///
+    /// This is the local health multiplier of Lifeguard §4.1, which memberlist calls awareness.
     #[must_use]
     pub fn health(&self) -> u32 {
         self.probing.awareness()
@@ -333,8 +344,8 @@ impl Swim {
     ///
     /// This member comes first, and the others follow in no particular order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
-        let live = [MemberIndex::OWN].into_iter().chain(self.table.live_peers().iter().copied());
-        live.chain(self.table.dead().iter().copied()).map(|index| self.member_at(index))
+        let peers = self.table.live_peers().iter().chain(self.table.dead()).copied();
+        core::iter::once(MemberIndex::OWN).chain(peers).map(|index| self.member_at(index))
     }
 
     /// Returns the counters of this member.
@@ -343,7 +354,7 @@ impl Swim {
         &self.stats
     }
 
-    /// Returns the number of accesses to table entries and index cells since the start.
+    /// Returns the number of accesses to the member table and its index since the start, as a measure of CPU cost.
     #[must_use]
     pub fn work(&self) -> u64 {
         self.table.work()
@@ -364,7 +375,9 @@ impl Swim {
         self.table.assert_invariants();
         let own_entry = self.table.entry(MemberIndex::OWN);
         assert_eq!(own_entry.state, State::Alive, "a member considers itself alive");
+        // The table holds the epoch that this member has published.
         assert_eq!(own_entry.epoch, self.own.record().epoch, "our entry is our word");
+        // At most one update per member is queued.
         assert!(self.broadcasts.len() <= self.table.len(), "each member is one piece of news at most");
         self.broadcasts.assert_invariants(&self.table);
         let suspects =
@@ -381,7 +394,7 @@ impl Swim {
 
     /// Returns the driver's time in whole seconds, the resolution of the table.
     fn now_seconds(&self) -> u32 {
-        saturating_u32(self.now.as_nanos() / 1_000_000_000)
+        saturating_u32(Duration::from_nanos(self.now.as_nanos()).as_secs())
     }
 
     fn period(&self) -> Duration {
@@ -397,14 +410,13 @@ impl Swim {
         self.outputs.push(Output::Event(event));
     }
 
-    /// Updates the current time, and detects that this process was paused.
+    /// Updates the current time, and detects a stall (a pause of this process).
     ///
-    /// If a timer fires late by more than half a period, the process was paused. Answers may have arrived in
-    /// the meantime without being processed, so timeouts that expired during the pause prove nothing (the stall
-    /// rule).
+    /// A timer that fires late by more than half a period indicates a stall. Answers may have arrived in the meantime
+    /// without being processed, so timeouts that expired during the stall prove nothing.
     fn advance_time(&mut self, now: Instant) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
-        // A timer that was due before the last call was already late then, and that delay has been counted.
+        // Lateness up to the previous step was already checked in that step, so it does not count again.
         let due = self.next_deadline.map(|due| due.max(self.now));
         self.now = now;
         let Some(due) = due else { return };
@@ -416,7 +428,8 @@ impl Swim {
 
     /// Discards or extends everything that waited for an answer while this process was paused for `stall`.
     fn recover_from_stall(&mut self, stall: Duration) {
-        if !self.config.caution.stall {
+        let is_recovery_enabled = self.config.caution.stall;
+        if !is_recovery_enabled {
             return;
         }
         self.discard_probe();
@@ -440,8 +453,8 @@ impl Swim {
 
     /// Updates the deadline after a step that changed nothing but the probe.
     ///
-    /// Nearly all steps of a quiet member are like that, and checking everything else would be most of their
-    /// cost.
+    /// This is the fast path of [`Swim::finish_step`] for a [quiet](Swim::is_quiet) member, whose steps would otherwise
+    /// spend most of their time checking the other timers.
     fn finish_probe_step(&mut self) {
         debug_assert_eq!(
             self.other_timers_due,
@@ -449,6 +462,7 @@ impl Swim {
             "only the probe has changed"
         );
         debug_assert!(self.sender.is_queue_marked_empty(), "there was no news before the step either");
+        // Accused members are notified on the gossip timer, so it must already be running.
         debug_assert!(
             !self.syncing.has_accusations() || self.sender.deadline().is_some(),
             "the accused are told"
@@ -458,12 +472,15 @@ impl Swim {
 
     /// Checks that no updates are queued and no suspicion or roll call is in progress.
     fn is_quiet(&self) -> bool {
-        self.broadcasts.len() == 0 && self.suspicions.len() == 0 && self.roll_call.deadline().is_none()
+        self.broadcasts.is_empty() && self.suspicions.is_empty() && self.roll_call.deadline().is_none()
     }
 
     fn earliest_deadline(&self) -> Instant {
-        let probe = self.probing.deadline();
-        self.other_timers_due.map_or(probe, |due| due.min(probe))
+        let probe_due = self.probing.deadline();
+        match self.other_timers_due {
+            Some(other_timers_due) => probe_due.min(other_timers_due),
+            None => probe_due,
+        }
     }
 
     /// Computes the earliest deadline of all timers except the probe's. `other_timers_due` caches it.
@@ -493,8 +510,10 @@ impl Machine for Swim {
         }
         match input {
             Input::Datagram { from, via, bytes } => {
-                if self.receive(from, via, bytes) == Effect::ProbeOnly {
-                    return self.finish_probe_step();
+                let effect = self.receive(from, via, bytes);
+                if effect == Effect::ProbeOnly {
+                    self.finish_probe_step();
+                    return;
                 }
             }
             Input::Asked { call, from, question } => self.handle_question(call, from, question),
@@ -516,10 +535,12 @@ impl Machine for Swim {
         }
         let was_quiet = self.is_quiet();
         self.probe_if_due();
-        if was_quiet && self.is_quiet() && self.other_timers_due.is_none_or(|due| due > now) {
-            return self.finish_probe_step();
+        let is_other_timer_due = self.other_timers_due.is_some_and(|due| due <= now);
+        if was_quiet && self.is_quiet() && !is_other_timer_due {
+            self.finish_probe_step();
+            return;
         }
-        // This comes after the probe, because a failed probe may confirm a suspicion.
+        // Suspicions expire after the probe, because a failed probe may confirm one and so shorten its timeout.
         self.expire_suspicions();
         self.nack_and_expire_relays();
         self.gossip_if_due();
@@ -548,14 +569,16 @@ impl fmt::Debug for Swim {
     }
 }
 
-/// Minimum delay of a timer that counts as a pause, however short the period is. Schedulers are often late by
-/// less.
+/// Minimum delay of a new timer, so that it is due after the current step.
+const TIMER_DELAY_MIN: Duration = Duration::from_nanos(1);
+
+/// Lateness of a timer that never counts as a stall, however short the period is. It allows for scheduling jitter.
 const STALL_MIN: Duration = Duration::from_millis(50);
 
-/// Amount by which a pause of this process raises the health score.
+/// Amount by which a stall raises (worsens) the health score.
 const STALL_PENALTY: u32 = 2;
 
-/// Returns a random duration in `0..bound`.
+/// Returns a random duration in `0..bound`, or zero if `bound` is zero.
 fn random_delay(rng: &mut Stream, bound: Duration) -> Duration {
     let nanos = saturating_u64(bound.as_nanos()).max(1);
     Duration::from_nanos(rng.below(nanos))

@@ -1,8 +1,8 @@
 //! Queue of the outputs that the driver has not taken yet.
 //!
-//! Most steps have at most one output, which is stored in the member itself. Only further outputs need memory
-//! on the heap. A table comparison after a partition can produce thousands of outputs, and hardly any other
-//! step does, so their memory is released afterwards.
+//! Most inputs and timeouts produce at most one output, which is stored inline. Only further outputs need memory on the
+//! heap. Anti-entropy after a network partition can produce thousands of outputs at once. That is rare, so the memory
+//! is released when the queue has been drained.
 
 use std::collections::VecDeque;
 
@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Output;
 
-/// Capacity of the queue that is kept when it is empty.
+/// Number of outputs for which `overflow` keeps its capacity when the queue has been drained.
 const RETAINED_CAPACITY: usize = 64;
 
 /// Outputs, in the order in which they were added.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Outbox {
+    /// An output that is older than all in `overflow`. It can be `None` while `overflow` is not empty.
     first: Option<Output>,
     overflow: VecDeque<Output>,
 }
@@ -29,6 +30,7 @@ impl Outbox {
         }
     }
 
+    /// Removes and returns the oldest output. If there is none, releases the excess capacity.
     pub(super) fn pop(&mut self) -> Option<Output> {
         let output = self.first.take().or_else(|| self.overflow.pop_front());
         if output.is_none() && self.overflow.capacity() > RETAINED_CAPACITY {

@@ -1,23 +1,23 @@
 //! The member's own record: refuting false claims about it, and detecting other processes with its ID.
 //!
-//! Only this member increments its own epoch. If another member claims that it is suspect, dead or gone, with its
-//! current epoch or a higher one, it announces that it is alive with an even higher epoch (SWIM §4.2). It gossips this
-//! refutation, and also sends it directly to the accuser and to the member that forwarded the accusation. An accusation
-//! with an older epoch needs no new epoch: its sender just receives the current record.
+//! Only this member increments its own epoch. An *accusation* is a Suspect, Dead or Left claim by another member. If one
+//! has this member's current epoch or a higher one, this member announces that it is alive with an even higher epoch
+//! (SWIM §4.2). It gossips this refutation, and also sends it directly to the accuser and to the member that forwarded
+//! the accusation. An accusation with an older epoch needs no new epoch: its sender just receives the current record.
 //!
 //! *ID conflicts.* An Alive claim with this member's ID that it did not make has one of three sources: an earlier run
-//! (the disk was lost, or the clock was set back), a malicious member, or another process with the same ID. Such a
-//! process may run on a cloned host, and then even has the same boot numbers. An earlier run cannot react, so one
-//! higher epoch settles that case. If that epoch is exceeded in turn, this member pings the address in the claim. A
-//! process that responds there with *this member's* certificate is a conflict. The conflict is reported, and
-//! [`IdConflictPolicy`] decides which process is fenced. Until then, this member keeps announcing higher epochs, with
-//! backoff. Peers may remember several records of an earlier run and return them one by one. Without a response to the
-//! ping, a conflict is therefore reported only if the claims persist for longer than that, as they do for a clone at
-//! this member's own address.
+//! (the disk was lost, or the clock was set back), a malicious member, or another running process with the same ID. The
+//! code calls any of them a *duplicate*. An earlier run cannot react, so one higher epoch settles that case. If that
+//! epoch is exceeded in turn, this member pings the address in the claim. A process that responds there with *this
+//! member's* certificate is a conflict. The conflict is reported, and [`IdConflictPolicy`] decides which process is
+//! fenced, which means that it stops gossiping. Until then, this member keeps announcing higher epochs, with backoff.
 //!
-//! *Other members claim that this member has left.* That is final for the generation that announced it. If the clock
-//! was set back between a graceful shutdown and this start, the current generation is not a later one. In that case the
-//! member starts a later generation.
+//! A duplicate at this member's own address cannot be pinged, and peers may return several records of an earlier run one
+//! by one. Without a response to a ping, a conflict is therefore reported only after several refutations were exceeded.
+//!
+//! *Left claims from an earlier run.* Leaving is final for the [generation](Epoch::generation) that announced it. If the
+//! clock was set back between a graceful shutdown and this start, the current generation is not later than the one that
+//! left. The member then switches to a later generation.
 
 use core::cmp::Ordering;
 use core::net::SocketAddr;
@@ -25,7 +25,7 @@ use core::time::Duration;
 
 use super::config::{Config, IdConflictPolicy};
 use super::epoch::Epoch;
-use super::member::{CompactAddress, Record, State};
+use super::member::{NO_METADATA_VERSION, Record, State, is_same_address};
 use super::message::{Body, Kind, METADATA_MAX, NO_SEQUENCE, hash_of};
 use super::send::FirstItem;
 use super::state::{DuplicateProcess, LocalMember, Purpose, RelativeStart};
@@ -37,17 +37,19 @@ use crate::base::time::WallSeconds;
 
 /// Delay between two refutations of claims by another process with this ID.
 const DUPLICATE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
-/// Number of times that another process must exceed this member's epoch before it counts as running.
+/// Number of times that a duplicate must exceed a refutation before it is reported as a running process.
 ///
-/// If the claims came from this member's own past, its peers would have to remember that many records, each
-/// with a higher epoch.
+/// If the claims came from an earlier run, the peers would have to remember that many of its records, each with a
+/// higher epoch.
 const REFUTATIONS_BEFORE_CONFLICT: u32 = 4;
-/// Amount by which an accusation against this member raises its health score.
+/// Amount by which an accusation against this member raises (worsens) its health score.
 const ACCUSATION_PENALTY: u32 = 1;
 /// Number of other members whose epochs are compared, to find out whether the local clock is behind.
 const CLOCK_CHECK_PEERS_MAX: usize = 16;
 
 impl RelativeStart {
+    /// Derives from the epochs when a duplicate started, relative to this process. A generation is a start time in
+    /// seconds, and a process starts with incarnation 0.
     fn of(duplicate_epoch: Epoch, own_epoch: Epoch) -> RelativeStart {
         match duplicate_epoch.generation().cmp(&own_epoch.generation()) {
             Ordering::Greater => RelativeStart::Later,
@@ -66,7 +68,7 @@ impl LocalMember {
             address: config.address,
             boot: config.boot,
             zone: config.zone,
-            metadata_version: if has_metadata { 1 } else { 0 },
+            metadata_version: if has_metadata { 1 } else { NO_METADATA_VERSION },
             metadata_hash: if has_metadata { hash_of(&config.metadata) } else { 0 },
         };
         LocalMember {
@@ -81,15 +83,15 @@ impl LocalMember {
         &self.record
     }
 
-    /// Checks that a claim with this member's current epoch is its own.
+    /// Checks that a claim has the boot number of this process, and also its address if the claim has one.
     fn is_own_claim(&self, boot: u32, address: Option<SocketAddr>) -> bool {
-        let is_own_address = |address| CompactAddress::of(address) == CompactAddress::of(self.record.address);
+        let is_own_address = |address| is_same_address(address, self.record.address);
         boot == self.record.boot && address.is_none_or(is_own_address)
     }
 }
 
 impl Swim {
-    /// Handles a claim that this member is suspect, dead or gone.
+    /// Refutes a Suspect, Dead or Left claim about this member. `reply_to` is the member that forwarded the claim.
     pub(super) fn handle_accusation_against_self(
         &mut self,
         epoch: Epoch,
@@ -111,15 +113,19 @@ impl Swim {
         self.stats.refutations += 1;
         self.raise_epoch_above(epoch);
         self.raise_awareness(ACCUSATION_PENALTY);
-        // The refutation goes to the member that forwarded the accusation, and to the accuser if that is another member.
-        let forwarder = reply_to.and_then(|to| to.id);
-        let accuser =
-            if accuser_id == forwarder { None } else { accuser_id.and_then(|id| self.target_of(id)) };
-        for to in [reply_to, accuser].into_iter().flatten() {
-            self.send_own_record(to);
+        if let Some(forwarder) = reply_to {
+            self.send_own_record(forwarder);
+        }
+        let forwarder_id = reply_to.and_then(|forwarder| forwarder.id);
+        if let Some(accuser_id) = accuser_id
+            && Some(accuser_id) != forwarder_id
+            && let Some(accuser) = self.target_of(accuser_id)
+        {
+            self.send_own_record(accuser);
         }
     }
 
+    /// Sends the current record in answer to an accusation with an older epoch, at most once per period.
     fn answer_stale_accusation(&mut self, reply_to: Option<Target>) {
         self.stats.stale_accusations += 1;
         let is_due =
@@ -139,12 +145,14 @@ impl Swim {
         self.publish_epoch(self.own.record.epoch.max(epoch).next());
     }
 
-    /// Starts a later generation than the one in which this member has left, as a peer remembers it.
+    /// Switches to a generation after that of `left_epoch`, the epoch at which a peer has this member marked as left.
     pub(super) fn start_later_generation(&mut self, left_epoch: Epoch) {
         let own_epoch = self.own.record.epoch;
         let needs_later_generation =
             self.lifecycle != Lifecycle::Leaving && left_epoch.generation() >= own_epoch.generation();
-        if needs_later_generation && left_epoch.is_plausible_accusation(None, self.wall) {
+        // `left_epoch` belongs to an earlier run, so it is not checked against the current epoch.
+        let known_epoch = None;
+        if needs_later_generation && left_epoch.is_plausible_accusation(known_epoch, self.wall) {
             self.publish_epoch(left_epoch.next_generation());
         }
     }
@@ -160,7 +168,8 @@ impl Swim {
     /// Handles an Alive claim with this member's ID, made by itself or by another process.
     pub(super) fn handle_claim_with_own_id(&mut self, epoch: Epoch, boot: u32, address: Option<SocketAddr>) {
         let own_epoch = self.own.record.epoch;
-        if epoch < own_epoch || (epoch == own_epoch && self.own.is_own_claim(boot, address)) {
+        let is_echo = epoch == own_epoch && self.own.is_own_claim(boot, address);
+        if epoch < own_epoch || is_echo {
             return;
         }
         if !epoch.is_plausible_accusation(Some(own_epoch), self.wall) {
@@ -170,8 +179,8 @@ impl Swim {
         if self.lifecycle == Lifecycle::Leaving {
             return;
         }
-        // A process that was refuted before has answered. Its boot number may equal this member's own, because a cloned
-        // host continues to count from the same value.
+        // The known duplicate has answered a refutation. Its boot number may equal this member's own, because a cloned
+        // host continues to count boots from the same value.
         if let Some(duplicate) = &self.own.duplicate
             && duplicate.boot == boot
             && epoch >= duplicate.refutation_epoch
@@ -190,13 +199,16 @@ impl Swim {
         });
     }
 
-    /// Handles proof that another process has this member's certificate. The policy decides which one stays.
+    /// Handles proof that another process, with `epoch` and `boot`, has this member's certificate. The policy decides
+    /// which process stays.
     pub(super) fn handle_id_conflict(&mut self, epoch: Epoch, boot: u32) {
         self.report_id_conflict(self.config.id);
         let own_record = self.own.record;
-        let known_duplicate = self.own.duplicate.as_ref().filter(|duplicate| duplicate.boot == boot);
-        let relative_start = known_duplicate
-            .map_or_else(|| RelativeStart::of(epoch, own_record.epoch), |duplicate| duplicate.relative_start);
+        let relative_start = match &self.own.duplicate {
+            // Refutations have raised both epochs since the first claim, so only that claim shows the order.
+            Some(duplicate) if duplicate.boot == boot => duplicate.relative_start,
+            Some(_) | None => RelativeStart::of(epoch, own_record.epoch),
+        };
         let loses_conflict = match self.config.id_conflict {
             IdConflictPolicy::KeepNewest => {
                 relative_start == RelativeStart::Later
@@ -211,10 +223,7 @@ impl Swim {
         }
     }
 
-    /// Handles a claim that exceeds the epoch of an earlier refutation.
-    ///
-    /// It comes from a running process, from a malicious member, or from a later record of this member's own
-    /// past.
+    /// Refutes the known duplicate again, with backoff, and pings it to find out whether it is a running process.
     fn refute_duplicate(&mut self, epoch: Epoch, address: Option<SocketAddr>) {
         let now = self.now;
         let Some(duplicate) = &mut self.own.duplicate else { return };
@@ -225,7 +234,6 @@ impl Swim {
         duplicate.refutation_count += 1;
         self.stats.refutations += 1;
         let boot = duplicate.boot;
-
         let is_conflict_certain = duplicate.refutation_count >= REFUTATIONS_BEFORE_CONFLICT;
         self.raise_epoch_above(epoch);
         let refutation_epoch = self.own.record.epoch;
@@ -246,21 +254,22 @@ impl Swim {
 
     /// Updates the wall clock, and corrects an epoch that is too far ahead of it.
     ///
-    /// If the clock was so far ahead at the start that no member accepts this member's epoch, the member starts
-    /// again with an epoch of the present: no peer can have stored the old one. If the epochs of other members
-    /// are as far ahead, the local clock is wrong now, and the epoch stays.
+    /// If the clock was so far ahead at the start that no peer accepts this member's epoch, the member takes a lower
+    /// epoch from the corrected clock. That is safe, because no peer can have stored the old epoch. If the epoch of a
+    /// peer is too far ahead as well, the local clock is behind, and the epoch stays.
     pub(super) fn set_wall_clock(&mut self, wall_clock: WallSeconds) {
         self.wall = wall_clock;
         let is_ahead = |epoch: Epoch| !epoch.is_plausible_from_owner(wall_clock);
-        // The first member is this one.
+        // `members` yields this member first.
         let is_any_peer_ahead =
             || self.members().skip(1).take(CLOCK_CHECK_PEERS_MAX).any(|peer| is_ahead(peer.record.epoch));
         if is_ahead(self.own.record.epoch) && !is_any_peer_ahead() {
-            self.publish_epoch(Epoch::at_start(wall_clock, None));
+            let remembered = None;
+            self.publish_epoch(Epoch::at_start(wall_clock, remembered));
         }
     }
 
-    /// Reports that two processes have this ID, at most once per period.
+    /// Reports that two processes share `id`, which may be that of any member. Emits at most one event per period.
     pub(super) fn report_id_conflict(&mut self, id: NodeId) {
         self.stats.id_conflicts += 1;
         if self.own.conflict_reported_at.is_none_or(|last_at| self.now >= last_at + self.period()) {
@@ -269,8 +278,7 @@ impl Swim {
         }
     }
 
-    /// Replaces this member's metadata. Metadata that is too long is ignored, because the caller has checked
-    /// the length.
+    /// Replaces this member's metadata, unless it is too long or the member is leaving.
     pub(super) fn set_metadata(&mut self, metadata: Vec<u8>) {
         if metadata.len() > METADATA_MAX || self.lifecycle == Lifecycle::Leaving {
             return;

@@ -9,16 +9,16 @@
 //!
 //! *Choice of the target.* Members are probed in a random order in which each appears once per round (SWIM
 //! §4.3). A member that has just sent a datagram is evidently alive, so the next one is probed instead. The
-//! load stays the same.
+//! number of probes stays the same.
 //!
 //! *Timeout.* The wait for an ack follows the recent round-trip times, and is at most the configured timeout.
 //!
-//! *Health score.* A failed probe can be the fault of the prober as well as of the target. So each member keeps
-//! a score of its own health. Helpers that send neither an ack nor a nack, suspicions against this member and
-//! late timers raise it. Successful probes lower it. All times of a probe are multiplied by the score plus one.
-//! The maximum is 7, as in memberlist, where the Lifeguard paper has 8. So the period grows to at most eight
-//! times its length. If the helpers are silent because they have crashed too, a [roll call](super::roll_call) makes up
-//! for the slower probes.
+//! *Awareness.* A failed probe can be the fault of the prober as well as of the target. So each member keeps a local
+//! health score, which is called *awareness* here, as in memberlist. It is 0 for a healthy member, and higher is worse.
+//! Helpers that send neither an ack nor a nack, suspicions against this member and late timers raise it. Successful
+//! probes lower it. The period and the ack timeout are multiplied by `awareness + 1`. The maximum is 7, as in
+//! memberlist, where the Lifeguard paper has 8. So the period grows to at most eight times its length. If the helpers
+//! are silent because they have crashed too, a [roll call](super::roll_call) makes up for the slower probes.
 
 use core::time::Duration;
 
@@ -28,7 +28,7 @@ use super::send::FirstItem;
 use super::state::{Cause, Probe, Probing, Purpose, RECENT_SENDERS_MAX, RecentSender, RoundTrip};
 use super::{Epoch, Event, Question, Swim, Target};
 use crate::base::id::NodeId;
-use crate::base::primitives::{saturating_u64, to_usize};
+use crate::base::primitives::{saturating_u32, saturating_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Maximum of the health score, for a very slow member.
@@ -37,6 +37,13 @@ const AWARENESS_MAX: u32 = 7;
 const ACK_TIMEOUT_MIN: Duration = Duration::from_millis(20);
 /// Maximum number of targets that are skipped because they sent something recently.
 const SKIPPED_TARGETS_MAX: usize = 4;
+
+/// The member that is chosen for a probe.
+struct ProbeTarget {
+    id: NodeId,
+    epoch: Epoch,
+    to: Target,
+}
 
 impl Probing {
     pub(super) fn new(first_probe_at: Instant) -> Probing {
@@ -52,8 +59,15 @@ impl Probing {
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        let indirect_at = self.current.as_ref().and_then(|probe| probe.indirect_probe_at);
-        indirect_at.map_or(self.next_probe_at, |at| at.min(self.next_probe_at))
+        match self.indirect_probe_at() {
+            Some(indirect_probe_at) => indirect_probe_at.min(self.next_probe_at),
+            None => self.next_probe_at,
+        }
+    }
+
+    /// Returns the time at which the current probe asks helpers, unless it already has.
+    fn indirect_probe_at(&self) -> Option<Instant> {
+        self.current.as_ref()?.indirect_probe_at
     }
 
     pub(super) fn awareness(&self) -> u32 {
@@ -66,41 +80,45 @@ impl Probing {
         self.sequence
     }
 
-    /// Records that a member sent a datagram that matches its state in the table.
+    /// Records that a datagram has shown its sender to be alive, so that the sender needs no probe for a while.
     pub(super) fn record_sender(&mut self, id: NodeId, now: Instant) {
         self.recent_senders[self.next_sender_slot] = Some(RecentSender { id, received_at: now });
         self.next_sender_slot = (self.next_sender_slot + 1) % RECENT_SENDERS_MAX;
     }
 
     fn has_received_from(&self, id: NodeId, since: Instant) -> bool {
-        let (before_next_slot, from_next_slot) = self.recent_senders.split_at(self.next_sender_slot);
-        let newest_first = before_next_slot.iter().rev().chain(from_next_slot.iter().rev()).flatten();
+        // The ring buffer wraps around at `next_sender_slot`.
+        let (newer, older) = self.recent_senders.split_at(self.next_sender_slot);
+        let newest_first = newer.iter().rev().chain(older.iter().rev()).flatten();
         newest_first.take_while(|sender| sender.received_at >= since).any(|sender| sender.id == id)
     }
 
     /// Returns the time to wait for an ack: the retransmission timeout of RFC 6298, scaled by the health score.
     fn ack_timeout(&self, timeout_max: Duration) -> Duration {
-        let estimate = self.round_trip.map_or(timeout_max, |rtt| {
-            Duration::from_nanos(rtt.smoothed.saturating_add(rtt.variation.saturating_mul(4)))
-        });
-        estimate.clamp(ACK_TIMEOUT_MIN.min(timeout_max), timeout_max).saturating_mul(self.awareness + 1)
+        let estimate = match self.round_trip {
+            Some(rtt) => Duration::from_nanos(rtt.smoothed.saturating_add(rtt.variation.saturating_mul(4))),
+            None => timeout_max,
+        };
+        // The maximum wins if it is configured below the minimum.
+        let timeout = estimate.max(ACK_TIMEOUT_MIN).min(timeout_max);
+        timeout.saturating_mul(self.awareness + 1)
     }
 
     /// Updates the estimate with the gains of RFC 6298: 1/4 for the variation, and 1/8 for the smoothed time.
     fn record_round_trip(&mut self, sample: Duration) {
-        let sample = saturating_u64(sample.as_nanos());
-        let rtt = self.round_trip.get_or_insert(RoundTrip { smoothed: sample, variation: sample / 2 });
-        let difference = rtt.smoothed.abs_diff(sample);
+        let sample_nanos = saturating_u64(sample.as_nanos());
+        let rtt =
+            self.round_trip.get_or_insert(RoundTrip { smoothed: sample_nanos, variation: sample_nanos / 2 });
+        let difference = rtt.smoothed.abs_diff(sample_nanos);
         rtt.variation = rtt.variation - rtt.variation / 4 + difference / 4;
-        rtt.smoothed = rtt.smoothed - rtt.smoothed / 8 + sample / 8;
+        rtt.smoothed = rtt.smoothed - rtt.smoothed / 8 + sample_nanos / 8;
     }
 }
 
 impl Swim {
     pub(super) fn probe_if_due(&mut self) {
         let now = self.now;
-        let indirect_at = self.probing.current.as_ref().and_then(|probe| probe.indirect_probe_at);
-        if indirect_at.is_some_and(|at| at <= now) {
+        if self.probing.indirect_probe_at().is_some_and(|at| at <= now) {
             self.probe_indirectly();
         }
         if self.probing.next_probe_at <= now {
@@ -109,11 +127,13 @@ impl Swim {
         self.roll_call_if_due();
     }
 
+    /// Ends the previous probe, runs the other work that is due once per period, and starts the next probe.
     fn begin_period(&mut self) {
         let now = self.now;
         self.fail_unanswered_probe();
         let scaled_period = self.period().saturating_mul(self.probing.awareness + 1);
         self.probing.next_probe_at = self.probing.next_probe_at + scaled_period;
+        // Missed periods are skipped.
         if self.probing.next_probe_at <= now {
             self.probing.next_probe_at = now + scaled_period;
         }
@@ -126,7 +146,7 @@ impl Swim {
     }
 
     fn begin_probe(&mut self) {
-        let Some((id, epoch, to)) = self.choose_target() else { return };
+        let Some(ProbeTarget { id, epoch, to }) = self.choose_target() else { return };
         let sequence = self.probing.allocate_sequence();
         let deadline = self.probing.next_probe_at;
         let ack_timeout = self.probing.ack_timeout(self.config.timing.probe_timeout);
@@ -146,13 +166,14 @@ impl Swim {
     }
 
     /// Returns the next member to probe. Up to [`SKIPPED_TARGETS_MAX`] are skipped if they have just sent a datagram.
-    fn choose_target(&mut self) -> Option<(NodeId, Epoch, Target)> {
+    fn choose_target(&mut self) -> Option<ProbeTarget> {
         let recent_since = self.now - self.period() / 2;
+        // If all candidates are evidently alive, the last one is probed anyway.
         let mut chosen = None;
         for _ in 0..=SKIPPED_TARGETS_MAX {
             let index = self.table.next_to_probe(&mut self.rngs.probe)?;
             let entry = self.table.entry(index);
-            chosen = Some((entry.id(), entry.epoch, self.target_at(index)));
+            chosen = Some(ProbeTarget { id: entry.id(), epoch: entry.epoch, to: self.target_at(index) });
             let is_evidently_alive =
                 entry.state == State::Alive && self.probing.has_received_from(entry.id(), recent_since);
             if !is_evidently_alive {
@@ -169,17 +190,18 @@ impl Swim {
         probe.indirect_probe_at = None;
         let Probe { id, to, sequence, deadline, .. } = *probe;
         let remaining = deadline.saturating_since(self.now);
-        let one_way = Duration::from_nanos(self.probing.round_trip.map_or(0, |rtt| rtt.smoothed / 2));
+        let one_way_delay =
+            self.probing.round_trip.map_or(Duration::ZERO, |rtt| Duration::from_nanos(rtt.smoothed / 2));
         // A nack is due after 80% of the remaining time, so that it arrives before the deadline.
-        let nack_after = (remaining * 4 / 5).saturating_sub(one_way);
+        let nack_after = (remaining * 4 / 5).saturating_sub(one_way_delay);
         let nack_after_ms = u16::try_from(nack_after.as_millis()).unwrap_or(u16::MAX);
         let body = Body::PingReq { target: id, nack_after_ms };
-        let helpers = self.random_alive_peers(self.config.timing.helpers, id);
-        let helper_targets: Vec<Target> = helpers.into_iter().map(|index| self.target_at(index)).collect();
+        let helper_indexes = self.random_alive_peers(self.config.timing.helpers, id);
+        let helpers: Vec<Target> = helper_indexes.into_iter().map(|index| self.target_at(index)).collect();
         if let Some(probe) = &mut self.probing.current {
-            probe.helpers = helper_targets.iter().filter_map(|target| target.id).collect();
+            probe.helpers = helpers.iter().filter_map(|helper| helper.id).collect();
         }
-        for helper in helper_targets {
+        for helper in helpers {
             self.send(helper, Kind::PingReq, body, sequence, FirstItem::Nothing);
         }
         if self.config.caution.stream_ping {
@@ -189,26 +211,27 @@ impl Swim {
 
     /// Processes an ack. Returns whether it belongs to this member's current probe.
     ///
-    /// It can also belong to a ping for another member, or to the announcement that this member leaves.
+    /// Otherwise it may answer a ping on behalf of another member, or the announcement that this member leaves.
     pub(super) fn handle_ack(&mut self, source: NodeId, sequence: u32) -> bool {
-        let is_match = |probe: &Probe| probe.sequence == sequence && probe.id == source;
-        if let Some(probe) = self.probing.current.take_if(|probe| is_match(probe)) {
+        let is_match = |probe: &mut Probe| probe.sequence == sequence && probe.id == source;
+        if let Some(probe) = self.probing.current.take_if(is_match) {
             self.probing.record_round_trip(self.now.saturating_since(probe.started_at));
             self.lower_awareness();
             return true;
         }
-        if !self.handle_relay_ack(source, sequence) {
+        let was_forwarded = self.handle_relay_ack(source, sequence);
+        if !was_forwarded {
             self.handle_leave_ack(sequence);
         }
         false
     }
 
-    /// Processes a forwarded ack: the target answered a helper.
+    /// Processes a forwarded ack: the target answered a helper, which saves the probe from failing.
     pub(super) fn handle_forwarded_ack(&mut self, helper: NodeId, target: NodeId, sequence: u32) {
-        let is_match = |probe: &Probe| {
+        let is_match = |probe: &mut Probe| {
             probe.sequence == sequence && probe.id == target && probe.helpers.contains(&helper)
         };
-        if self.probing.current.take_if(|probe| is_match(probe)).is_some() {
+        if self.probing.current.take_if(is_match).is_some() {
             self.stats.probes_saved += 1;
             self.emit(Event::LinkDegraded(target));
             self.lower_awareness();
@@ -217,8 +240,8 @@ impl Swim {
 
     /// Processes an answer of the target on a stream.
     pub(super) fn handle_pong(&mut self, from: NodeId, sequence: u32) {
-        let is_match = |probe: &Probe| probe.sequence == sequence && probe.id == from;
-        if self.probing.current.take_if(|probe| is_match(probe)).is_some() {
+        let is_match = |probe: &mut Probe| probe.sequence == sequence && probe.id == from;
+        if self.probing.current.take_if(is_match).is_some() {
             self.stats.probes_saved += 1;
             self.lower_awareness();
             self.roll_call.record_stream_only_answer();
@@ -232,8 +255,8 @@ impl Swim {
             && probe.id == target
             && let Some(position) = probe.helpers.iter().position(|id| *id == helper)
         {
-            // Helpers that have sent a nack are moved to the front. So each counts once, and a later ack
-            // through it is still accepted.
+            // The first `nack_count` helpers are those that have sent a nack, so each counts once. They stay in the
+            // list, so that a later forwarded ack is still accepted.
             let nack_count = to_usize(probe.nack_count);
             if position >= nack_count {
                 probe.helpers.swap(position, nack_count);
@@ -244,31 +267,33 @@ impl Swim {
 
     /// Handles an answer by another member at the target's address: the target has moved or is gone.
     pub(super) fn handle_wrong_node(&mut self, responder: Target, sequence: u32) {
-        let is_match = |probe: &Probe| {
+        let is_match = |probe: &mut Probe| {
             probe.sequence == sequence
                 && responder.address == probe.to.address
                 && responder.id != Some(probe.id)
         };
-        let Some(probe) = self.probing.current.take_if(|probe| is_match(probe)) else { return };
+        let Some(probe) = self.probing.current.take_if(is_match) else { return };
         if let Some(index) = self.table.find(probe.id)
             && self.state_and_epoch(index) == (State::Alive, probe.epoch)
         {
-            self.suspect(index, probe.epoch, self.config.id, Cause::PossiblyGone);
+            let accuser = self.config.id;
+            self.suspect(index, probe.epoch, accuser, Cause::PossiblyGone);
         }
     }
 
-    /// Ends the current probe at its deadline. The target has not answered and becomes a suspect.
+    /// Suspects the target if its probe is still unanswered at the end of the period.
     fn fail_unanswered_probe(&mut self) {
         let Some(probe) = self.probing.current.take() else { return };
         self.stats.probes_failed += 1;
-        let helper_count = u32::try_from(probe.helpers.len()).unwrap_or(0);
-        // Each helper that has not even sent a nack suggests that this member is slow (Lifeguard §4.1).
+        let helper_count = saturating_u32(probe.helpers.len());
+        // Each helper that has not even sent a nack suggests that this member is slow (Lifeguard §4.1). Without
+        // helpers, the failed probe itself counts once.
         let penalty = if helper_count == 0 { 1 } else { helper_count.saturating_sub(probe.nack_count) };
         self.raise_awareness(penalty);
         if probe.nack_count < helper_count {
             self.begin_roll_call();
         }
-        self.apply_suspect(probe.id, probe.epoch, self.config.id, None);
+        self.suspect_on_own_evidence(probe.id, probe.epoch);
     }
 
     /// Discards the current probe after a pause of this process, because an ack may have been missed.

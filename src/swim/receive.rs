@@ -16,8 +16,12 @@ use crate::base::primitives::to_usize;
 
 /// Maximum size of a received datagram in bytes.
 const DATAGRAM_BYTES_MAX: usize = 65_000;
-/// Maximum number of datagrams and requests per period from all peers of one class.
+/// Rate limit: the maximum cost per period of the datagrams and requests from one class of peers.
+///
+/// Peers are divided into [`PEER_CLASSES`] classes by ID, which bounds the memory for the counters.
 const COST_PER_PERIOD_MAX: u16 = 4_000;
+/// Cost of one datagram. A request on a stream costs as much as the datagrams that it would fill.
+const DATAGRAM_COST: u16 = 1;
 
 impl Default for RateLimit {
     fn default() -> RateLimit {
@@ -30,8 +34,9 @@ impl RateLimit {
         self.cost_by_class.fill(0);
     }
 
-    /// Counts `cost` datagrams for `peer`. Returns whether they are within the limit.
+    /// Charges `cost` to the class of `peer`, even above the limit. Returns whether the class is within the limit.
     pub(super) fn try_spend(&mut self, peer: NodeId, cost: u16) -> bool {
+        // The mask makes the ID fit into a `usize` on every platform.
         let class = to_usize(peer.value() & 0xffff) % PEER_CLASSES;
         self.cost_by_class[class] = self.cost_by_class[class].saturating_add(cost);
         self.cost_by_class[class] <= COST_PER_PERIOD_MAX
@@ -39,28 +44,31 @@ impl RateLimit {
 }
 
 impl Swim {
-    /// Processes a datagram, and keeps its buffer for reuse.
+    /// Processes a datagram, and keeps its buffer for reuse. Returns which part of the state it may have changed.
     pub(super) fn receive(
         &mut self,
         sender_id: NodeId,
         source_address: SocketAddr,
         bytes: Vec<u8>,
     ) -> Effect {
-        let mut effect = Effect::Any;
-        if !self.rate_limit.try_spend(sender_id, 1) {
-            self.stats.flooding += 1;
-        } else if bytes.len() > DATAGRAM_BYTES_MAX {
-            self.reject_malformed(sender_id, source_address, Malformed::TooLong);
-        } else {
-            match Datagram::read(&bytes) {
-                Ok(datagram) => effect = self.accept(sender_id, source_address, &datagram),
-                Err(malformed) => self.reject_malformed(sender_id, source_address, malformed),
+        let is_within_rate_limit = self.rate_limit.try_spend(sender_id, DATAGRAM_COST);
+        let effect = if is_within_rate_limit {
+            match parse(&bytes) {
+                Ok(datagram) => self.accept(sender_id, source_address, &datagram),
+                Err(malformed) => {
+                    self.reject_malformed(sender_id, source_address, malformed);
+                    Effect::Any
+                }
             }
-        }
+        } else {
+            self.stats.flooding += 1;
+            Effect::Any
+        };
         self.sender.recycle_buffer(bytes);
         effect
     }
 
+    /// Counts a malformed datagram. One with an unsupported version is also answered, at most once per period.
     fn reject_malformed(&mut self, sender_id: NodeId, source_address: SocketAddr, malformed: Malformed) {
         *self.stats.malformed.entry(malformed).or_default() += 1;
         if malformed != Malformed::Version {
@@ -86,6 +94,7 @@ impl Swim {
         is_due
     }
 
+    /// Checks the cluster, the sender and the destination of a parsed datagram, then applies and answers it.
     fn accept(&mut self, sender_id: NodeId, source_address: SocketAddr, datagram: &Datagram<'_>) -> Effect {
         let header = &datagram.header;
         if header.cluster != self.cluster_tag {
@@ -119,11 +128,12 @@ impl Swim {
             self.apply_update(&update, sender_id, Some(reply_to));
         }
         self.observe_sender(header);
-        let changes_nothing =
+        let is_steady_state =
             datagram.has_no_updates() && header.membership_hash == self.table.hash() && self.is_quiet();
         let is_probe_ack = self.answer_datagram(header, datagram.body, reply_to);
         self.compare_hash(header, reply_to);
-        if changes_nothing && (is_probe_ack || header.kind == Kind::Ping) {
+        // In the steady state, a ping or the ack to a probe affects no timer except the probe's.
+        if is_steady_state && (is_probe_ack || header.kind == Kind::Ping) {
             Effect::ProbeOnly
         } else {
             Effect::Any
@@ -144,7 +154,7 @@ impl Swim {
         }
     }
 
-    /// Processes the header of a datagram, which shows that its sender is alive.
+    /// Compares the sender's epoch with the table. Records the sender as evidently alive, or the table as incomplete.
     fn observe_sender(&mut self, header: &Header) {
         if !header.source_epoch.is_plausible_from_owner(self.wall) {
             self.stats.implausible += 1;
@@ -152,7 +162,7 @@ impl Swim {
         }
         // Equal hashes mean equal tables, including the sender's own entry. So in a quiet cluster the table is
         // not accessed. With thousands of members, that access would be most of the cost of a datagram.
-        if header.membership_hash == self.table.hash() && self.suspicions.len() == 0 {
+        if header.membership_hash == self.table.hash() && self.suspicions.is_empty() {
             self.probing.record_sender(header.source, self.now);
             return;
         }
@@ -161,13 +171,16 @@ impl Swim {
             Some(entry) if entry.epoch == header.source_epoch && entry.state == State::Alive => {
                 self.probing.record_sender(header.source, self.now);
             }
+            // The datagram is stale, or its sender has not refuted an accusation yet.
             Some(entry) if entry.epoch >= header.source_epoch => {}
             // The sender's record with this epoch has not arrived yet.
             Some(_) | None => self.syncing.record_unknown_member(),
         }
     }
 
-    /// Answers a datagram according to its kind. Returns whether it was the ack to this member's current probe.
+    /// Replies to a datagram or passes it to the handler for its kind.
+    ///
+    /// Returns whether it was the ack to this member's current probe.
     fn answer_datagram(&mut self, header: &Header, body: Body, reply_to: Target) -> bool {
         let sequence = header.sequence;
         match (header.kind, body) {
@@ -187,9 +200,21 @@ impl Swim {
             }
             (Kind::HealAck, _) => self.handle_heal_ack(header, reply_to),
             (Kind::WrongNode, _) => self.handle_wrong_node(reply_to, sequence),
-            (Kind::VersionMismatch, _) => _ = self.report_version_mismatch(header.source),
-            (Kind::Gossip | Kind::PingReq | Kind::ForwardedAck | Kind::Nack, _) => {}
+            (Kind::VersionMismatch, _) => {
+                self.report_version_mismatch(header.source);
+            }
+            // Gossip has only updates, which are already applied.
+            (Kind::Gossip, _) => {}
+            // The parser never pairs these kinds with another body.
+            (Kind::PingReq | Kind::ForwardedAck | Kind::Nack, _) => {}
         }
         false
     }
+}
+
+fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
+    if bytes.len() > DATAGRAM_BYTES_MAX {
+        return Err(Malformed::TooLong);
+    }
+    Datagram::read(bytes)
 }

@@ -1,8 +1,9 @@
 //! Indirect probes on behalf of other members (SWIM §3.1: ping-req), and nacks that show that the helper is alive.
 //!
-//! A helper pings the target with its own sequence number, and forwards the ack. If no ack has arrived when most of the
-//! requester's timeout has elapsed, the helper sends a nack. A requester that receives neither acks nor nacks is
-//! probably slow itself (Lifeguard §4.1).
+//! A *requester* whose probe got no ack asks this member, the *helper*, to ping the target. Such a ping is a *relay*. The
+//! helper uses its own sequence number, and forwards the ack. If no ack has arrived when most of the requester's timeout
+//! has elapsed, the helper sends a nack. A requester that receives neither acks nor nacks is probably slow itself
+//! (Lifeguard §4.1).
 
 use core::time::Duration;
 
@@ -20,13 +21,21 @@ const RELAYS_MAX: usize = 256;
 const ACK_WAIT_AFTER_NACK: Duration = Duration::from_secs(1);
 /// Maximum number of pings in progress for one requester.
 const RELAYS_PER_REQUESTER_MAX: usize = 8;
-/// Maximum time before the nack that a requester can ask for, in periods: the length of the slowest member's
-/// probe.
-const NACK_AFTER_PERIODS_MAX: u32 = 8;
+/// Minimum delay before the nack, whatever the requester asks for.
+const NACK_DELAY_MIN: Duration = Duration::from_millis(1);
+/// Maximum delay before the nack, in protocol periods. The probe of a member with the worst health score takes this long.
+const NACK_DELAY_PERIODS_MAX: u32 = 8;
 
 impl Relays {
+    /// Returns the earliest time at which a relay sends its nack or, if it already has, expires.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.pending.iter().map(|relay| relay.nack_at.unwrap_or(relay.expires_at)).min()
+    }
+
+    fn has_capacity_for(&self, requester: Target) -> bool {
+        let requester_relay_count =
+            self.pending.iter().filter(|relay| relay.requester.id == requester.id).count();
+        requester_relay_count < RELAYS_PER_REQUESTER_MAX && self.pending.len() < RELAYS_MAX
     }
 
     pub(super) fn clear(&mut self) {
@@ -48,29 +57,18 @@ impl Swim {
         nack_after_ms: u16,
     ) {
         // The address comes from the local table: no member may make this one send to arbitrary addresses.
-        let destination = self.target_of(target_id);
-        let requester_relay_count =
-            self.relays.pending.iter().filter(|relay| relay.requester.id == requester.id).count();
-        let has_capacity =
-            requester_relay_count < RELAYS_PER_REQUESTER_MAX && self.relays.pending.len() < RELAYS_MAX;
-        let is_accepted = has_capacity && target_id != self.config.id;
-        let to = match destination {
-            Some(to) if is_accepted => to,
-            Some(_) | None => {
-                self.stats.relays_refused += 1;
-                self.send(
-                    requester,
-                    Kind::Nack,
-                    Body::PingReqResponse { target: target_id },
-                    requester_sequence,
-                    FirstItem::Nothing,
-                );
-                return;
-            }
+        let Some(to) = self.target_of(target_id) else {
+            self.refuse_ping_req(requester, requester_sequence, target_id);
+            return;
         };
+        if target_id == self.config.id || !self.relays.has_capacity_for(requester) {
+            self.refuse_ping_req(requester, requester_sequence, target_id);
+            return;
+        }
         let sequence = self.probing.allocate_sequence();
-        let nack_delay = Duration::from_millis(u64::from(nack_after_ms.max(1)));
-        let nack_at = self.now + nack_delay.min(self.period().saturating_mul(NACK_AFTER_PERIODS_MAX));
+        let nack_delay = Duration::from_millis(u64::from(nack_after_ms)).max(NACK_DELAY_MIN);
+        let nack_delay_max = self.period().saturating_mul(NACK_DELAY_PERIODS_MAX);
+        let nack_at = self.now + nack_delay.min(nack_delay_max);
         let expires_at = nack_at + ACK_WAIT_AFTER_NACK;
         let relay = Relay {
             sequence,
@@ -84,7 +82,13 @@ impl Swim {
         self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
     }
 
-    /// Forwards an ack to the requester. Returns whether it belonged to a ping for another member.
+    fn refuse_ping_req(&mut self, requester: Target, requester_sequence: u32, target_id: NodeId) {
+        self.stats.relays_refused += 1;
+        let body = Body::PingReqResponse { target: target_id };
+        self.send(requester, Kind::Nack, body, requester_sequence, FirstItem::Nothing);
+    }
+
+    /// Forwards an ack to the requester if it answers a relay. Returns whether it did.
     pub(super) fn handle_relay_ack(&mut self, source: NodeId, sequence: u32) -> bool {
         let is_match = |relay: &Relay| relay.sequence == sequence && relay.target == source;
         let Some(position) = self.relays.pending.iter().position(is_match) else { return false };
@@ -94,6 +98,7 @@ impl Swim {
         true
     }
 
+    /// Sends the nacks that are due, and removes the relays that have expired.
     pub(super) fn nack_and_expire_relays(&mut self) {
         for position in 0..self.relays.pending.len() {
             let relay = &mut self.relays.pending[position];

@@ -1,31 +1,31 @@
-//! Roll call: finds the members that are gone when too few are left to probe them in time.
+//! Roll call: finds the crashed members when too few survivors are left to probe them in time.
 //!
 //! SWIM detects a crash quickly because every member probes. If most members crash at once, the survivors have to probe
-//! all of them, one per period. Their helpers are dead too, so their health scores rise, and the periods grow eightfold.
+//! all of them, one per period. Their helpers are dead too, so their health scores worsen, and the periods grow eightfold.
 //!
-//! A member therefore starts a roll call when a probe fails and one of the helpers is silent as well. It pings the other
-//! members in batches, one batch per period. It stops once enough of them have answered: there are then enough
-//! survivors to share the work, and gossip spreads what each one finds.
+//! A member therefore starts a roll call when a probe fails and one of the helpers is silent as well. In a *pass* over its
+//! table, it *calls* the other members in batches, which means that it sends each a first ping. One batch is called per
+//! *round*, which lasts a period. A called member is *silent* until it answers. The pass stops once enough members have
+//! answered: there are then enough survivors to share the work, and gossip spreads what each one finds.
 //!
 //! ```text
 //!   0          1/6          2/6          3/6                                   1 = the maximum suspicion timeout
 //!   ├─ ping ────┼─ ping ─────┼─ ping ─────┼─ ping ─┼─ Suspect ─────────────────┼─ Dead
 //! ```
 //!
-//! The member that calls the roll may itself be slow or cut off, so for the first half of the timeout it accuses no
-//! member. Any datagram clears its sender. A member that is still silent then becomes a suspect, and the time for which
-//! it has been silent counts toward its timeout. The pings are heal pings, which every release answers, and which do not
-//! use up the transmissions of queued updates.
-
-use super::mass_suspicion::MASS_SUSPICION_THRESHOLD_MIN;
+//! The caller may itself be slow or cut off, so for the first half of the timeout it accuses no member. Any datagram from
+//! a silent member counts as its answer. A member that is still silent after the last ping becomes a suspect, and the
+//! time for which it has been silent counts toward its timeout. The pings have the kind `HealPing`, because members of
+//! every version answer it, and it does not use up the retransmissions of queued updates.
 
 use super::Swim;
+use super::mass_suspicion::MASS_SUSPICION_THRESHOLD_MIN;
 use super::message::{Body, Kind, NO_SEQUENCE};
 use super::send::FirstItem;
 use super::state::{Pass, RollCall, Silence};
-use super::table::MemberIndex;
+use super::table::{MemberIndex, random_position};
 use crate::base::id::NodeId;
-use crate::base::primitives::{saturating_u32, to_u64, to_usize};
+use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
 
 /// Number of members in the first batch. Later batches double the number of members called so far.
@@ -47,7 +47,7 @@ impl RollCall {
         self.next_round_at
     }
 
-    /// Records that a datagram of a member arrived.
+    /// Records that a datagram arrived from a member, which is then no longer silent.
     pub(super) fn record_answer(&mut self, id: NodeId) {
         self.are_datagrams_blocked = false;
         let Some(silence) = self.silent.remove(&id) else { return };
@@ -57,7 +57,7 @@ impl RollCall {
         }
     }
 
-    /// Records that a probe succeeded only over a stream.
+    /// Records that a probe succeeded only over a stream. Until a datagram arrives, silence is then no reason to suspect.
     pub(super) fn record_stream_only_answer(&mut self) {
         self.are_datagrams_blocked = true;
     }
@@ -73,7 +73,11 @@ impl RollCall {
     pub(super) fn rounds_since_silent_count_exceeded(&self, threshold: usize) -> u32 {
         let mut first_rounds: Vec<u32> = self.silent.values().map(|silence| silence.first_round).collect();
         first_rounds.sort_unstable();
-        first_rounds.get(threshold).map_or(0, |first_round| self.round - first_round)
+        // The member at this position is the one that took the count above the threshold.
+        match first_rounds.get(threshold) {
+            Some(exceeded_in_round) => self.round - exceeded_in_round,
+            None => 0,
+        }
     }
 
     pub(super) fn assert_invariants(&self) {
@@ -86,17 +90,19 @@ impl RollCall {
 }
 
 impl Swim {
-    /// Starts a pass over all members, unless one is in progress. A few members are probed soon enough without it.
+    /// Starts a pass over all members, unless one is in progress.
     pub(super) fn begin_roll_call(&mut self) {
-        let is_needed =
-            self.config.caution.awareness && self.table.live_peers().len() > MASS_SUSPICION_THRESHOLD_MIN;
-        if !is_needed || self.roll_call.pass.is_some() {
+        // A roll call makes up for the slower probes of local health awareness, so they are enabled together.
+        let is_enabled = self.config.caution.awareness;
+        // Ordinary probes reach a few peers soon enough.
+        let has_few_peers = self.table.live_peers().len() <= MASS_SUSPICION_THRESHOLD_MIN;
+        if !is_enabled || has_few_peers || self.roll_call.pass.is_some() {
             return;
         }
         let index_bound = self.table.index_bound();
-        let mut random_index = || to_usize(self.rngs.roll_call.below(to_u64(index_bound)));
-        let position = random_index();
-        let mut stride = random_index();
+        let position = random_position(&mut self.rngs.roll_call, index_bound);
+        // A stride that is coprime to the number of entries visits each entry once.
+        let mut stride = random_position(&mut self.rngs.roll_call, index_bound);
         while greatest_common_divisor(stride, index_bound) != 1 {
             stride += 1;
         }
@@ -108,7 +114,10 @@ impl Swim {
             called_count: 0,
             answer_count: 0,
         });
-        self.roll_call.next_round_at.get_or_insert(self.now);
+        // The timer is still running if members of an earlier pass are silent.
+        if self.roll_call.next_round_at.is_none() {
+            self.roll_call.next_round_at = Some(self.now);
+        }
         let timeout = self.config.timing.max_suspicion_timeout(self.table.cluster_size());
         self.roll_call.timeout = self.roll_call.timeout.max(timeout);
     }
@@ -131,7 +140,8 @@ impl Swim {
                 no_longer_pinged.push(id);
             }
         }
-        // These members are removed last, because a mass suspicion depends on how long they have been silent.
+        // These members stay in `silent` until all are suspected, because a mass suspicion reads from it how long they
+        // have been silent.
         for id in no_longer_pinged {
             self.roll_call.silent.remove(&id);
         }
@@ -147,41 +157,48 @@ impl Swim {
     /// Pings the next members of the pass. Ends the pass if enough members have answered, or all entries were read.
     fn ping_batch(&mut self) {
         let Some(mut pass) = self.roll_call.pass.take() else { return };
-        if pass.answer_count >= ANSWERS_NEEDED && pass.answer_count * 2 >= pass.called_count {
+        let has_half_answered = pass.answer_count * 2 >= pass.called_count;
+        if pass.answer_count >= ANSWERS_NEEDED && has_half_answered {
+            // The pass ends, because it is not put back.
             return;
         }
-        let called_count_max = pass.called_count + pass.called_count.clamp(BATCH_MIN, BATCH_MAX);
-        // One batch reads at most `SCANNED_PER_BATCH_MAX` entries.
-        let remaining_min = pass.remaining.saturating_sub(SCANNED_PER_BATCH_MAX);
-        while pass.called_count < called_count_max && pass.remaining > remaining_min {
+        let batch_size = pass.called_count.clamp(BATCH_MIN, BATCH_MAX);
+        let called_count_max = pass.called_count + batch_size;
+        let scanned_count_max = pass.remaining.min(SCANNED_PER_BATCH_MAX);
+        for _ in 0..scanned_count_max {
+            if pass.called_count >= called_count_max {
+                break;
+            }
             pass.position = (pass.position + pass.stride) % pass.index_bound;
             pass.remaining -= 1;
             let Some(index) = self.table.live_at(pass.position) else { continue };
             let entry = self.table.entry(index);
             if !self.roll_call.silent.contains_key(&entry.id()) {
                 let round = self.roll_call.round;
-                self.ping_silent_member(
-                    index,
-                    Silence { epoch: entry.epoch, first_round: round, ping_count: 0, due_round: round },
-                );
+                let silence =
+                    Silence { epoch: entry.epoch, first_round: round, ping_count: 0, due_round: round };
+                self.ping_silent_member(index, silence);
                 pass.called_count += 1;
             }
         }
-        self.roll_call.pass = (pass.remaining > 0).then_some(pass);
+        if pass.remaining > 0 {
+            self.roll_call.pass = Some(pass);
+        }
     }
 
-    /// Pings a member, and schedules the next action for the case that it does not answer.
+    /// Pings a member, and schedules its next ping or its suspicion in case it does not answer.
     fn ping_silent_member(&mut self, index: MemberIndex, mut silence: Silence) {
         silence.ping_count += 1;
         // The pings are spread evenly over the first half of the timeout.
-        let rounds_between_pings = self.roll_call.timeout.as_nanos()
-            / self.period().as_nanos()
-            / u128::from(2 * (PINGS_BEFORE_SUSPICION - 1));
+        let timeout_rounds = self.roll_call.timeout.as_nanos() / self.period().as_nanos();
+        let gap_count = u128::from(PINGS_BEFORE_SUSPICION - 1);
+        let rounds_between_pings = timeout_rounds / 2 / gap_count;
         let delay_rounds = if silence.ping_count < PINGS_BEFORE_SUSPICION {
             saturating_u32(rounds_between_pings)
         } else {
             LAST_PING_WAIT_ROUNDS
         };
+        // The earliest round that is still to come is the next one.
         silence.due_round = self.roll_call.round.saturating_add(delay_rounds.max(1));
         let id = self.table.entry(index).id();
         self.roll_call.silent.insert(id, silence);
@@ -194,6 +211,7 @@ impl Swim {
         let silence = self.roll_call.silent[&id];
         let Some(index) = self.table.find(id) else { return false };
         let (state, epoch) = self.state_and_epoch(index);
+        // A new epoch shows that the member was alive after the first ping.
         if !state.is_live() || epoch != silence.epoch {
             return false;
         }
@@ -204,7 +222,7 @@ impl Swim {
         if self.roll_call.are_datagrams_blocked {
             return false;
         }
-        self.apply_suspect(id, silence.epoch, self.config.id, None);
+        self.suspect_on_own_evidence(id, silence.epoch);
         let silent_for = self.period() * (self.roll_call.round - silence.first_round);
         self.suspicions.cap_timeout(index, self.now + self.roll_call.timeout.saturating_sub(silent_for));
         false

@@ -1,4 +1,4 @@
-//! Seeds: the names through which a member joins, and finds the parts of its cluster that it has never heard of.
+//! Seeds: the DNS names or IP addresses through which a member joins, and finds unknown parts of its cluster.
 //!
 //! One name can stand for many members, and these may have formed separate clusters. So each address of a name counts
 //! by itself: it is *lost* while no live member is known there, and [healing](super::heal) pings it. Names are resolved
@@ -7,7 +7,7 @@
 //! | Stage | What the member does |
 //! |---|---|
 //! | It knows no other member yet. | It resolves each seed, and sends a join request to up to 8 of its addresses. It retries after 250 ms, and backs off to about 8 s. |
-//! | It has joined. | Every 5 s, with probability 10 / n, it may ping up to 8 addresses of a seed at which it knows no live member. It first resolves the names that were last resolved more than 30 s ago. |
+//! | It has joined. | Every 5 s, with probability 10 / n in a cluster of n members, it may ping up to 8 lost addresses of one seed. It first resolves the names that were last resolved more than 30 s ago. |
 //!
 //! Groups that started apart therefore merge once they can reach each other and a seed of one group leads to the other.
 //! That typically takes a few seconds, or up to 35 s more if the DNS records have to be read again. Of a name with more
@@ -19,10 +19,9 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::member::CompactAddress;
-use super::table::Table;
+use super::member::is_same_address;
+use super::table::{MemberIndex, Table, random_position};
 use crate::base::id::{NodeId, PeerName};
-use crate::base::primitives::{to_u64, to_usize};
 use crate::base::rng::Stream;
 use crate::base::time::Instant;
 
@@ -37,10 +36,11 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Seed {
     pub(super) name: PeerName,
-    /// The name is an IP address, so a second lookup has the same result.
+    /// Whether the name is an IP address, so that a second lookup has the same result.
     is_literal: bool,
-    /// Addresses from the last lookup that had any, without this member's own. `None` before that lookup.
+    /// Addresses from the last successful lookup, without this member's own. `None` until a lookup has succeeded.
     contacts: Option<Vec<Contact>>,
+    /// Time at which the last lookup began.
     requested_at: Option<Instant>,
 }
 
@@ -48,20 +48,25 @@ pub(super) struct Seed {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Contact {
     address: SocketAddr,
-    /// Member that answered there last.
+    /// Member that last answered at `address`, if any has.
     member: Option<NodeId>,
 }
 
 impl Contact {
+    /// Checks that no live member is known at this address.
     fn is_lost(&self, table: &Table) -> bool {
-        let index = self.member.and_then(|member| table.find(member));
-        index.is_none_or(|index| !table.entry(index).state.is_live())
+        let Some(index) = self.member_index(table) else { return true };
+        !table.entry(index).state.is_live()
     }
 
-    /// Checks that the member that answered here advertises this address.
+    /// Checks that this address is the one in the record of `member`.
     fn is_advertised(&self, table: &Table) -> bool {
-        let index = self.member.and_then(|member| table.find(member));
-        index.is_some_and(|index| is_same_address(table.address(index), self.address))
+        let Some(index) = self.member_index(table) else { return false };
+        is_same_address(table.address(index), self.address)
+    }
+
+    fn member_index(&self, table: &Table) -> Option<MemberIndex> {
+        table.find(self.member?)
     }
 }
 
@@ -71,7 +76,7 @@ impl Seed {
         Seed { name: name.clone(), is_literal, contacts: None, requested_at: None }
     }
 
-    /// Checks whether a lookup can find further addresses.
+    /// Checks whether a lookup is useful: the name is a DNS name, or has not been resolved yet.
     pub(super) fn may_resolve_to_new_addresses(&self) -> bool {
         !self.is_literal || self.contacts.is_none()
     }
@@ -88,8 +93,8 @@ impl Seed {
 
     /// Stores the result of a lookup.
     ///
-    /// An address whose member advertises another one is lost again. The member may have moved, or the address may be
-    /// that of a load balancer, which leads to another member the next time.
+    /// The member that answered at an address is remembered only if it advertises that address. Otherwise the address is
+    /// lost again: the member may have moved, or a load balancer there may lead to another member the next time.
     pub(super) fn set_addresses(
         &mut self,
         mut addresses: Vec<SocketAddr>,
@@ -99,48 +104,45 @@ impl Seed {
     ) {
         addresses.retain(|address| !is_same_address(*address, own_address));
         let previous_contacts = self.contacts.take().unwrap_or_default();
-        let contact = |address| {
-            let known_contact = previous_contacts
+        let to_contact = |address| {
+            let still_valid = previous_contacts
                 .iter()
-                .find(|known_contact| known_contact.address == address && known_contact.is_advertised(table));
-            known_contact.copied().unwrap_or(Contact { address, member: None })
+                .find(|previous| previous.address == address && previous.is_advertised(table));
+            still_valid.copied().unwrap_or(Contact { address, member: None })
         };
-        self.contacts = Some(sample(addresses, ADDRESSES_MAX, rng).into_iter().map(contact).collect());
+        self.contacts = Some(sample(addresses, ADDRESSES_MAX, rng).into_iter().map(to_contact).collect());
     }
 
     /// Records that `responder` answered at `address`.
     pub(super) fn record_responder(&mut self, address: SocketAddr, responder: NodeId) {
-        for contact in
-            self.contacts.iter_mut().flatten().filter(|contact| is_same_address(contact.address, address))
-        {
-            contact.member = Some(responder);
+        let Some(contacts) = &mut self.contacts else { return };
+        for contact in contacts {
+            if is_same_address(contact.address, address) {
+                contact.member = Some(responder);
+            }
         }
     }
 
-    /// Checks whether no live member is known at one of the addresses.
+    /// Checks whether the seed has an address at which no live member is known.
     pub(super) fn has_lost_address(&self, table: &Table) -> bool {
         self.contacts.iter().flatten().any(|contact| contact.is_lost(table))
     }
 
-    /// Returns some of the addresses at which no live member is known.
+    /// Returns up to [`CONTACTED_AT_ONCE_MAX`] random addresses at which no live member is known.
     pub(super) fn sample_lost_addresses(&self, table: &Table, rng: &mut Stream) -> Vec<SocketAddr> {
         let lost_contacts = self.contacts.iter().flatten().filter(|contact| contact.is_lost(table));
         sample(lost_contacts.map(|contact| contact.address).collect(), CONTACTED_AT_ONCE_MAX, rng)
     }
 }
 
-/// Compares two addresses. A dual-stack socket reports an IPv4 address as an IPv4-mapped IPv6 address.
-fn is_same_address(one: SocketAddr, other: SocketAddr) -> bool {
-    CompactAddress::of(one) == CompactAddress::of(other)
-}
-
 /// Returns at most `count_max` of the addresses, chosen at random.
 ///
-/// The first ones would not do: resolvers sort the addresses of the caller's own network to the front (RFC 6724).
+/// A prefix would be biased, because resolvers sort the addresses of the caller's own network to the front (RFC 6724).
 fn sample(mut addresses: Vec<SocketAddr>, count_max: usize, rng: &mut Stream) -> Vec<SocketAddr> {
     if addresses.len() > count_max {
+        // A partial Fisher-Yates shuffle.
         for position in 0..count_max {
-            let offset = to_usize(rng.below(to_u64(addresses.len() - position)));
+            let offset = random_position(rng, addresses.len() - position);
             addresses.swap(position, position + offset);
         }
         addresses.truncate(count_max);

@@ -1,23 +1,22 @@
 //! Packs datagrams, and schedules the dedicated gossip rounds.
 //!
 //! A datagram begins with a suspicion against the receiver, if there is one, so that the receiver can refute it (the
-//! buddy system of Lifeguard §4.3). This member's own record follows if it is queued, then bad news, then good news.
+//! buddy system of Lifeguard §4.3). This member's own record follows if it is queued. Then come the queued Suspect, Dead
+//! and Left updates, and last the Alive updates.
 //!
 //! While updates are queued, they are sent to a few random members several times per period. Otherwise only probes are
-//! sent. If the queue is longer than a few datagrams, the fanout increases. If it stays that long, the header reports
-//! it, and members fall back to anti-entropy.
-
-use core::time::Duration;
+//! sent. If the queue is longer than a few datagrams, the fanout increases. If this backlog lasts, a flag in the
+//! header reports it, and members fall back to anti-entropy.
 
 use serde::{Deserialize, Serialize};
 
 use super::member::State;
 use super::message::{Body, Header, Kind, NO_SEQUENCE, Update, Writer};
 use super::state::Sender;
-use super::table::{MemberIndex, Table};
-use super::{Epoch, Event, Lifecycle, Output, Swim, Target, random_delay};
+use super::table::{MemberIndex, Table, random_position};
+use super::{Epoch, Event, Lifecycle, Output, Swim, TIMER_DELAY_MIN, Target, random_delay};
 use crate::base::id::NodeId;
-use crate::base::primitives::{to_u64, to_usize};
+use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 
 /// Maximum number of buffers that are kept for reuse: slightly more than one step can need.
@@ -26,17 +25,17 @@ const SPARE_BUFFERS_MAX: usize = 16;
 const UPDATES_PER_DATAGRAM: usize = 40;
 /// Length of the queue, in datagrams, above which updates are sent to more members at a time.
 const BACKLOG_THRESHOLD_DATAGRAMS: usize = 4;
-/// Maximum number of members that receive updates at a time.
+/// Maximum to which a backlog raises the fanout. A configured fanout may be higher.
 const FANOUT_MAX: usize = 8;
 
-/// First item in a datagram, before the queued updates.
+/// Update that the caller of [`Swim::send`] puts into a datagram, ahead of the queued updates.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum FirstItem {
-    /// Only a suspicion against the receiver, if there is one.
+    /// The caller adds no update.
     Nothing,
     /// This member's own record, even if it is not queued.
     OwnRecord,
-    /// An accusation by another member against the receiver.
+    /// A Suspect update about the receiver with this epoch, which passes on another member's accusation.
     Accusation(Epoch),
 }
 
@@ -57,12 +56,12 @@ impl Sender {
         self.next_gossip_at
     }
 
-    /// Checks that the queue is recorded as empty.
+    /// Checks that the gossip queue was empty at the last `update_gossip_timer`.
     pub(super) fn is_queue_marked_empty(&self) -> bool {
         self.settled_since.is_some()
     }
 
-    /// Keeps a buffer for reuse.
+    /// Keeps the buffer of a received datagram, to send a datagram in it.
     pub(super) fn recycle_buffer(&mut self, bytes: Vec<u8>) {
         if let Some(previous_buffer) = self.last_buffer.replace(bytes)
             && self.spare_buffers.len() < SPARE_BUFFERS_MAX
@@ -83,7 +82,7 @@ impl Swim {
         self.sender.backlogged_since.is_some_and(|since| self.now >= since + self.period() / 2)
     }
 
-    /// Returns the address of a member, if it is known.
+    /// Returns the destination for messages to a member, if its address is known.
     pub(super) fn target_of(&self, id: NodeId) -> Option<Target> {
         let index = self.table.find(id)?;
         (!self.table.entry(index).is_address_unknown()).then(|| self.target_at(index))
@@ -96,13 +95,13 @@ impl Swim {
     /// Sends one datagram, with as many updates as fit.
     pub(super) fn send(&mut self, to: Target, kind: Kind, body: Body, sequence: u32, first_item: FirstItem) {
         let header = self.header(to.id, kind, sequence);
-        let bytes = self.sender.last_buffer.take().or_else(|| self.sender.spare_buffers.pop());
-        let bytes = bytes.unwrap_or_else(|| Vec::with_capacity(self.config.datagram_max));
-        let mut writer = Writer::begin(bytes, self.config.datagram_max, &header, body);
+        let recycled_buffer = self.sender.last_buffer.take().or_else(|| self.sender.spare_buffers.pop());
+        let buffer = recycled_buffer.unwrap_or_else(|| Vec::with_capacity(self.config.datagram_max));
+        let mut writer = Writer::begin(buffer, self.config.datagram_max, &header, body);
         if let Some(accusation) = self.accusation_against(to.id, first_item, kind) {
             writer.push(&accusation);
         }
-        if first_item == FirstItem::OwnRecord || self.broadcasts.len() > 0 {
+        if first_item == FirstItem::OwnRecord || !self.broadcasts.is_empty() {
             self.append_updates(&mut writer, to.id, kind, first_item);
         }
         let bytes = writer.finish();
@@ -119,6 +118,7 @@ impl Swim {
         kind: Kind,
         first_item: FirstItem,
     ) {
+        // `chosen` collects the members whose updates are in the datagram. Its allocation is reused.
         let mut chosen = core::mem::take(&mut self.sender.chosen);
         if first_item == FirstItem::OwnRecord || self.broadcasts.is_queued(MemberIndex::OWN) {
             writer.push(&self.own_update());
@@ -127,19 +127,19 @@ impl Swim {
         // This member's own update was written above. `push` declines an update that does not fit.
         let try_write = |index| index != MemberIndex::OWN && writer.push(&self.update_of(index));
         self.broadcasts.select_updates(&mut chosen, try_write);
-        let transmissions_max = self.config.timing.transmissions_max(self.table.cluster_size());
-        let is_transmission = !chosen.is_empty() && self.counts_as_transmission(receiver, kind);
-        for index in chosen.drain(..) {
-            if is_transmission {
+        if !chosen.is_empty() && self.counts_as_transmission(receiver, kind) {
+            let transmissions_max = self.config.timing.transmissions_max(self.table.cluster_size());
+            for &index in &chosen {
                 self.broadcasts.count_transmission(index, transmissions_max);
             }
         }
+        chosen.clear();
         self.sender.chosen = chosen;
     }
 
-    /// Checks that a datagram counts as a transmission of its updates.
+    /// Checks that a datagram counts toward the retransmit limit of its updates.
     ///
-    /// That requires a live receiver that this member chose itself. Otherwise a member that sends many pings
+    /// That requires a live receiver that this member chose itself. Otherwise the acks to a peer that sends many pings
     /// would use up the transmissions that are meant for all members.
     fn counts_as_transmission(&self, receiver: Option<NodeId>, kind: Kind) -> bool {
         let is_unsolicited = matches!(kind, Kind::Ping | Kind::PingReq | Kind::Gossip);
@@ -163,9 +163,9 @@ impl Swim {
         }
     }
 
-    /// Returns the suspicion that a datagram has to report to its receiver, if any (Lifeguard §4.3).
+    /// Returns the Suspect update about the receiver that begins a datagram, if any (Lifeguard §4.3).
     ///
-    /// That is the case if the receiver is a suspect or considered dead.
+    /// There is one if `first_item` asks for it, or if the receiver is suspect or dead in the local table.
     fn accusation_against(
         &self,
         receiver: Option<NodeId>,
@@ -178,9 +178,10 @@ impl Swim {
             return Some(Update::Suspect { id, epoch, accuser });
         }
         // This saves the lookup while all members are alive.
-        if self.suspicions.len() == 0 && self.table.dead().is_empty() {
+        if self.suspicions.is_empty() && self.table.dead().is_empty() {
             return None;
         }
+        // Healing depends on the accusation, so a heal ping carries it even if the buddy system is disabled.
         if !self.config.caution.buddy && kind != Kind::HealPing {
             return None;
         }
@@ -208,6 +209,7 @@ impl Swim {
                 Update::Alive { record, metadata: self.metadata_cache.inline_metadata(&record) }
             }
             State::Suspect => match self.suspicions.accuser(index) {
+                // A secondhand Left claim is only a suspicion in the table, but is gossiped as it arrived.
                 Some(accuser) if accuser.reported_left => Update::Left { id, epoch },
                 Some(accuser) => Update::Suspect { id, epoch, accuser: accuser.id },
                 None => Update::Suspect { id, epoch, accuser: self.config.id },
@@ -228,12 +230,12 @@ impl Swim {
             self.sender.backlogged_since = Some(self.now);
             self.emit(Event::BacklogHigh(backlog));
         }
-        let needs_gossip_round = backlog > 0 || self.syncing.has_accusations();
         if backlog > 0 {
             self.sender.settled_since = None;
         } else if self.sender.settled_since.is_none() {
             self.sender.settled_since = Some(self.now);
         }
+        let needs_gossip_round = backlog > 0 || self.syncing.has_accusations();
         if needs_gossip_round && self.sender.next_gossip_at.is_none() {
             let interval = self.config.timing.gossip_interval;
             let since_last_gossip = self.now.saturating_since(self.sender.last_gossip_at);
@@ -242,8 +244,7 @@ impl Swim {
             } else {
                 random_delay(&mut self.rngs.gossip, interval)
             };
-            // The timer must be due after the current step.
-            self.sender.next_gossip_at = Some(self.now + delay.max(Duration::from_nanos(1)));
+            self.sender.next_gossip_at = Some(self.now + delay.max(TIMER_DELAY_MIN));
         }
     }
 
@@ -256,16 +257,18 @@ impl Swim {
         self.sender.last_gossip_at = self.now;
         self.notify_accused();
         // Each queued datagram beyond `BACKLOG_THRESHOLD_DATAGRAMS` adds one receiver.
-        let extra_fanout =
-            (self.broadcasts.len() / UPDATES_PER_DATAGRAM).saturating_sub(BACKLOG_THRESHOLD_DATAGRAMS);
+        let queued_datagrams = self.broadcasts.len() / UPDATES_PER_DATAGRAM;
+        let extra_fanout = queued_datagrams.saturating_sub(BACKLOG_THRESHOLD_DATAGRAMS);
         let configured_fanout = self.config.timing.gossip_fanout;
-        let fanout = (configured_fanout + extra_fanout).min(FANOUT_MAX.max(configured_fanout));
+        let fanout_max = FANOUT_MAX.max(configured_fanout);
+        let fanout = (configured_fanout + extra_fanout).min(fanout_max);
         for datagram_number in 0..fanout {
-            if self.broadcasts.len() == 0 {
+            if self.broadcasts.is_empty() {
                 return;
             }
-            // The same member may be drawn twice. That is rare, and costs one datagram.
+            // At most one datagram per round goes to a member that is considered dead.
             let includes_recently_dead = datagram_number == 0;
+            // The same member may be drawn twice. That is rare, and costs one datagram.
             if let Some(to) = self.random_gossip_target(includes_recently_dead) {
                 self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::Nothing);
             }
@@ -275,25 +278,28 @@ impl Swim {
     /// Returns a random live member. With `includes_recently_dead`, it can also be one that died recently and may in fact
     /// be alive.
     fn random_gossip_target(&mut self, includes_recently_dead: bool) -> Option<Target> {
-        let recently_dead_count =
-            self.tombstones.recently_dead_count(self.now, self.config.timing.recently_dead);
-        let recently_dead_count = if includes_recently_dead { recently_dead_count } else { 0 };
-        let candidate_count = self.table.live_peers().len() + recently_dead_count;
+        let recently_dead_count = if includes_recently_dead {
+            self.tombstones.recently_dead_count(self.now, self.config.timing.recently_dead)
+        } else {
+            0
+        };
+        let live_peers = self.table.live_peers();
+        let candidate_count = live_peers.len() + recently_dead_count;
         if candidate_count == 0 {
             return None;
         }
         // The positions of the recently dead members follow those of the live ones.
-        let position = to_usize(self.rngs.gossip.below(to_u64(candidate_count)));
-        match self.table.live_peers().get(position) {
-            Some(index) => Some(self.target_at(*index)),
-            None => {
-                self.target_of(self.tombstones.nth_recently_dead(position - self.table.live_peers().len())?)
-            }
+        let position = random_position(&mut self.rngs.gossip, candidate_count);
+        if let Some(index) = live_peers.get(position) {
+            return Some(self.target_at(*index));
         }
+        let id = self.tombstones.nth_recently_dead(position - live_peers.len())?;
+        self.target_of(id)
     }
 
-    /// Returns up to `count` random members that are alive. They are distinct, from different zones if
-    /// possible, and do not include `excluded`.
+    /// Returns up to `count` distinct random peers that are not suspects, without `excluded`.
+    ///
+    /// If possible, they are in different zones than each other and than `excluded`.
     pub(super) fn random_alive_peers(&mut self, count: usize, excluded: NodeId) -> Vec<MemberIndex> {
         // Twice as many candidates as needed leave a choice of zones.
         let candidates_max = count * 2;
@@ -315,8 +321,7 @@ impl Swim {
     }
 }
 
-/// Selects `count` members of `candidates`: one from each zone before a second one from any. The target's zone comes
-/// last.
+/// Selects up to `count` of the `candidates`. The first candidate of each zone is preferred, except in `avoided_zone`.
 fn spread_over_zones(
     table: &Table,
     candidates: Vec<MemberIndex>,

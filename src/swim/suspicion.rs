@@ -365,6 +365,10 @@ impl Suspicions {
     pub(super) fn len(&self) -> usize {
         self.by_member.entries.len()
     }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_member.entries.is_empty()
+    }
 }
 
 impl Swim {

@@ -409,7 +409,7 @@ impl Swim {
             let Some(index) = self.table.find(id) else { continue };
             let (state, known_epoch) = self.state_and_epoch(index);
             if state == State::Alive && known_epoch <= epoch {
-                self.apply_suspect(id, epoch, self.config.id, None);
+                self.suspect_on_own_evidence(id, epoch);
                 suspected_count += 1;
             }
         }

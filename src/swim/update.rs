@@ -175,6 +175,13 @@ impl Swim {
         }
     }
 
+    /// Applies this member's own claim that `id` is a suspect.
+    pub(super) fn suspect_on_own_evidence(&mut self, id: NodeId, epoch: Epoch) {
+        let accuser = self.config.id;
+        let reply_to = None;
+        self.apply_suspect(id, epoch, accuser, reply_to);
+    }
+
     /// Starts a suspicion, or restarts it with a higher epoch.
     pub(super) fn suspect(&mut self, index: MemberIndex, epoch: Epoch, by: NodeId, cause: Cause) {
         let entry = self.table.entry(index);

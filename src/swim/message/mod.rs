@@ -4,12 +4,24 @@
 //! updates as possible. SWIM therefore uses a compact custom format instead of serde. All numbers are little-endian.
 //!
 //! ```text
-//!  0 magic "Rv"   2 major   3 minor   4 cluster:4   8 kind   9 flags   10 source:8   18 source epoch:8
-//! 26 source boot:4   30 destination:8 (0: any member there)   38 sequence:4   42 membership hash:8
-//! 50 length of the body:1, body       then updates until the end, each:  kind:1, length:1, payload
+//! offset  bytes  field
+//!      0      2  magic "Rv"
+//!      2      1  major version
+//!      3      1  minor version
+//!      4      4  cluster tag
+//!      8      1  kind
+//!      9      1  flags
+//!     10      8  source ID
+//!     18      8  source epoch
+//!     26      4  source boot number
+//!     30      8  destination ID, or 0 for any member at the address
+//!     38      4  sequence number
+//!     42      8  membership hash
+//!     50      1  length of the body
+//!     51         body, then updates until the end: type (1 byte), length (1 byte), payload
 //! ```
 //!
-//! The body and each update begin with their length. So a reader can skip an unknown kind of update, and a
+//! The body and each update carry their length. So a reader can skip an unknown type of update, and a
 //! later minor version can append fields to a known one. A datagram of an unknown major version is rejected as
 //! a whole, and answered with the supported versions. A datagram is parsed completely before any of it is
 //! applied: if its last update is truncated, it changes nothing.
@@ -20,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::epoch::Epoch;
-use super::member::{CompactAddress, Record};
+use super::member::{CompactAddress, NO_METADATA_VERSION, Record};
 use crate::base::id::{ClusterName, NodeId};
 
 /// Protocol version (major, minor). Members with different major versions cannot communicate.
@@ -40,8 +52,22 @@ pub(super) const NO_SEQUENCE: u32 = 0;
 
 const MAGIC: [u8; 2] = *b"Rv";
 const HEADER_BYTES: usize = 50;
-/// Offset of the kind in a datagram.
 const KIND_OFFSET: usize = 8;
+const BODY_LENGTH_OFFSET: usize = HEADER_BYTES;
+const BODY_OFFSET: usize = BODY_LENGTH_OFFSET + 1;
+
+/// Destination ID of a datagram for any member at the address. No member has this ID.
+const ANY_DESTINATION: u64 = 0;
+
+/// Bit in a byte of a varint that is set if another byte follows.
+const VARINT_CONTINUES: u8 = 0x80;
+
+// Types of updates.
+const UPDATE_ALIVE_V4: u8 = 0;
+const UPDATE_ALIVE_V6: u8 = 1;
+const UPDATE_SUSPECT: u8 = 2;
+const UPDATE_DEAD: u8 = 3;
+const UPDATE_LEFT: u8 = 4;
 
 /// Bit of [`Header::is_settled`] in the flags.
 const FLAG_SETTLED: u8 = 1;
@@ -106,7 +132,12 @@ impl Kind {
     /// Reads the kind from the header of a datagram, without validating the rest.
     #[must_use]
     pub fn of_datagram(bytes: &[u8]) -> Option<Kind> {
-        KINDS.get(usize::from(*bytes.get(KIND_OFFSET)?)).copied()
+        let number = bytes.get(KIND_OFFSET)?;
+        Kind::from_number(*number)
+    }
+
+    fn from_number(number: u8) -> Option<Kind> {
+        KINDS.get(usize::from(number)).copied()
     }
 
     /// Returns the number of this kind in a datagram.
@@ -132,9 +163,9 @@ pub(super) struct Header {
     /// Tag of the sender's cluster, from [`cluster_tag_of`].
     pub(super) cluster: [u8; 4],
     pub(super) kind: Kind,
-    /// The sender has had no updates to send for a while.
+    /// The sender's gossip queue has been empty for a while, so gossip will not repair a different membership hash.
     pub(super) is_settled: bool,
-    /// The sender has more updates than gossip can spread.
+    /// The sender's gossip queue has been too long for a while, so anti-entropy is faster than gossip.
     pub(super) has_lasting_backlog: bool,
     pub(super) source: NodeId,
     pub(super) source_epoch: Epoch,
@@ -159,10 +190,10 @@ impl Header {
 pub(super) enum Body {
     /// No fields.
     Empty,
-    /// The member to ping, and the time in milliseconds after which the helper reports that no answer came. The
+    /// The member to ping, and the time after which the receiver (the *helper*) sends a nack if no ack came. The
     /// helper looks up the address itself, because the one that the requester knows may be outdated or forged.
     PingReq { target: NodeId, nack_after_ms: u16 },
-    /// The member that a ping-req asked about.
+    /// The target of the ping-req that a forwarded ack or a nack responds to.
     PingReqResponse { target: NodeId },
     /// Range of the supported major versions.
     Versions { min: u8, max: u8 },
@@ -213,54 +244,51 @@ impl<'a> Datagram<'a> {
     /// Parses a datagram, including all of its updates.
     pub(super) fn read(bytes: &'a [u8]) -> Result<Datagram<'a>, Malformed> {
         let mut reader = Reader::new(bytes);
-        let (header, is_supported) = reader.header()?;
-        if !is_supported && header.kind != Kind::VersionMismatch {
-            return Err(Malformed::Version);
-        }
-        let length = reader.byte()?;
-        let body = Reader::new(reader.take(usize::from(length))?).body(header.kind)?;
+        let header = reader.header()?;
+        let body_length = reader.byte()?;
+        let body_bytes = reader.take(usize::from(body_length))?;
+        let body = Reader::new(body_bytes).body(header.kind)?;
         let datagram = Datagram { header, body, updates: reader.rest };
+        // The updates are only validated here. `Datagram::updates` parses them again when they are applied.
         let mut updates = datagram.updates();
-        while let Some(update) = updates.next_or_error() {
-            update?;
-        }
+        while updates.try_next()?.is_some() {}
         Ok(datagram)
     }
 
-    /// Checks that the datagram contains no updates.
     pub(super) fn has_no_updates(&self) -> bool {
         self.updates.is_empty()
     }
 
-    /// Returns the updates of known kinds, at most [`UPDATES_MAX`].
+    /// Returns the updates of known types, at most [`UPDATES_MAX`].
     pub(super) fn updates(&self) -> Updates<'a> {
-        let generation = self.header.source_epoch.generation();
-        Updates { reader: Reader::new(self.updates), generation, remaining: UPDATES_MAX }
+        let base_generation = self.header.source_epoch.generation();
+        Updates { reader: Reader::new(self.updates), base_generation, remaining: UPDATES_MAX }
     }
 }
 
 /// Iterator over the updates of a datagram.
 ///
-/// All functions from the bytes to an update are `inline(always)`. Without that, each update was copied several
-/// times on its way through the functions, which took more than half of the time for a datagram full of
-/// updates.
+/// The functions that parse an update are `inline(always)`. Otherwise each update is copied several times on its way
+/// through them, which takes more than half of the time for a datagram full of updates.
 pub(super) struct Updates<'a> {
     reader: Reader<'a>,
-    /// Generation of the sender. Those in the updates are encoded as differences from it.
-    generation: u32,
+    /// Generation in the sender's epoch. The generations in the updates are encoded as differences from it.
+    base_generation: u32,
     /// Number of updates that may still be read, of [`UPDATES_MAX`].
     remaining: usize,
 }
 
 impl<'a> Updates<'a> {
-    /// Reads the next update, or returns `None` at the end. An update of an unknown kind is `Ok(None)`.
+    /// Reads the next update of a known type, or returns `None` at the end.
     #[inline(always)]
-    fn next_or_error(&mut self) -> Option<Result<Option<Update<'a>>, Malformed>> {
-        if self.reader.rest.is_empty() || self.remaining == 0 {
-            return None;
+    fn try_next(&mut self) -> Result<Option<Update<'a>>, Malformed> {
+        while !self.reader.rest.is_empty() && self.remaining > 0 {
+            self.remaining -= 1;
+            if let Some(update) = self.reader.next_update(self.base_generation)? {
+                return Ok(Some(update));
+            }
         }
-        self.remaining -= 1;
-        Some(self.reader.next_update(self.generation))
+        Ok(None)
     }
 }
 
@@ -269,16 +297,12 @@ impl<'a> Iterator for Updates<'a> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Update<'a>> {
-        while let Some(Ok(update)) = self.next_or_error() {
-            if update.is_some() {
-                return update;
-            }
-        }
-        None
+        // `Datagram::read` has validated the updates, so there is no error.
+        self.try_next().unwrap_or(None)
     }
 }
 
-/// Reads numbers from the front of a byte slice.
+/// Reads the fields of a datagram from the front of a byte slice.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     rest: &'a [u8],
@@ -289,6 +313,7 @@ impl<'a> Reader<'a> {
     fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes }
     }
+
     fn take(&mut self, length: usize) -> Result<&'a [u8], Malformed> {
         let (taken, rest) = self.rest.split_at_checked(length).ok_or(Malformed::Truncated)?;
         self.rest = rest;
@@ -302,7 +327,8 @@ impl<'a> Reader<'a> {
     }
 
     fn byte(&mut self) -> Result<u8, Malformed> {
-        Ok(self.array::<1>()?[0])
+        let [byte] = self.array()?;
+        Ok(byte)
     }
 
     fn node_id(&mut self) -> Result<NodeId, Malformed> {
@@ -313,9 +339,9 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     fn varint(&mut self) -> Result<u32, Malformed> {
         match self.rest.split_first() {
-            Some((byte, rest)) if *byte < 0x80 => {
+            Some((byte, rest)) if *byte & VARINT_CONTINUES == 0 => {
                 self.rest = rest;
-                Ok((*byte).into())
+                Ok(u32::from(*byte))
             }
             Some(_) | None => self.long_varint(),
         }
@@ -325,20 +351,20 @@ impl<'a> Reader<'a> {
         let mut value = 0_u64;
         for shift in [0, 7, 14, 21, 28] {
             let byte = self.byte()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
+            value |= u64::from(byte & !VARINT_CONTINUES) << shift;
+            if byte & VARINT_CONTINUES == 0 {
                 return u32::try_from(value).map_err(|_| Malformed::Update);
             }
         }
         Err(Malformed::Update)
     }
 
-    /// Reads an epoch: the generation as a difference to the sender's, which is small, then the incarnation.
+    /// Reads an epoch: the difference of its generation from `base_generation`, which is small, then its incarnation.
     #[inline(always)]
     fn epoch(&mut self, base_generation: u32) -> Result<Epoch, Malformed> {
-        let generation = base_generation.wrapping_add(unzigzag(self.varint()?));
+        let generation = base_generation.wrapping_add_signed(unzigzag(self.varint()?));
         let incarnation = self.varint()?;
-        Ok(Epoch::new(u64::from(generation) << 32 | u64::from(incarnation)))
+        Ok(Epoch::from_parts(generation, incarnation))
     }
 
     #[inline(always)]
@@ -351,8 +377,8 @@ impl<'a> Reader<'a> {
         Ok(SocketAddr::from((ip, u16::from_le_bytes(self.array()?))))
     }
 
-    /// Reads the header. The flag tells whether its major version is supported.
-    fn header(&mut self) -> Result<(Header, bool), Malformed> {
+    /// Reads the header. Of another major version, only a [`Kind::VersionMismatch`] is accepted.
+    fn header(&mut self) -> Result<Header, Malformed> {
         if !self.rest.starts_with(&MAGIC) {
             return Err(if self.rest.len() < MAGIC.len() { Malformed::Truncated } else { Malformed::Magic });
         }
@@ -360,27 +386,25 @@ impl<'a> Reader<'a> {
         let mut header_reader = Reader::new(&header_bytes[MAGIC.len()..]);
         let [major, _minor] = header_reader.array()?;
         let cluster = header_reader.array()?;
-        let kind = KINDS.get(usize::from(header_reader.byte()?)).copied();
+        let kind = Kind::from_number(header_reader.byte()?);
         let flags = header_reader.byte()?;
         let source = header_reader.node_id()?;
-        let header = Header {
+        if major != MAJOR_VERSION && kind != Some(Kind::VersionMismatch) {
+            return Err(Malformed::Version);
+        }
+        Ok(Header {
             cluster,
-            kind: if major == MAJOR_VERSION {
-                kind.ok_or(Malformed::Kind)?
-            } else {
-                // Of another major version, only `VersionMismatch` is read. Any other kind leads to the same rejection.
-                kind.unwrap_or(Kind::Gossip)
-            },
+            kind: kind.ok_or(Malformed::Kind)?,
             is_settled: flags & FLAG_SETTLED != 0,
             has_lasting_backlog: flags & FLAG_LASTING_BACKLOG != 0,
             source,
             source_epoch: Epoch::new(u64::from_le_bytes(header_reader.array()?)),
             source_boot: u32::from_le_bytes(header_reader.array()?),
+            // `ANY_DESTINATION` becomes `None`.
             destination: NodeId::new(u64::from_le_bytes(header_reader.array()?)),
             sequence: u32::from_le_bytes(header_reader.array()?),
             membership_hash: u64::from_le_bytes(header_reader.array()?),
-        };
-        Ok((header, major == MAJOR_VERSION))
+        })
     }
 
     fn body(mut self, kind: Kind) -> Result<Body, Malformed> {
@@ -396,31 +420,28 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reads the next update. Returns `None` if its kind belongs to a later version.
+    /// Reads the next update. Returns `None` if its type belongs to a later version.
     #[inline(always)]
     fn next_update(&mut self, base_generation: u32) -> Result<Option<Update<'a>>, Malformed> {
         let [update_type, length] = self.array()?;
-        Reader::new(self.take(usize::from(length))?).update_payload(update_type, base_generation)
-    }
-
-    #[inline(always)]
-    fn update_payload(
-        mut self,
-        update_type: u8,
-        base_generation: u32,
-    ) -> Result<Option<Update<'a>>, Malformed> {
+        let payload = self.take(usize::from(length))?;
         if update_type > UPDATE_LEFT {
             return Ok(None);
         }
+        Reader::new(payload).update_payload(update_type, base_generation).map(Some)
+    }
+
+    #[inline(always)]
+    fn update_payload(mut self, update_type: u8, base_generation: u32) -> Result<Update<'a>, Malformed> {
         let id = self.node_id()?;
         let epoch = self.epoch(base_generation)?;
-        Ok(Some(match update_type {
+        Ok(match update_type {
             UPDATE_ALIVE_V4 | UPDATE_ALIVE_V6 => {
                 let address = self.address(update_type == UPDATE_ALIVE_V6)?;
                 let boot = u32::from_le_bytes(self.array()?);
                 let zone = u16::try_from(self.varint()?).map_err(|_| Malformed::Update)?;
                 let metadata_version = self.varint()?;
-                let has_metadata = metadata_version > 0;
+                let has_metadata = metadata_version != NO_METADATA_VERSION;
                 let metadata_hash = if has_metadata { u32::from_le_bytes(self.array()?) } else { 0 };
                 // Inline metadata takes the rest of the update.
                 let metadata = (has_metadata && !self.rest.is_empty()).then_some(self.rest);
@@ -429,32 +450,27 @@ impl<'a> Reader<'a> {
             }
             UPDATE_SUSPECT => Update::Suspect { id, epoch, accuser: self.node_id()? },
             UPDATE_DEAD => Update::Dead { id, epoch },
+            // Only `UPDATE_LEFT` remains, because `next_update` skips higher types.
             _ => Update::Left { id, epoch },
-        }))
+        })
     }
 }
 
-const UPDATE_ALIVE_V4: u8 = 0;
-const UPDATE_ALIVE_V6: u8 = 1;
-const UPDATE_SUSPECT: u8 = 2;
-const UPDATE_DEAD: u8 = 3;
-const UPDATE_LEFT: u8 = 4;
-
 /// Maps a signed difference to a number that is small if its magnitude is, as in Protocol Buffers.
-fn zigzag(difference: u32) -> u32 {
-    (difference << 1) ^ if difference >> 31 == 1 { u32::MAX } else { 0 }
+fn zigzag(difference: i32) -> u32 {
+    ((difference << 1) ^ (difference >> 31)).cast_unsigned()
 }
 
-fn unzigzag(value: u32) -> u32 {
-    (value >> 1) ^ if value & 1 == 1 { u32::MAX } else { 0 }
+fn unzigzag(value: u32) -> i32 {
+    (value >> 1).cast_signed() ^ -(value & 1).cast_signed()
 }
 
 /// Writes one datagram into a buffer, from front to back.
 pub(super) struct Writer {
     bytes: Vec<u8>,
     bytes_max: usize,
-    /// Generation of the sender. Those in the updates are encoded as differences from it.
-    generation: u32,
+    /// Generation in the sender's epoch. The generations in the updates are encoded as differences from it.
+    base_generation: u32,
     update_count: usize,
 }
 
@@ -462,9 +478,9 @@ impl Writer {
     /// Begins a datagram of at most `bytes_max` bytes in the buffer `bytes`, whose content is discarded.
     pub(super) fn begin(mut bytes: Vec<u8>, bytes_max: usize, header: &Header, body: Body) -> Writer {
         bytes.clear();
-        // The offsets are those in the module documentation. The byte after the header is the length of the body.
-        bytes.resize(HEADER_BYTES + 1, 0);
-        let head: &mut [u8; HEADER_BYTES + 1] = bytes.first_chunk_mut().expect("it was just made so long");
+        bytes.resize(BODY_OFFSET, 0);
+        // The module documentation lists the offsets.
+        let head: &mut [u8; BODY_OFFSET] = bytes.first_chunk_mut().expect("it was just made so long");
         head[..2].copy_from_slice(&MAGIC);
         head[2] = MAJOR_VERSION;
         head[3] = MINOR_VERSION;
@@ -474,14 +490,15 @@ impl Writer {
         head[10..18].copy_from_slice(&header.source.value().to_le_bytes());
         head[18..26].copy_from_slice(&header.source_epoch.value().to_le_bytes());
         head[26..30].copy_from_slice(&header.source_boot.to_le_bytes());
-        head[30..38].copy_from_slice(&header.destination.map_or(0, NodeId::value).to_le_bytes());
+        head[30..38]
+            .copy_from_slice(&header.destination.map_or(ANY_DESTINATION, NodeId::value).to_le_bytes());
         head[38..42].copy_from_slice(&header.sequence.to_le_bytes());
         head[42..HEADER_BYTES].copy_from_slice(&header.membership_hash.to_le_bytes());
-        let mut writer =
-            Writer { bytes, bytes_max, generation: header.source_epoch.generation(), update_count: 0 };
+        let base_generation = header.source_epoch.generation();
+        let mut writer = Writer { bytes, bytes_max, base_generation, update_count: 0 };
         writer.write_body(body);
-        let length = writer.bytes.len() - HEADER_BYTES - 1;
-        writer.bytes[HEADER_BYTES] = u8::try_from(length).expect("a body is short");
+        let body_length = writer.bytes.len() - BODY_OFFSET;
+        writer.bytes[BODY_LENGTH_OFFSET] = u8::try_from(body_length).expect("a body is short");
         writer
     }
 
@@ -503,7 +520,7 @@ impl Writer {
             return false;
         }
         let start = self.bytes.len();
-        // The kind and the length are filled in below.
+        // The type and the length are filled in below.
         self.bytes.extend_from_slice(&[0, 0]);
         let payload_start = self.bytes.len();
         let update_type = self.write_update_payload(update);
@@ -526,7 +543,7 @@ impl Writer {
         self.bytes
     }
 
-    /// Writes the payload of an update, and returns its kind.
+    /// Writes the payload of an update, and returns its type.
     fn write_update_payload(&mut self, update: &Update<'_>) -> u8 {
         match *update {
             Update::Alive { record, metadata } => {
@@ -535,7 +552,7 @@ impl Writer {
                 self.bytes.extend_from_slice(&record.boot.to_le_bytes());
                 self.write_varint(u32::from(record.zone));
                 self.write_varint(record.metadata_version);
-                if record.metadata_version > 0 {
+                if record.metadata_version != NO_METADATA_VERSION {
                     self.bytes.extend_from_slice(&record.metadata_hash.to_le_bytes());
                     self.bytes.extend_from_slice(metadata.unwrap_or_default());
                 }
@@ -559,7 +576,8 @@ impl Writer {
 
     fn write_id_and_epoch(&mut self, id: NodeId, epoch: Epoch) {
         self.write_node_id(id);
-        self.write_varint(zigzag(epoch.generation().wrapping_sub(self.generation)));
+        let generation_difference = epoch.generation().wrapping_sub(self.base_generation).cast_signed();
+        self.write_varint(zigzag(generation_difference));
         self.write_varint(epoch.incarnation());
     }
 
@@ -568,9 +586,9 @@ impl Writer {
     }
 
     fn write_varint(&mut self, mut value: u32) {
-        while value >= 0x80 {
+        while value >= u32::from(VARINT_CONTINUES) {
             let [low, ..] = value.to_le_bytes();
-            self.bytes.push(low | 0x80);
+            self.bytes.push(low | VARINT_CONTINUES);
             value >>= 7;
         }
         let [low, ..] = value.to_le_bytes();

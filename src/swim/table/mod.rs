@@ -712,7 +712,8 @@ fn bucket_of(id: NodeId) -> usize {
     to_usize(mix(id.value()) >> (64 - BUCKETS_LOG2))
 }
 
-fn random_position(rng: &mut Stream, bound: usize) -> usize {
+/// Returns a random number in `0..bound`.
+pub(super) fn random_position(rng: &mut Stream, bound: usize) -> usize {
     let bound = to_u64(bound);
     to_usize(rng.below(bound))
 }
