@@ -216,8 +216,8 @@ pub enum Answer {
 pub enum Event {
     /// A new member joined.
     Joined(NodeId),
-    /// The member changed its metadata or its failure domain, its metadata has been fetched, or it has restarted before it was
-    /// declared dead.
+    /// The member changed its metadata or its failure domain, its metadata has been fetched, or it has restarted before
+    /// it was declared dead.
     ///
     /// A change of large metadata is reported twice: when it is announced, and when the new value has arrived.
     Updated(NodeId),

@@ -146,7 +146,8 @@ impl Swim {
             self.roll_call.silent.remove(&id);
         }
         self.ping_batch();
-        if self.roll_call.pass.is_none() && self.roll_call.silent.is_empty() {
+        let is_finished = self.roll_call.pass.is_none() && self.roll_call.silent.is_empty();
+        if is_finished {
             self.roll_call = RollCall {
                 are_datagrams_blocked: self.roll_call.are_datagrams_blocked,
                 ..RollCall::default()

@@ -490,8 +490,8 @@ impl Writer {
         head[10..18].copy_from_slice(&header.source.value().to_le_bytes());
         head[18..26].copy_from_slice(&header.source_epoch.value().to_le_bytes());
         head[26..30].copy_from_slice(&header.source_boot.to_le_bytes());
-        head[30..38]
-            .copy_from_slice(&header.destination.map_or(ANY_DESTINATION, NodeId::value).to_le_bytes());
+        let destination = header.destination.map_or(ANY_DESTINATION, NodeId::value);
+        head[30..38].copy_from_slice(&destination.to_le_bytes());
         head[38..42].copy_from_slice(&header.sequence.to_le_bytes());
         head[42..HEADER_BYTES].copy_from_slice(&header.membership_hash.to_le_bytes());
         let base_generation = header.source_epoch.generation();
